@@ -23,8 +23,6 @@ pub enum JobState {
 }
 
 impl JobState {
-    pub const ALL: [Self; 6] = [Self::Standby, Self::Idle, Self::Running, Self::Blocked, Self::Paused, Self::Failing];
-
     pub const fn name(self) -> &'static str {
         match self {
             Self::Standby => "standby",

@@ -44,7 +44,6 @@ pub struct LsmStats {
     pub applied: LogIndex,
     /// The size of the keys and values in the active memtable.
     pub memtable_bytes: u64,
-    pub memtable_versions: u64,
     pub flush_pending: bool,
     /// The size of the keys and values in the frozen memtable.
     pub frozen_bytes: u64,
@@ -57,7 +56,6 @@ pub struct LsmStats {
     pub run_entries: u64,
     /// Memory used by cached footers, index blocks and filter blocks.
     pub cached_index_bytes: usize,
-    pub cached_block_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -239,7 +237,6 @@ impl LsmStore {
         LsmStats {
             applied,
             memtable_bytes: stats.content_bytes,
-            memtable_versions: stats.digest.count,
             flush_pending: sources.frozen.is_some(),
             frozen_bytes: sources.frozen.as_ref().map_or(0, |frozen| frozen.memtable.stats().content_bytes),
             levels: levels.len(),
@@ -247,7 +244,6 @@ impl LsmStore {
             run_bytes: levels.iter().map(|level| level.bytes).sum(),
             run_entries: levels.iter().map(|level| level.entries).sum(),
             cached_index_bytes: self.shared.context.cached_index_bytes(),
-            cached_block_bytes: self.shared.context.cached_block_bytes(),
         }
     }
 }

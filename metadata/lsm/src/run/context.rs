@@ -58,10 +58,6 @@ impl RunContext {
         self.in_use.lock().keys().copied().collect()
     }
 
-    pub(crate) fn cached_block_bytes(&self) -> usize {
-        self.block_cache.cached_bytes()
-    }
-
     pub(crate) fn cached_index_bytes(&self) -> usize {
         self.index_cache.cached_bytes()
     }

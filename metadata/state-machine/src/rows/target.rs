@@ -36,8 +36,6 @@ pub enum TargetKind {
 }
 
 impl TargetKind {
-    pub const ALL: [Self; 5] = [Self::Webhook, Self::Nats, Self::Kafka, Self::S3, Self::Files];
-
     /// The kinds to which a consumer can send.
     pub const fn of_consumer(is_replication: bool) -> &'static [Self] {
         if is_replication { &[Self::S3] } else { &[Self::Webhook, Self::Nats, Self::Kafka] }
