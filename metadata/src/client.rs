@@ -105,10 +105,15 @@ impl Client {
         span.finish(self.inner.propose(operations).await)
     }
 
+    /// The state machine version that this node has applied. The cluster's may already be higher.
+    pub fn machine_version(&self) -> u8 {
+        self.inner.node.applied.version()
+    }
+
     /// Refuses the operations of an upgrade that is not finalized. A leader with the previous release cannot decode them, and
     /// would reject all proposals that are forwarded in the same request.
     async fn check_version(&self, operations: &[Operation]) -> Result<(), ProposeError> {
-        let active = self.inner.node.applied.version();
+        let active = self.machine_version();
         if active >= STATE_MACHINE_VERSION || matches!(operations, [Operation::UpgradeStateMachine { .. }]) {
             return Ok(());
         }

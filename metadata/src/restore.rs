@@ -13,12 +13,12 @@ mod time;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use cairn_core::{LogIndex, WallTime};
+use cairn_core::{LogIndex, WallTime, legacy_text};
 use cairn_lsm::{CompactionPolicy, LsmError, LsmOptions, LsmStore, RunSet};
 use cairn_oplog::{OpLog, OpLogError};
-use cairn_state_machine::batch::RequestId;
+use cairn_state_machine::batch::{RELEASE_0_3_VERSION, RequestId};
 use cairn_state_machine::operation::RecoveryStart;
-use cairn_state_machine::rows::backup::LogPoint;
+use cairn_state_machine::rows::backup::{BACKUP_TEXT_BYTES_MAX, LogPoint};
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Batch, Operation, Outcome, Proposal, Row, RowError, RowSource, Table};
@@ -269,10 +269,19 @@ impl Restored {
 
     /// Begins the new generation, and writes its first checkpoint to `log`, which must be new. The node then starts from that log
     /// as the only voter. `source` tells operators where the metadata came from.
-    pub async fn begin_generation(mut self, log: &OpLog, source: String, now: WallTime) -> Result<(), RestoreError> {
+    pub async fn begin_generation(
+        mut self,
+        log: &OpLog,
+        source: String,
+        is_drill: bool,
+        now: WallTime,
+    ) -> Result<(), RestoreError> {
+        let drill = (self.applied.version() >= RELEASE_0_3_VERSION).then_some(is_drill);
+        let mut source = if drill.is_some() { source } else { legacy_text::write_recovery_source(source, is_drill) };
+        source.truncate(source.floor_char_boundary(BACKUP_TEXT_BYTES_MAX));
         let (generation, node, before) = (self.config.voter, self.config.node, self.applied.state());
         let mut operations =
-            vec![Operation::BeginRecovery(RecoveryStart { node, recovered: self.point(), source, began: now })];
+            vec![Operation::BeginRecovery(RecoveryStart { node, recovered: self.point(), source, began: now, drill })];
         SessionRow::scan(&self.rows(), &[Table::Session as u8], |id, row| {
             operations.push(Operation::EndSession { id, last_renewal: Some(row.renewed) });
             ControlFlow::Continue(())

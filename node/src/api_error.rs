@@ -81,8 +81,10 @@ impl From<UpgradeError> for AdminError {
 impl From<IdentityError> for AdminError {
     fn from(error: IdentityError) -> Self {
         use IdentityError as E;
-        if matches!(error, E::Denied(_) | E::Credential(_)) {
-            cairn_gateway::note_denial(&error);
+        match &error {
+            E::Denied(denial) => cairn_gateway::note_policy_denial(denial),
+            E::Credential(_) => cairn_gateway::note_denial(&error),
+            _ => {}
         }
         let code = match &error {
             E::Denied(denial) if !denial.disclose => {

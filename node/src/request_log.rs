@@ -29,6 +29,8 @@ pub(crate) fn to_api(record: &RequestRecord) -> TraceRecord {
         resource: record.resource.clone(),
         error_code: record.error_code.clone(),
         reason: record.reason.clone(),
+        denied_action: record.denied_action.clone(),
+        denied_resource: record.denied_resource.clone(),
         duration_micros: record.duration.as_micros() as u64,
         received_bytes: record.received_bytes,
         sent_bytes: record.sent_bytes,

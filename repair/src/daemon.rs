@@ -41,10 +41,10 @@ use crate::scan::damage::DamageSet;
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::scan::faults::FaultQueue;
 use crate::scan::reshapes::ReshapeCursor;
-use crate::scan::{self, ScanInput};
-use crate::status::StatusTracker;
+use crate::scan::{self, ScanInput, ScanResult};
 use crate::status::health::count::count_after_scans;
-use crate::status::jobs::{PAUSED, RepairJobKind};
+use crate::status::jobs::RepairJobKind;
+use crate::status::{Redundancy, StatusTracker};
 use crate::stream::RepairStream;
 use crate::supervise::{LivenessMap, Supervisor};
 use crate::throttle::peers::{self, RepairPeers};
@@ -89,39 +89,13 @@ impl RepairDaemon {
         let runner = cairn_metadata_jobs::runner(&deps.jobs, &deps.client);
         let stop = runner.stop_token();
         let wake = deps.status.scan_requests.clone();
-        let RepairDeps { client, drives, pool, faults, clock, status, limiter, .. } = &deps;
-        let reader = StripeReader::new(drives.clone(), pool.clone(), faults.clone()).uncached();
-        let stripes = StripePlacer::new(client.clone(), drives.clone(), pool.clone(), reader, clock.clone());
-        let stripes = Arc::new(stripes);
-        let rewriter =
-            Rewriter::new(stripes.clone(), deps.worker.clone(), deps.peers.clone(), faults.clone(), status.clone());
-        let context = RewriteContext {
-            rewriter: Arc::new(rewriter),
-            precedence: Arc::default(),
-            stop: stop.clone(),
-            stripes: stripes.clone(),
-            status: status.clone(),
-            limiter: deps.limiter.clone(),
-            clock: clock.clone(),
-            config: config.clone(),
-        };
-        let started = clock.elapsed();
+        let context = rewrite_context(&deps, &config, stop.clone());
+        let stripes = &context.stripes;
+        let started = deps.clock.elapsed();
         runner.spawn(catalog::PACKING, &context, packing::Packing);
         runner.spawn(catalog::PROFILE_CHANGE, &context, ProfileChanges::job);
         runner.spawn(catalog::COMPACTION, &context, move |context| Compaction::new(context, started));
-        let supervisor = Supervisor {
-            cx: runner.register(catalog::DRIVE_SUPERVISION),
-            client: deps.client.clone(),
-            drives: deps.drives.clone(),
-            observed: deps.liveness.clone(),
-            peers: deps.peers.clone(),
-            clock: deps.clock.clone(),
-            status: deps.status.clone(),
-            config: config.clone(),
-            wake: wake.clone(),
-            stop: stop.clone(),
-        };
-        runner.supervise(supervisor.cx.clone(), supervisor, Supervisor::run);
+        start_supervisor(&runner, &deps, &config, wake.clone());
         let wake_stream = Arc::new(Notify::new());
         let stream = RepairStream {
             cx: runner.register(catalog::REBUILD),
@@ -137,10 +111,10 @@ impl RepairDaemon {
         start_helpers(&runner, &deps, &config, [wake.clone(), wake_stream.clone()]);
         let gc = GcWorker {
             cx: runner.register(catalog::GARBAGE_COLLECTION),
-            client: client.clone(),
+            client: deps.client.clone(),
             drives: deps.drives.clone(),
-            status: status.clone(),
-            limiter: limiter.clone(),
+            status: deps.status.clone(),
+            limiter: deps.limiter.clone(),
             clock: deps.clock.clone(),
             config: config.clone(),
             removes_lost_drives: deps.liveness.is_none(),
@@ -193,6 +167,40 @@ impl RepairDaemon {
         self.runner.stop().await;
         self.context.stripes.client.clone().close().await;
     }
+}
+
+fn rewrite_context(deps: &RepairDeps, config: &RepairConfig, stop: CancellationToken) -> RewriteContext {
+    let RepairDeps { client, drives, pool, faults, clock, status, limiter, .. } = deps;
+    let reader = StripeReader::new(drives.clone(), pool.clone(), faults.clone()).uncached();
+    let stripes = Arc::new(StripePlacer::new(client.clone(), drives.clone(), pool.clone(), reader, clock.clone()));
+    let rewriter =
+        Rewriter::new(stripes.clone(), deps.worker.clone(), deps.peers.clone(), faults.clone(), status.clone());
+    RewriteContext {
+        rewriter: Arc::new(rewriter),
+        precedence: Arc::default(),
+        stop,
+        stripes,
+        status: status.clone(),
+        limiter: limiter.clone(),
+        clock: clock.clone(),
+        config: config.clone(),
+    }
+}
+
+fn start_supervisor(runner: &Runner, deps: &RepairDeps, config: &RepairConfig, wake: Arc<Notify>) {
+    let supervisor = Supervisor {
+        cx: runner.register(catalog::DRIVE_SUPERVISION),
+        client: deps.client.clone(),
+        drives: deps.drives.clone(),
+        observed: deps.liveness.clone(),
+        peers: deps.peers.clone(),
+        clock: deps.clock.clone(),
+        status: deps.status.clone(),
+        config: config.clone(),
+        wake,
+        stop: runner.stop_token(),
+    };
+    runner.supervise(supervisor.cx.clone(), supervisor, Supervisor::run);
 }
 
 /// Starts the tasks that watch the settings, the clients' latency and the degraded objects.
@@ -344,32 +352,12 @@ impl MainLoop {
         let Some(mut scan) = scan.transpose()? else { return Ok(Next::Again) };
         let mut redundancy = scan.redundancy.clone();
         (redundancy.as_of_index, redundancy.as_of) = (Some(index), Some(deps.clock.wall()));
-        // This must precede condemning any orphan from this scan's plan.
-        // A recovery has recorded its rollback already.
+        // After a rollback, the orphans of this plan may be acknowledged data, so it must be recorded before any is condemned.
+        // An unfinished recovery has recorded its rollback already.
         if !scan.is_recovering && redundancy.quarantine.detect_rollback(&deps.client).await? {
             return Ok(Next::Again);
         }
-        let chunks = redundancy.quarantine.chunks();
-        if !scan.is_recovering && chunks > 0 && chunks != deps.status.redundancy().quarantine.chunks() {
-            tracing::warn!(
-                chunks,
-                sessions = redundancy.quarantine.sessions.len(),
-                "chunks are quarantined because the metadata may have been rolled back; see `cairn repair quarantine ls`"
-            );
-        }
-        deps.status.publish(redundancy, std::mem::take(&mut scan.unavailable));
-        deps.status.jobs().set_backlog(&scan.backlog);
-        if let Some(reason) = scan.recode_wait_reason.take() {
-            deps.status.jobs().set_wait_reason(RepairJobKind::Recode, reason);
-        }
-        if scan.is_recovering && settings.rebalance.is_some() {
-            deps.status.jobs().set_wait_reason(RepairJobKind::Rebalance, RECOVERING.to_owned());
-        }
-        deps.status.update(|progress| {
-            progress.passes += 1;
-            (progress.planned, progress.reshapes_planned) = (scan.rebuildable, scan.plan.reshapes.len() as u64);
-        });
-        self.wake_stream.notify_one();
+        self.publish(&mut scan, redundancy, rebalances);
         let truncated = scan.plan.orphans.len() == PLAN_ORPHANS_MAX;
         let balanced = scan.redundancy.drives_unlisted == 0 && scan.is_balanced();
         let unlisted = scan.redundancy.drives_unlisted;
@@ -391,9 +379,35 @@ impl MainLoop {
         })
     }
 
+    /// Publishes the findings of a scan to the status and to the repair stream.
+    fn publish(&self, scan: &mut ScanResult, redundancy: Redundancy, rebalances: bool) {
+        let status = &self.deps.status;
+        let chunks = redundancy.quarantine.chunks();
+        if !scan.is_recovering && chunks > 0 && chunks != status.redundancy().quarantine.chunks() {
+            tracing::warn!(
+                chunks,
+                sessions = redundancy.quarantine.sessions.len(),
+                "chunks are quarantined because the metadata may have been rolled back; see `cairn repair quarantine ls`"
+            );
+        }
+        status.publish(redundancy, std::mem::take(&mut scan.unavailable));
+        status.jobs().set_backlog(&scan.backlog);
+        if let Some(reason) = scan.recode_wait_reason.take() {
+            status.jobs().set_wait_reason(RepairJobKind::Recode, reason);
+        }
+        if scan.is_recovering && rebalances {
+            status.jobs().set_wait_reason(RepairJobKind::Rebalance, RECOVERING.to_owned());
+        }
+        status.update(|progress| {
+            progress.passes += 1;
+            (progress.planned, progress.reshapes_planned) = (scan.rebuildable, scan.plan.reshapes.len() as u64);
+        });
+        self.wake_stream.notify_one();
+    }
+
     /// Publishes the planned work as paused, without executing it.
     fn pause(&self) -> PassStats {
-        self.deps.status.jobs().block_all(PAUSED);
+        self.deps.status.jobs().pause_all();
         PassStats::default()
     }
 

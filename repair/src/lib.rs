@@ -52,6 +52,6 @@ pub use scan::probe::is_readable;
 pub use scan::reporting::{DamageReporter, ReportingDeps};
 pub use status::health::{Health, Unavailable};
 pub use status::{Redundancy, StatusTracker};
-pub use supervise::{LivenessMap, NodeLiveness, is_out_of_space};
+pub use supervise::{LivenessMap, NodeLiveness};
 pub use throttle::RateLimiter;
 pub use throttle::peers::RepairPeers;

@@ -212,13 +212,7 @@ where
             Some(state) if state.states == states => state,
             // A drive may have been added or have returned, and hold positions of this range.
             slot => {
-                let scanner = |(&drive, row): (&DriveId, &DriveRow)| match DriveScanner::new(row.state) {
-                    DriveScanner::Responding if scanners.contains(&(drive, DriveScanner::Unresponsive)) => {
-                        (drive, DriveScanner::Unresponsive)
-                    }
-                    scanner => (drive, scanner),
-                };
-                (scanners, policy) = (states.iter().map(scanner).collect(), None);
+                (scanners, policy) = (scanners_for(&states, &scanners), None);
                 slot.insert(ScanState::new(rows, states, &input)?)
             }
         };
@@ -242,83 +236,46 @@ where
         // Build this after the first page, when remote drives that have just responded are known to be reachable.
         let policy = match &mut policy {
             Some(policy) => policy,
-            slot => {
-                let accepts_writes = |drive| drives.get(drive).is_ok_and(|store| store.writable().is_ok());
-                let states = without_waived_delays(rows, state.states.clone())?;
-                let policy = GeometryPolicy::new(standard_geometry(rows)?, &states, accepts_writes, now, config);
-                let policy =
-                    policy.with_profiles(query::profiles(rows)?.into_iter().map(|(id, row)| (id, row.geometry)));
-                slot.insert(policy.with_classes(&state.layout, &states).with_detached(drives.detached()))
-            }
+            slot => slot.insert(geometry_policy(rows, state, &input)?),
         };
-        if state.backup.is_none() && result.is_recovering {
-            state.backup = Some(backup::stripes(rows).await?);
-        }
-        let mut remaining = &placed[..];
-        for batch in page.chunks(PAGE) {
-            for (id, row) in batch {
-                let (on, rest) = remaining.split_at(row.positions.len());
-                let lost_before = result.redundancy.stripes_lost;
-                result.evaluate(state, policy, *id, row, on, &contents);
-                if result.redundancy.stripes_lost > lost_before && StripeLiveRow::is_in_backup(rows, *id)? {
-                    result.redundancy.stripes_lost = lost_before;
-                    result.redundancy.stripes_in_backup += 1;
-                    result.redundancy.bytes_in_backup += StripeLiveRow::get(rows, id)?.map_or(0, |live| live.bytes);
-                } else if result.redundancy.stripes_lost > lost_before && state.is_backup_stripe(rows, *id).await? {
-                    result.redundancy.stripes_lost = lost_before;
-                    result.redundancy.backup_stripes_lost += 1;
-                }
-                remaining = rest;
-            }
-            // There may be millions of stripes, so let other tasks run.
-            tokio::task::yield_now().await;
-        }
+        result.evaluate_page(rows, state, policy, &page, &placed, &contents).await?;
         result.record_orphans(&scanners, contents);
         if until.is_none() {
             break view;
         }
         after = last;
     };
-    let rows = &view;
-    result.unavailable.lost_pack_bytes = CopyLedgerRow::read(rows)?.totals.lost_bytes;
-    let redundancy = &mut result.redundancy;
-    redundancy.drives_unlisted =
-        scanners.iter().filter(|(_, scanner)| *scanner == DriveScanner::Unresponsive).count() as u64;
-    redundancy.quarantine.incomplete |= redundancy.drives_unlisted > 0 || garbage.is_partial();
-    result.plan.sort();
-    let any_due = !result.plan.reshapes.is_empty();
-    if result.is_recovering {
-        result.plan.orphans.clear();
-    }
     let (policy, state) = policy.zip(known).expect("at least one range was scanned");
-    let ScanState { states, layout, rebalances, .. } = state;
-    let headroom = headroom(rows, drives, policy.usable().iter().copied())?;
-    let is_unaffected = |profile: &ProfileId| {
-        let responding = scanners.iter().filter(|(_, it)| *it == DriveScanner::Responding).map(|(drive, _)| *drive);
-        let (_, selected) = layout.select(*profile, responding.filter(|it| policy.usable().contains(it)).collect(), 0);
-        selected.count() >= layout.geometry(*profile).positions()
-            && is_sufficient(&layout, *profile, None, states.keys().copied(), &selected)
-    };
-    let profiles = query::profiles(rows)?.into_iter().map(|(profile, _)| profile);
-    let unaffected = (result.redundancy.drives_unlisted > 0).then(|| profiles.filter(is_unaffected).collect());
-    let margins = std::mem::take(&mut result.reshape_margins);
-    let is_recovering = result.is_recovering;
-    let cursor =
-        ReshapeCursor { policy, layout, rebalances, is_recovering, unaffected, margins, after: None, left: Vec::new() };
-    let has_more = result.plan.reshapes.len() == PLAN_RESHAPES_MAX;
-    result.plan.reshapes.retain(|reshape| cursor.admits(reshape));
-    result.more_reshapes = has_more.then(|| Box::new(cursor));
-    load_live_sizes(rows, &mut result.plan.reshapes).await?;
-    let left = space::limit(&mut result.plan, &headroom);
-    result.redundancy.stripes_needing_a_drive += left.iter().filter(|reshape| reshape.is_degraded()).count() as u64;
-    result.recode_wait_reason = match (any_due, result.plan.reshapes.is_empty()) {
-        (false, _) => result.plan.reshape_due.map(recode_delay),
-        (true, false) => None,
-        (true, true) if result.is_recovering => Some(RECOVERING.to_owned()),
-        (true, true) if left.is_empty() => Some("a drive is not responding".to_owned()),
-        (true, true) => Some(space::wait_reason(&left, &headroom)),
-    };
+    result.redundancy.quarantine.incomplete |= garbage.is_partial();
+    result.finish(&view, drives, &scanners, policy, state).await?;
     Ok(result)
+}
+
+/// A scanner for each drive. One that has not responded to an earlier range of this scan is not asked again.
+fn scanners_for(
+    states: &BTreeMap<DriveId, DriveRow>,
+    before: &[(DriveId, DriveScanner)],
+) -> Vec<(DriveId, DriveScanner)> {
+    let scanner = |(&drive, row): (&DriveId, &DriveRow)| match DriveScanner::new(row.state) {
+        DriveScanner::Responding if before.contains(&(drive, DriveScanner::Unresponsive)) => {
+            (drive, DriveScanner::Unresponsive)
+        }
+        scanner => (drive, scanner),
+    };
+    states.iter().map(scanner).collect()
+}
+
+fn geometry_policy(
+    rows: &impl RowSource,
+    state: &ScanState<'_>,
+    input: &ScanInput<'_>,
+) -> Result<GeometryPolicy, RowError> {
+    let ScanInput { drives, now, config, .. } = *input;
+    let accepts_writes = |drive| drives.get(drive).is_ok_and(|store| store.writable().is_ok());
+    let states = without_waived_delays(rows, state.states.clone())?;
+    let policy = GeometryPolicy::new(standard_geometry(rows)?, &states, accepts_writes, now, config);
+    let policy = policy.with_profiles(query::profiles(rows)?.into_iter().map(|(id, row)| (id, row.geometry)));
+    Ok(policy.with_classes(&state.layout, &states).with_detached(drives.detached()))
 }
 
 /// An operator who requests a scan or a rebalance accepts the drives as they are, so earlier changes count as long past.
@@ -363,6 +320,99 @@ impl ScanResult {
     pub fn is_balanced(&self) -> bool {
         let moving = [RepairJobKind::Rebuild, RepairJobKind::Recode, RepairJobKind::Drain, RepairJobKind::Rebalance];
         moving.iter().all(|&job| self.backlog.of(job).chunks == 0)
+    }
+
+    /// Evaluates the stripes of one range. `placed` has the number of the drive of each of their positions.
+    async fn evaluate_page(
+        &mut self,
+        rows: &(impl RowSource + Sync),
+        state: &mut ScanState<'_>,
+        policy: &GeometryPolicy,
+        page: &[(StripeId, StripeRow)],
+        placed: &[usize],
+        contents: &[RangeContents],
+    ) -> Result<(), RowError> {
+        if state.backup.is_none() && self.is_recovering {
+            state.backup = Some(backup::stripes(rows).await?);
+        }
+        let mut remaining = placed;
+        for batch in page.chunks(PAGE) {
+            for (id, row) in batch {
+                let (on, rest) = remaining.split_at(row.positions.len());
+                let lost_before = self.redundancy.stripes_lost;
+                self.evaluate(state, policy, *id, row, on, contents);
+                if self.redundancy.stripes_lost > lost_before && StripeLiveRow::is_in_backup(rows, *id)? {
+                    self.redundancy.stripes_lost = lost_before;
+                    self.redundancy.stripes_in_backup += 1;
+                    self.redundancy.bytes_in_backup += StripeLiveRow::get(rows, id)?.map_or(0, |live| live.bytes);
+                } else if self.redundancy.stripes_lost > lost_before && state.is_backup_stripe(rows, *id).await? {
+                    self.redundancy.stripes_lost = lost_before;
+                    self.redundancy.backup_stripes_lost += 1;
+                }
+                remaining = rest;
+            }
+            // There may be millions of stripes, so let other tasks run.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// After the last range, limits the plan to what may run now and fits on the drives.
+    async fn finish(
+        &mut self,
+        rows: &(impl RowSource + Sync),
+        drives: &Drives,
+        scanners: &[(DriveId, DriveScanner)],
+        policy: GeometryPolicy,
+        state: ScanState<'_>,
+    ) -> Result<(), RepairError> {
+        self.unavailable.lost_pack_bytes = CopyLedgerRow::read(rows)?.totals.lost_bytes;
+        let redundancy = &mut self.redundancy;
+        redundancy.drives_unlisted =
+            scanners.iter().filter(|(_, scanner)| *scanner == DriveScanner::Unresponsive).count() as u64;
+        redundancy.quarantine.incomplete |= redundancy.drives_unlisted > 0;
+        self.plan.sort();
+        let any_due = !self.plan.reshapes.is_empty();
+        if self.is_recovering {
+            self.plan.orphans.clear();
+        }
+        let ScanState { states, layout, rebalances, .. } = state;
+        let headroom = headroom(rows, drives, policy.usable().iter().copied())?;
+        let is_unaffected = |profile: &ProfileId| {
+            let responding = scanners.iter().filter(|(_, it)| *it == DriveScanner::Responding).map(|(drive, _)| *drive);
+            let (_, selected) =
+                layout.select(*profile, responding.filter(|it| policy.usable().contains(it)).collect(), 0);
+            selected.count() >= layout.geometry(*profile).positions()
+                && is_sufficient(&layout, *profile, None, states.keys().copied(), &selected)
+        };
+        let profiles = query::profiles(rows)?.into_iter().map(|(profile, _)| profile);
+        let unaffected = (self.redundancy.drives_unlisted > 0).then(|| profiles.filter(is_unaffected).collect());
+        let margins = std::mem::take(&mut self.reshape_margins);
+        let is_recovering = self.is_recovering;
+        let cursor = ReshapeCursor {
+            policy,
+            layout,
+            rebalances,
+            is_recovering,
+            unaffected,
+            margins,
+            after: None,
+            left: Vec::new(),
+        };
+        let has_more = self.plan.reshapes.len() == PLAN_RESHAPES_MAX;
+        self.plan.reshapes.retain(|reshape| cursor.admits(reshape));
+        self.more_reshapes = has_more.then(|| Box::new(cursor));
+        load_live_sizes(rows, &mut self.plan.reshapes).await?;
+        let left = space::limit(&mut self.plan, &headroom);
+        self.redundancy.stripes_needing_a_drive += left.iter().filter(|reshape| reshape.is_degraded()).count() as u64;
+        self.recode_wait_reason = match (any_due, self.plan.reshapes.is_empty()) {
+            (false, _) => self.plan.reshape_due.map(recode_delay),
+            (true, false) => None,
+            (true, true) if self.is_recovering => Some(RECOVERING.to_owned()),
+            (true, true) if left.is_empty() => Some("a drive is not responding".to_owned()),
+            (true, true) => Some(space::wait_reason(&left, &headroom)),
+        };
+        Ok(())
     }
 
     /// Evaluates a stripe whose positions are on the drives numbered `on`, and plans any work for it.

@@ -40,7 +40,6 @@ use self::rebuild_meter::RebuildMeter;
 use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::lease;
-pub use crate::scan::probe::is_out_of_space;
 use crate::scan::{drive_states, scan_table, standard_geometry, stripes_needing};
 use crate::status::{HealingReport, Redundancy, StatusTracker};
 use crate::throttle::peers::RepairPeers;
@@ -438,11 +437,7 @@ impl Supervisor {
         rows: &impl RowSource,
         drives: &BTreeMap<DriveId, DriveRow>,
     ) -> Result<Option<BTreeSet<DriveId>>, RepairError> {
-        let works = |drive: &DriveId| {
-            self.drives
-                .get(*drive)
-                .is_ok_and(|store| store.writable().err().is_none_or(|reason| is_out_of_space(&reason)))
-        };
+        let works = |drive: &DriveId| self.drives.get(*drive).is_ok_and(|store| !store.has_failed());
         let used = drives.iter().filter(|(_, row)| matches!(row.state, DriveState::Active | DriveState::Draining));
         let (working, failed): (BTreeSet<DriveId>, BTreeSet<DriveId>) = used.map(|(drive, _)| *drive).partition(works);
         // A drive that was only slow must return as quickly as it was declared lost.

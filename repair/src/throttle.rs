@@ -103,6 +103,10 @@ impl RateLimiter {
         self.state().settings = settings;
     }
 
+    pub(crate) fn is_paused(&self) -> bool {
+        self.state().settings.paused
+    }
+
     /// Waits until `bytes` may be written. Fails if repair is paused or stopping; the work is then planned again.
     pub async fn admit(&self, bytes: u64, urgency: Urgency) -> Result<(), Halted> {
         loop {

@@ -237,7 +237,8 @@ mod tests {
     #[test]
     fn restart_is_discouraged_only_if_a_detached_drive_may_be_needed() {
         let mut status = cluster(&[1, 2, 3]);
-        status.drives[0].problem = Some(cairn_core::chunk_store::DETACHED.to_owned());
+        status.drives[0].problem = Some("it was moved".into());
+        status.drives[0].fault = Some(cairn_core::fault::FaultKind::Detached);
         status.data.stripes_needing_a_drive = 1;
         for margin in [None, Some(0)] {
             set_verdict(&mut status, SafetyLevel::Unprotected, margin);

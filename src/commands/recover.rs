@@ -237,10 +237,10 @@ async fn rebuild<'a>(
     config: &NodeConfig,
     env: &Environment,
     source: impl Fn(PointChoice) -> Source<'a>,
-    mut point: PointChoice,
+    point: PointChoice,
     is_drill: bool,
 ) -> anyhow::Result<()> {
-    let prepared = loop {
+    let prepare = async |point| {
         let options = RecoveryOptions::from_config(config, is_drill).await?;
         let bar = Mutex::new(Progress::new());
         // Scripts read standard output and standard error together.
@@ -249,12 +249,11 @@ async fn rebuild<'a>(
                 bar.lock().message(&step.to_string());
             }
         };
-        let prepared = recovery::prepare(env, options, source(point), &show).await;
-        drop(bar);
-        match prepared {
-            Ok(prepared) => break prepared,
-            Err(error) => point.timeline = Some(args.ask_timeline(error)?),
-        }
+        recovery::prepare(env, options, source(point), &show).await
+    };
+    let prepared = match prepare(point).await {
+        Ok(prepared) => prepared,
+        Err(error) => prepare(PointChoice { timeline: Some(args.ask_timeline(error)?), ..point }).await?,
     };
     let (plan, cluster_path) = (prepared.plan.clone(), config.cluster_file_path());
     let prompt =

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
+use cairn_core::fault::Fault;
 use cairn_core::latency::{Histogram, Latencies};
 use cairn_core::lock::Mutex;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, Clock, DriveId, Entropy};
@@ -276,7 +277,7 @@ impl DriveInner {
 
     /// An index failure makes the drive read-only. The index is rebuilt at the next open.
     fn index_error(&self, error: &IndexError) -> ChunkError {
-        self.faults.record_write_failure(error);
+        self.faults.record_write_failure(Fault::new(error.kind, error.to_string()));
         self.unavailable(error.to_string())
     }
 
@@ -369,7 +370,7 @@ impl ChunkStore for Drive {
         self.inner.histograms.latencies()
     }
 
-    fn writable(&self) -> Result<(), Arc<str>> {
+    fn writable(&self) -> Result<(), Fault> {
         self.inner.write_status()
     }
 
@@ -378,7 +379,7 @@ impl ChunkStore for Drive {
         let space = inner.dir.files().space(&inner.dir.chunks()).unwrap_or_else(|error| {
             // Do not count more errors for a drive that has already failed.
             if inner.write_status().is_ok() {
-                inner.faults.record_fault(None, &error);
+                inner.faults.record_fault(None, io_fault(&error));
             }
             cairn_journal::files::Space { available_bytes: 0, total_bytes: 0 }
         });
@@ -397,6 +398,10 @@ impl ChunkStore for Drive {
             errors: inner.faults.errors(),
         }
     }
+}
+
+fn io_fault(error: &std::io::Error) -> Fault {
+    Fault::new(cairn_journal::files::fault_kind(error), error.to_string())
 }
 
 impl fmt::Debug for Drive {

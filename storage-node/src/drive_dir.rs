@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_core::chunk_store::REPLACED_MARKER;
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, NodeId};
 use cairn_journal::files::capabilities::FsCapabilities;
@@ -91,7 +92,7 @@ pub enum DirState {
         unknown: Vec<String>,
     },
     /// A drive with a corrupt or missing identity, or an outdated copy. It must not be formatted, because its chunks may be intact.
-    Corrupt(String),
+    Corrupt(Fault),
     Newer(u32),
 }
 
@@ -141,7 +142,7 @@ pub enum DirError {
     Corrupt {
         /// The corrupt file, or its directory if the file is missing.
         file: PathBuf,
-        reason: String,
+        reason: Fault,
     },
     #[error("{path} has drive format {found}, but this release supports up to {DRIVE_FORMAT_VERSION}; run a newer release", path = path.display())]
     Newer { path: PathBuf, found: u32 },
@@ -163,6 +164,18 @@ pub enum DirError {
     /// A different drive of this cluster is mounted at the path.
     #[error("{path} holds {found:?}, not {expected:?}", path = path.display())]
     OtherDrive { path: PathBuf, found: DriveId, expected: DriveId },
+}
+
+impl DirError {
+    /// What the error means for a drive that the node starts without.
+    pub fn fault(&self) -> Fault {
+        let kind = match self {
+            Self::Io { source, .. } => cairn_journal::files::fault_kind(source),
+            Self::Corrupt { reason, .. } => reason.kind,
+            _ => FaultKind::Failed,
+        };
+        Fault::with_causes(kind, self)
+    }
 }
 
 fn list(names: &[String]) -> String {
@@ -206,20 +219,22 @@ impl DriveDir {
         let (generations, unknown): (Vec<String>, Vec<String>) =
             names.partition(|name| generation_dirs::parse_name(name).is_some());
         if entries.iter().any(|entry| entry.name == REPLACED_MARKER) {
-            return Ok(DirState::Corrupt(format!(
+            let message = format!(
                 "its files were replaced by a copy while the server was running, so it may lack acknowledged writes. With \
                  the server stopped, put the original back or copy it again. After that, or if the original is gone, run \
                  `rm -f '{}'`",
                 path.join(REPLACED_MARKER).to_string_lossy().replace('\'', r"'\''")
-            )));
+            );
+            return Ok(DirState::Corrupt(Fault::new(FaultKind::OutdatedCopy, message)));
         }
+        let damaged = |message: String| DirState::Corrupt(Fault::new(FaultKind::Damaged, message));
         if entries.iter().any(|entry| entry.name == IDENTITY) {
             let file = path.join(IDENTITY);
             return Ok(match read_small(files, &file, DRIVE_JSON_BYTES_MAX)? {
-                None => DirState::Corrupt(format!("{IDENTITY} is longer than {DRIVE_JSON_BYTES_MAX} bytes")),
+                None => damaged(format!("{IDENTITY} is longer than {DRIVE_JSON_BYTES_MAX} bytes")),
                 Some(bytes) => match DriveIdentity::decode(&bytes) {
                     Ok(identity) => DirState::Drive { identity, unknown },
-                    Err(InvalidIdentity::Corrupt(reason)) => DirState::Corrupt(format!("{IDENTITY}: {reason}")),
+                    Err(InvalidIdentity::Corrupt(reason)) => damaged(format!("{IDENTITY}: {reason}")),
                     Err(InvalidIdentity::Newer { found }) => DirState::Newer(found),
                     Err(InvalidIdentity::Older { found }) => {
                         return Err(DirError::Older { path: path.to_owned(), found });
@@ -236,7 +251,7 @@ impl DriveDir {
             if entries.iter().any(|entry| entry.name == data_dir) {
                 let inside = path.join(data_dir);
                 if !files.list(&inside).map_err(|e| io("list the directory", &inside, e))?.is_empty() {
-                    return Ok(DirState::Corrupt(format!("{data_dir}/ holds data and {IDENTITY} is missing")));
+                    return Ok(damaged(format!("{data_dir}/ holds data and {IDENTITY} is missing")));
                 }
             }
         }
@@ -352,7 +367,8 @@ impl DriveDir {
     /// Reads the member record, or returns the default if the drive has none.
     pub fn member_record(&self) -> Result<MemberRecord, DirError> {
         let file = self.path.join(MEMBER);
-        let corrupt = |reason: String| DirError::Corrupt { file: file.clone(), reason };
+        let corrupt =
+            |reason: String| DirError::Corrupt { file: file.clone(), reason: Fault::new(FaultKind::Damaged, reason) };
         match read_small(&*self.reserve, &file, DRIVE_JSON_BYTES_MAX) {
             Ok(Some(text)) => MemberRecord::decode(&text).map_err(|error| match error {
                 InvalidMemberRecord::Corrupt(reason) => corrupt(reason),

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 
 use cairn_core::DriveId;
-use cairn_core::chunk_store::{DETACHED, REPLACED_MARKER};
+use cairn_core::chunk_store::REPLACED_MARKER;
 use cairn_core::lock::Mutex;
 use cairn_journal::files::reserve::RESERVE_FILE;
 use cairn_journal::files::{Detached, DirEntry, File, FileIdentity, FileSystem, SimulatedDelay, Space};
@@ -165,7 +165,7 @@ impl DriveFiles {
 
     fn detach_for(&self, cause: Cause, path: &Path, seen: &str) {
         let reason: Arc<str> =
-            format!("{DETACHED}{} {seen}, so writes to the drive would be lost at the next start", path.display())
+            format!("detached: {} {seen}, so writes to the drive would be lost at the next start", path.display())
                 .into();
         if self.detached.set(Detachment { reason: reason.clone(), cause }).is_ok() {
             tracing::error!(%reason, "a drive has failed, and repair copies out what is still open; run `cairn doctor` before a restart");

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
+use cairn_core::fault::Fault;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
 use futures::future::BoxFuture;
 
@@ -20,20 +21,15 @@ pub struct FailedDrive {
     drive: DriveId,
     path: PathBuf,
     error: OpenError,
-    reason: Arc<str>,
+    reason: Fault,
 }
 
 impl FailedDrive {
     /// Logs the error.
     pub fn new(drive: DriveId, path: &Path, error: OpenError) -> Self {
-        let mut reason = error.to_string();
-        let mut source = std::error::Error::source(&error);
-        while let Some(cause) = source {
-            reason = format!("{reason}: {cause}");
-            source = cause.source();
-        }
-        tracing::error!(%drive, path = %path.display(), reason, "cannot open drive; continuing without it");
-        Self { drive, path: path.to_owned(), error, reason: Arc::from(reason) }
+        let reason = error.fault();
+        tracing::error!(%drive, path = %path.display(), %reason, "cannot open drive; continuing without it");
+        Self { drive, path: path.to_owned(), error, reason }
     }
 
     pub fn path(&self) -> &Path {
@@ -44,13 +40,13 @@ impl FailedDrive {
         &self.error
     }
 
-    /// The error and its causes as text.
-    pub fn reason(&self) -> &Arc<str> {
+    /// Its message includes the causes of the error.
+    pub fn reason(&self) -> &Fault {
         &self.reason
     }
 
     fn fail<T: Send + 'static>(&self) -> BoxFuture<'_, Result<T, ChunkError>> {
-        let error = ChunkError::Unavailable(self.drive, self.reason.clone());
+        let error = ChunkError::Unavailable(self.drive, self.reason.message.clone());
         Box::pin(std::future::ready(Err(error)))
     }
 }

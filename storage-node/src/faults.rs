@@ -1,9 +1,10 @@
 //! Counts a drive's errors and makes the drive read-only when it can no longer be trusted.
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
+use cairn_core::fault::Fault;
 use cairn_core::lock::Mutex;
 use cairn_core::{ChunkName, DriveId};
 
@@ -19,7 +20,7 @@ pub(crate) struct FaultTracker {
     faults_max: u64,
     /// The reason why the drive is read-only. It is never cleared: after a failed write the device's contents are
     /// unknown until recovery has read them again.
-    read_only: OnceLock<Arc<str>>,
+    read_only: OnceLock<Fault>,
 }
 
 /// Errors other than failed writes.
@@ -41,7 +42,7 @@ impl FaultTracker {
     }
 
     /// Returns the reason if the drive is read-only.
-    pub(crate) fn writable(&self) -> Result<(), Arc<str>> {
+    pub(crate) fn writable(&self) -> Result<(), Fault> {
         self.read_only.get().map_or(Ok(()), |reason| Err(reason.clone()))
     }
 
@@ -51,12 +52,13 @@ impl FaultTracker {
 
     /// Records a failed read or hole punch. A few bad sectors are normal, but many indicate a failing drive, which is
     /// then made read-only.
-    pub(crate) fn record_fault(&self, chunk: Option<ChunkName>, error: &(dyn std::error::Error + 'static)) {
+    pub(crate) fn record_fault(&self, chunk: Option<ChunkName>, fault: Fault) {
         self.errors.fetch_add(1, Ordering::Relaxed);
         let failed = self.count(chunk);
-        tracing::warn!(drive = %self.drive, failed, error, "drive I/O error");
+        tracing::warn!(drive = %self.drive, failed, error = %fault, "drive I/O error");
         if failed >= self.faults_max {
-            self.set_read_only(format!("I/O errors in {failed} locations, most recently: {error}"));
+            let message = format!("I/O errors in {failed} locations, most recently: {fault}");
+            self.set_read_only(Fault::new(fault.kind, message));
         }
     }
 
@@ -89,15 +91,15 @@ impl FaultTracker {
     }
 
     /// Records a failed write, sync or index operation, which makes the drive read-only.
-    pub(crate) fn record_write_failure(&self, error: &(dyn std::error::Error + 'static)) {
+    pub(crate) fn record_write_failure(&self, fault: Fault) {
         self.errors.fetch_add(1, Ordering::Relaxed);
-        self.set_read_only(error.to_string());
+        self.set_read_only(fault);
     }
 
-    fn set_read_only(&self, reason: String) {
+    fn set_read_only(&self, fault: Fault) {
         // Keep the first reason. Later errors are probably its consequences.
-        if self.read_only.set(Arc::from(reason.as_str())).is_ok() {
-            tracing::error!(drive = %self.drive, reason, "the drive is now read-only; check the disk, then restart the node or replace the drive");
+        if self.read_only.set(fault.clone()).is_ok() {
+            tracing::error!(drive = %self.drive, reason = %fault, "the drive is now read-only; check the disk, then restart the node or replace the drive");
         }
     }
 }

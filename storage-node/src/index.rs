@@ -11,6 +11,7 @@ mod sled;
 use core::fmt::Debug;
 
 use cairn_core::ChunkName;
+use cairn_core::fault::FaultKind;
 use cairn_journal::RecordLocation;
 
 pub(crate) use self::generation::{next_generation, open_generation};
@@ -21,6 +22,7 @@ pub use self::sled::SledIndex;
 #[derive(Debug, thiserror::Error)]
 #[error("the chunk index failed: {reason}")]
 pub struct IndexError {
+    pub kind: FaultKind,
     pub reason: String,
 }
 

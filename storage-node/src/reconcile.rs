@@ -8,6 +8,7 @@
 //!
 //! Nothing in an existing index is trusted: missing entries are inserted, and stale ones are revealed by the count.
 
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::Mutex;
 use cairn_core::{ChunkName, DriveId};
 use cairn_journal::files::capabilities::FsCapabilities;
@@ -59,7 +60,7 @@ pub enum OpenError {
     Journal { drive: DriveId, source: Box<JournalError> },
     /// The drive has failed or is not mounted.
     #[error("the directory of drive {drive} cannot be used: {reason}")]
-    Directory { drive: DriveId, reason: String },
+    Directory { drive: DriveId, reason: Fault },
     /// The drive has failed or is not mounted.
     #[error("cannot get the free space of drive {drive}")]
     Space { drive: DriveId, source: std::io::Error },
@@ -70,6 +71,18 @@ pub enum OpenError {
         cairn_core::chunk::CHUNK_HEADER_VERSION
     )]
     Newer { drive: DriveId, found: u8 },
+}
+
+impl OpenError {
+    pub(crate) fn fault(&self) -> Fault {
+        let kind = match self {
+            Self::Journal { source, .. } => source.fault().kind,
+            Self::Directory { reason, .. } => reason.kind,
+            Self::Space { source, .. } => cairn_journal::files::fault_kind(source),
+            Self::Newer { .. } => FaultKind::Failed,
+        };
+        Fault::with_causes(kind, self)
+    }
 }
 
 /// A recovered journal with a matching index.

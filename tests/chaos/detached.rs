@@ -12,6 +12,7 @@ use rand::rngs::StdRng;
 use serde_json::Value;
 
 use crate::metadata_drives::write_until_flushed;
+use crate::standalone::cli_ok;
 use crate::workload::BUCKET;
 use crate::{CAIRN, long};
 
@@ -27,8 +28,12 @@ struct Machine {
 
 impl Machine {
     async fn start(drives: usize) -> (Self, Server) {
+        Self::start_on((1..=drives).map(|number| format!("d{number}"))).await
+    }
+
+    async fn start_on(names: impl Iterator<Item = String>) -> (Self, Server) {
         let home = tempfile::tempdir().unwrap();
-        let drives: Vec<PathBuf> = (1..=drives).map(|number| home.path().join(format!("d{number}"))).collect();
+        let drives: Vec<PathBuf> = names.map(|name| home.path().join(name)).collect();
         let launch = Launch::server(CAIRN, &home.path().join("state"), &drives).env("CAIRN_MEMORY", "512MiB");
         let server = launch.start();
         server.s3().make_bucket(BUCKET).await.ok();
@@ -93,6 +98,30 @@ async fn outdated_copies_of_all_drives_take_no_write_and_are_refused_at_the_next
 
     machine.shell("rm -r d?; cp -a old/d? .");
     machine.verify(&machine.launch.start()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn name_of_a_directory_does_not_change_the_kind_of_its_fault() {
+    let names = ["disk full", "d2", "d3", "d4", "d5"];
+    let (machine, server) = Machine::start_on(names.into_iter().map(str::to_owned)).await;
+    // In the arguments of the server, a colon separates drives.
+    machine.shell("mkdir 'detached: x'");
+    cli_ok(&server, &["drive", "add", machine.home.path().join("detached: x").to_str().unwrap()]);
+    let assert_fault = |server: &Server, name: &str, fault: &str| {
+        let has_fault = |drive: &&Value| drive["path"].as_str().unwrap().ends_with(name) && drive["fault"] == fault;
+        until(server, fault, |status| failed_drives(status).iter().any(has_fault));
+        let (status, _) = server.cli(&["status"]);
+        assert!(status.contains("5 of 6 working"), "{status}");
+        server.cli(&["doctor"]).0
+    };
+    machine.shell("mv 'disk full' away");
+    let report = assert_fault(&server, "disk full", "detached");
+    assert!(report.contains("is detached from its path") && !report.contains("ran out of space"), "{report}");
+
+    let launch = server.kill();
+    machine.shell("mv away 'disk full'; echo garbage > 'detached: x/drive.json'");
+    let report = assert_fault(&launch.start(), "detached: x", "damaged");
+    assert!(report.contains("is damaged. Replace the drive") && !report.contains("from its path"), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -373,6 +373,38 @@ fn bodies_are_read_in_one_place() {
     assert!(wrong.is_empty(), "read bodies with {DOCUMENT}: {wrong:#?}");
 }
 
+/// A message may be reworded, and may quote a path. Errors have types for decisions, and `legacy_text` reads those of 0.2.0.
+#[test]
+fn no_decision_searches_a_message() {
+    // These read the errors of sled, s3s, serde and other servers, which have no types for the cases.
+    let foreign = [
+        "gateway/src/protocol/response.rs",
+        "node/src/config/sources.rs",
+        "node/src/metrics_history/database.rs",
+        "services/events/src/publish/nats.rs",
+        "src/commands/target.rs",
+        "storage-node/src/index/sled.rs",
+    ];
+    // These only decide how a message is printed.
+    let printing = ["gateway/tables/src/store.rs", "src/commands/pasteable.rs"];
+    let mut wrong = Vec::new();
+    for path in files(".rs") {
+        let name = relative(&path);
+        let is_exempt = |part: &&str| name.contains(*part);
+        if ["tests", "benches/", "legacy_text.rs"].iter().chain(&foreign).chain(&printing).any(is_exempt) {
+            continue;
+        }
+        let text = fs::read_to_string(&path).unwrap();
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        for message in ["error", "error.to_string()", "message", "problem", "reason"] {
+            let searches = ["contains", "starts_with", "ends_with", "strip_prefix", "split_once"];
+            let found = searches.iter().map(|search| format!("{message}.{search}(")).filter(|call| code.contains(call));
+            wrong.extend(found.map(|call| format!("{name} has {call}")));
+        }
+    }
+    assert!(wrong.is_empty(), "add a variant or a field to the error instead: {wrong:#?}");
+}
+
 /// ADR 0107: only `HttpClient` with `Reach::Public` checks addresses. Every other way to connect needs a row that names who chose them.
 #[test]
 fn unchecked_outgoing_connections_are_documented() {

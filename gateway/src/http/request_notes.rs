@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_core::lock::Mutex;
 use cairn_core::request::RequestScope;
 use cairn_core::{BucketId, BucketName, LogIndex};
-use cairn_iam::Principal;
+use cairn_iam::{Denial, Principal};
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::logging::BucketLogging;
 
@@ -59,6 +59,8 @@ pub struct Notes {
     pub key_results: Vec<KeyResult>,
     /// The reason of the first denial. DeleteObjects can have one for each key.
     pub denial: Option<String>,
+    /// The action and the resource of that denial, if policies have decided it.
+    pub denied: Option<(String, String)>,
     pub denials: usize,
     /// The body of an error response, which a response to HEAD then loses.
     pub error_document: Option<Bytes>,
@@ -116,7 +118,7 @@ pub fn target(bucket: &str, key: Option<&str>, logged: Option<Arc<LoggedBucket>>
 pub fn forget_decision() {
     note(|notes| {
         (notes.is_resolved, notes.target, notes.logged) = (false, None, None);
-        (notes.acl_required, notes.denial, notes.denials) = (false, None, 0);
+        (notes.acl_required, notes.denial, notes.denied, notes.denials) = (false, None, None, 0);
     });
 }
 
@@ -149,6 +151,16 @@ pub fn denial(reason: &dyn Display) {
         notes.denials += 1;
         notes.denial.get_or_insert_with(|| reason.to_string());
     });
+}
+
+/// Like [`denial`], if policies have decided it.
+pub fn policy_denial(denied: &Denial) {
+    note(|notes| {
+        if notes.denial.is_none() {
+            notes.denied = Some((denied.action.clone(), denied.resource.clone()));
+        }
+    });
+    denial(denied);
 }
 
 pub fn error_document(document: Option<Bytes>) {

@@ -173,8 +173,10 @@ pub fn etag_header(etag: &Etag) -> HeaderValue {
 
 impl From<GatewayError> for S3Error {
     fn from(error: GatewayError) -> Self {
-        if matches!(error, GatewayError::Denied(_) | GatewayError::Credential(_)) {
-            request_notes::denial(&error);
+        match &error {
+            GatewayError::Denied(denial) => request_notes::policy_denial(denial),
+            GatewayError::Credential(_) => request_notes::denial(&error),
+            _ => {}
         }
         let error = match error {
             GatewayError::Object(error) => object_error(error),

@@ -60,6 +60,9 @@ pub struct RequestRecord {
     pub error_code: Option<String>,
     /// Why the request, or a part of it, was denied.
     pub reason: Option<String>,
+    /// If policies have denied it, the action and the resource to which `reason` refers.
+    pub denied_action: Option<String>,
+    pub denied_resource: Option<String>,
     /// Until the last byte of the response was written, or the request was aborted.
     pub duration: Duration,
     pub received_bytes: u64,
@@ -106,6 +109,8 @@ impl RequestRecord {
             &self.resource,
             &self.error_code,
             &self.reason,
+            &self.denied_action,
+            &self.denied_resource,
             &self.user_agent,
         ];
         640 + caller + self.path.len() + texts.into_iter().flatten().map(String::len).sum::<usize>()

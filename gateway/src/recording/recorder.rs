@@ -201,6 +201,8 @@ impl Recording<'_> {
             status,
             error_code,
             reason,
+            denied_action: notes.denied.as_ref().map(|(action, _)| bounded(action, NAME_BYTES_MAX)),
+            denied_resource: notes.denied.as_ref().map(|(_, resource)| bounded(resource, REASON_BYTES_MAX)),
             duration: Duration::ZERO,
             received_bytes: self.monitor.received_bytes(),
             sent_bytes: 0,

@@ -97,7 +97,7 @@ impl QueryRoute {
             Ok(document) => (StatusCode::OK, document),
             Err(error) => {
                 if let Some(denial) = &error.denial {
-                    request_notes::denial(denial);
+                    request_notes::policy_denial(denial);
                 }
                 (StatusCode::from_u16(error.status).expect("the status has three digits"), error.document(service, &id))
             }

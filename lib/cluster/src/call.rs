@@ -72,7 +72,7 @@ pub enum CallError {
     #[error("no address is known for {0}")]
     UnknownAddress(Target),
     #[error("{0} is unreachable: {1}")]
-    Unreachable(Target, Arc<str>),
+    Unreachable(Target, ConnectError),
     /// A recent connection attempt failed. The next one is allowed after the given duration.
     #[error("{0} is unreachable: a recent connection attempt failed")]
     BackingOff(Target, Duration),
@@ -92,12 +92,32 @@ pub enum CallError {
     TimedOut(Target, Duration),
 }
 
-impl CallError {
-    /// Whether the peer closed the connection silently during the handshake, as it does if it has another secret.
-    pub fn is_closed_in_handshake(&self) -> bool {
-        matches!(self, Self::Unreachable(_, reason) if **reason == HandshakeError::Closed.to_string())
-    }
+/// Why no connection to a peer could be used.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ConnectError {
+    /// The peer closed the connection silently during the handshake, as it does if it has another secret.
+    #[error("{}", HandshakeError::Closed)]
+    ClosedInHandshake,
+    /// The peer speaks TLS, but one side did not accept the other, usually because of its certificate.
+    #[error("{0}")]
+    Tls(Arc<str>),
+    #[error("{0}")]
+    Other(Arc<str>),
+}
 
+impl From<std::io::Error> for ConnectError {
+    fn from(error: std::io::Error) -> Self {
+        use rustls::Error::{AlertReceived, InvalidCertificate, NoCertificatesPresented};
+        match error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) {
+            Some(InvalidCertificate(_) | NoCertificatesPresented | AlertReceived(_)) => {
+                Self::Tls(error.to_string().into())
+            }
+            _ => Self::Other(error.to_string().into()),
+        }
+    }
+}
+
+impl CallError {
     /// Whether the peer may have executed the call although no response arrived.
     pub const fn may_have_happened(&self) -> bool {
         matches!(self, Self::ConnectionLost(..) | Self::TimedOut(..))

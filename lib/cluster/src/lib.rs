@@ -43,7 +43,7 @@ mod outbound;
 pub mod server;
 pub mod service;
 
-pub use call::{Call, CallError, CallResponse, Target};
+pub use call::{Call, CallError, CallResponse, ConnectError, Target};
 pub use chunks::{ChunkService, HealthReads, RemoteDrive, refresh_health};
 pub use class::Class;
 pub use client::lane::Lane;

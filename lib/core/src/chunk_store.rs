@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 
 use crate::chunk::{ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, CorruptBlock};
+use crate::fault::{Fault, FaultKind};
 use crate::ids::DriveId;
 use crate::latency::Latencies;
 use crate::lock::ShardedRwLock;
@@ -119,7 +120,7 @@ async fn digest_of_listing<S: ChunkStore + ?Sized>(
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DriveHealth {
     /// `Err` holds the reason why the drive rejects writes.
-    pub writable: Result<(), Arc<str>>,
+    pub writable: Result<(), Fault>,
     pub chunks: u64,
     pub live_bytes: u64,
     /// Space allocated for chunks, live or deleted.
@@ -131,11 +132,7 @@ pub struct DriveHealth {
     pub errors: u64,
 }
 
-/// Begins the reason in [`DriveHealth::writable`] if the drive's path no longer names its files. Other nodes receive only
-/// that text, so this is part of the wire format.
-pub const DETACHED: &str = "detached: ";
-
-/// An empty file in a copy that took the place of a drive while that was in use. The reason why the copy is not opened names it.
+/// An empty file in a copy that took the place of a drive while that was in use.
 pub const REPLACED_MARKER: &str = "replaced-while-in-use";
 
 /// The maximum number of candidates passed to [`ChunkStore::delete_with_neighbors`].
@@ -203,13 +200,18 @@ pub trait ChunkStore: Send + Sync + Debug {
     fn health(&self) -> DriveHealth;
 
     /// The `writable` field of [`Self::health`]. Uses only local state, so it can be called before every write.
-    fn writable(&self) -> Result<(), Arc<str>> {
+    fn writable(&self) -> Result<(), Fault> {
         self.health().writable
     }
 
     /// Whether its chunks will be missing at the next start. Those in open files can be read until then.
     fn is_detached(&self) -> bool {
-        self.writable().is_err_and(|reason| reason.starts_with(DETACHED))
+        self.writable().is_err_and(|fault| fault.kind == FaultKind::Detached)
+    }
+
+    /// Whether it refuses writes for another reason than a lack of space.
+    fn has_failed(&self) -> bool {
+        self.writable().is_err_and(|fault| !fault.is_full())
     }
 
     /// Recent latencies, or empty if the implementation does not measure them.

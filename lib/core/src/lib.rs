@@ -9,6 +9,7 @@
 //! - [`ring`]: placement of chunks on drives
 //! - [`chunk`]: chunk headers and block checksums
 //! - [`chunk_store`], [`capacity`]: the interface to a local or remote drive, and its fullness
+//! - [`fault`], [`legacy_text`]: why a drive cannot be used; the messages that release 0.2.0 uses as types
 //! - `cipher`, [`frames`]: encryption at rest; the layout of a compressed extent
 //! - [`clock`], [`entropy`]: the interfaces to time and randomness
 //! - [`watch`]: a deterministic watch channel
@@ -32,11 +33,13 @@ mod cipher;
 pub mod clock;
 mod debug;
 pub mod entropy;
+pub mod fault;
 pub mod frames;
 pub mod geometry;
 pub mod idle;
 mod ids;
 pub mod latency;
+pub mod legacy_text;
 pub mod lock;
 pub mod names;
 pub mod request;

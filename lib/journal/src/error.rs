@@ -2,7 +2,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+
+use cairn_core::fault::{Fault, FaultKind};
 
 use crate::format::Newer;
 use crate::location::RecordLocation;
@@ -18,7 +19,7 @@ pub enum JournalError {
     Io { operation: &'static str, path: PathBuf, source: io::Error },
     /// An earlier write or sync failed. Writes are rejected until the journal is reopened; reads still work.
     #[error("the journal rejects writes after an earlier I/O error: {0}")]
-    Poisoned(Arc<str>),
+    Poisoned(Fault),
     /// A new segment would leave less free space than the reserve. Nothing was written. Appends succeed again when
     /// space is freed.
     #[error("{}: disk full: {available_bytes} bytes are available, {required_bytes} are required", path.display())]
@@ -65,11 +66,38 @@ impl JournalError {
         matches!(self, Self::Io { source, .. } if cairn_platform::device::is_media_error(source))
     }
 
+    /// What the error means for the drive.
+    pub fn fault(&self) -> Fault {
+        let kind = match self {
+            Self::Io { source, .. } => crate::files::fault_kind(source),
+            Self::Poisoned(cause) => cause.kind,
+            Self::Full { .. } => FaultKind::Full,
+            Self::Damaged { .. } => FaultKind::Damaged,
+            _ => FaultKind::Failed,
+        };
+        Fault::new(kind, self.to_string())
+    }
+
     pub(crate) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
         Self::Io { operation, path: path.to_owned(), source }
     }
 
     pub(crate) fn newer(path: &Path, Newer { found, known }: Newer) -> Self {
         Self::Newer { path: path.to_owned(), found, known }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lack_of_space_is_distinguished_from_other_errors() {
+        let path = Path::new("/srv/disk full");
+        assert!(JournalError::Full { path: "log".into(), available_bytes: 0, required_bytes: 1 }.fault().is_full());
+        let failed = |kind: io::ErrorKind| JournalError::io("write", path, kind.into()).fault();
+        assert!(failed(io::ErrorKind::StorageFull).is_full() && failed(io::ErrorKind::QuotaExceeded).is_full());
+        assert!(JournalError::Poisoned(failed(io::ErrorKind::StorageFull)).fault().is_full());
+        assert_eq!(failed(io::ErrorKind::Other).kind, FaultKind::Failed);
     }
 }

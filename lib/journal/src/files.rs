@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::Buffers;
+use cairn_core::fault::FaultKind;
 pub use cairn_platform::file_identity::FileIdentity;
 
 mod aligned;
@@ -28,6 +29,15 @@ pub mod timeout;
 /// Whether an error means that the filesystem, or a quota on it, has no space.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// What an I/O error means for its drive.
+pub fn fault_kind(error: &io::Error) -> FaultKind {
+    match error.kind() {
+        _ if is_full(error) => FaultKind::Full,
+        io::ErrorKind::InvalidData => FaultKind::Damaged,
+        _ => FaultKind::Failed,
+    }
 }
 
 /// The cause of an I/O error on a drive whose paths no longer name its files.

@@ -14,6 +14,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use cairn_core::MonotonicTime;
+use cairn_core::fault::Fault;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
 
@@ -56,7 +57,7 @@ struct Inner {
     permits: Arc<Semaphore>,
     capacity_blocks: u32,
     record_bytes_max: u64,
-    poisoned: Arc<OnceLock<Arc<str>>>,
+    poisoned: Arc<OnceLock<Fault>>,
     busy: Arc<Busy>,
 }
 
@@ -208,7 +209,7 @@ impl JournalHandle {
     }
 
     /// The reason why writes are rejected, if the journal is poisoned.
-    pub fn poisoned(&self) -> Option<Arc<str>> {
+    pub fn poisoned(&self) -> Option<Fault> {
         self.inner.poisoned.get().cloned()
     }
 

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
+use cairn_core::fault::Fault;
+
 use crate::error::JournalError;
 use crate::files::FileSystem;
 use crate::location::RecordLocation;
@@ -124,7 +126,7 @@ impl Journal {
     }
 
     /// The reason why writes are rejected, if the journal is poisoned.
-    pub fn poisoned(&self) -> Option<&Arc<str>> {
+    pub fn poisoned(&self) -> Option<&Fault> {
         self.writer.poisoned()
     }
 

@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::Clock;
+use cairn_core::fault::Fault;
 
 use crate::error::JournalError;
 use crate::files::{File, is_full};
@@ -143,7 +144,7 @@ pub(crate) struct Writer {
     pub unreadable: BTreeSet<u32>,
     batch_finder: BatchFinder,
     index: Option<IndexFile>,
-    poisoned: Option<Arc<str>>,
+    poisoned: Option<Fault>,
 }
 
 impl Writer {
@@ -179,7 +180,7 @@ impl Writer {
         self.options.record_bytes_max()
     }
 
-    pub fn poisoned(&self) -> Option<&Arc<str>> {
+    pub fn poisoned(&self) -> Option<&Fault> {
         self.poisoned.as_ref()
     }
 
@@ -639,7 +640,7 @@ impl Writer {
     fn poison<T>(&mut self, operation: &'static str, path: PathBuf, source: io::Error) -> Result<T, JournalError> {
         let error = JournalError::io(operation, &path, source);
         tracing::error!(%error, "journal I/O failed; it rejects writes until it is reopened. Check the drive");
-        self.poisoned = Some(Arc::from(error.to_string()));
+        self.poisoned = Some(error.fault());
         Err(error)
     }
 }

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use cairn_core::fault::Fault;
 use cairn_core::{ClusterId, DriveId, Geometry};
 use cairn_journal::files::FileSystem;
 use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity, Formation};
@@ -34,7 +35,7 @@ pub enum DevLayoutError {
     #[error("{first} and {second} hold the same drive: one of them is a copy; move it away")]
     Duplicate { first: PathBuf, second: PathBuf },
     #[error("{path} is damaged: {reason}. Move the directory away, and the next start replaces the drive")]
-    Damaged { path: PathBuf, reason: String },
+    Damaged { path: PathBuf, reason: Fault },
     /// More drives are missing than the data survives.
     #[error(
         "{} of {total} drives are missing, but at most {tolerated} may be: {}. Restore them; nothing was changed",
@@ -73,7 +74,7 @@ pub struct Plan {
     pub added: Vec<(PathBuf, DriveIdentity)>,
     pub to_format: Vec<u16>,
     /// The numbers of the unreadable drives, with their errors. Together with `to_format` there are at most m.
-    pub failing: Vec<(u16, String)>,
+    pub failing: Vec<(u16, Fault)>,
     /// Whether the cluster exists. If so, an empty log means that it was lost.
     pub bootstrapped: bool,
 }
@@ -155,7 +156,7 @@ pub fn plan_with_added(
         }
     }
     let present = present.into_iter().filter_map(|number| Some((number, *drives.get(&number)?))).collect();
-    let failing = failing.into_iter().map(|(number, error)| (number, error_chain(&error))).collect();
+    let failing = failing.into_iter().map(|(number, error)| (number, error.fault())).collect();
     Ok(Plan { total, present, added, to_format: missing, failing, bootstrapped })
 }
 
@@ -253,7 +254,11 @@ mod tests {
         fail(dir.path(), 2);
         let found = plan(&RealFs, dir.path(), None).unwrap();
         assert_eq!((numbers(&found), found.to_format), (vec![1, 3, 4, 6], vec![5]));
-        assert!(matches!(&found.failing[..], [(2, reason)] if reason.contains("drive-2")), "{:?}", found.failing);
+        assert!(
+            matches!(&found.failing[..], [(2, reason)] if reason.message.contains("drive-2")),
+            "{:?}",
+            found.failing
+        );
         fail(dir.path(), 6);
         let message = plan(&RealFs, dir.path(), None).unwrap_err().to_string();
         assert!(message.contains("drive-2"), "three unavailable drives exceed m = 2: {message}");

@@ -15,10 +15,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cairn_core::DriveId;
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_journal::files::FileSystem;
 use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation};
-
-use crate::drives::dev_layout::error_chain;
 
 /// The directories do not allow a start. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +67,7 @@ pub struct Discovery {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SkippedDir {
     pub path: PathBuf,
-    pub reason: String,
+    pub reason: Fault,
     /// Whether it returned an I/O error or is damaged, in which case it may hold any of the drives.
     pub io_error: bool,
 }
@@ -80,25 +79,26 @@ pub fn discover(files: &dyn FileSystem, paths: &[PathBuf], form: bool) -> Result
         Discovery { present: Vec::new(), to_format: Vec::new(), skipped: Vec::new(), bootstrapped: false };
     let mut damaged = None;
     for path in paths {
-        let skipped = |reason: &str, io_error| SkippedDir { path: path.clone(), reason: reason.to_owned(), io_error };
+        let skipped = |reason, io_error| SkippedDir { path: path.clone(), reason, io_error };
+        let missing = |message: &str| skipped(Fault::new(FaultKind::Missing, message), false);
         match DriveDir::inspect(files, path) {
             Ok(DirState::Drive { identity, .. }) if identity.class == DriveClass::Metadata => {
                 return Err(DirError::MetadataDrive(path.clone()).into());
             }
             Ok(DirState::Drive { identity, .. }) => discovery.present.push((path.clone(), identity)),
             Ok(DirState::Missing | DirState::Empty) if form => discovery.to_format.push(path.clone()),
-            Ok(DirState::Missing) => discovery.skipped.push(skipped("does not exist", false)),
-            Ok(DirState::Empty) => discovery.skipped.push(skipped("is empty", false)),
+            Ok(DirState::Missing) => discovery.skipped.push(missing("does not exist")),
+            Ok(DirState::Empty) => discovery.skipped.push(missing("is empty")),
             Ok(DirState::Foreign(names)) => return Err(DirError::Foreign { path: path.clone(), names }.into()),
             Ok(DirState::Corrupt(detail)) => {
-                discovery.skipped.push(skipped(&format!("is damaged: {detail}"), true));
+                discovery.skipped.push(skipped(Fault::new(detail.kind, format!("is damaged: {detail}")), true));
                 damaged.get_or_insert(DirError::Corrupt { file: path.clone(), reason: detail });
             }
             Ok(DirState::Newer(version)) => {
                 return Err(DirError::Newer { path: path.clone(), found: version }.into());
             }
             Err(error @ DirError::Io { .. }) if !form => {
-                discovery.skipped.push(skipped(&error_chain(&error), true));
+                discovery.skipped.push(skipped(error.fault(), true));
                 damaged.get_or_insert(error);
             }
             Err(error) => return Err(error.into()),
@@ -197,7 +197,7 @@ mod tests {
         assert!(discovery.bootstrapped && discovery.to_format.is_empty());
         let ids: Vec<u64> = discovery.present.iter().map(|(_, identity)| identity.drive.0).collect();
         assert_eq!(ids, [3, 2, 1]);
-        let reason: Vec<&str> = discovery.skipped.iter().map(|skipped| &*skipped.reason).collect();
+        let reason: Vec<&str> = discovery.skipped.iter().map(|skipped| &*skipped.reason.message).collect();
         assert_eq!(reason, ["is empty", "does not exist"]);
         assert!(!paths[1].exists(), "inspection must not create directories");
     }

@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use cairn_admin_api::api::metadata::MetadataDrive;
 use cairn_admin_api::format::counted;
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::idle::IdleTracker;
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::task::essential;
-use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex, NodeId};
+use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex, NodeId, legacy_text};
 use cairn_journal::WriterMode;
 use cairn_metadata::MetadataNode;
 use cairn_repair::scan::damage::{DamageRecord, DamageSet};
@@ -112,7 +113,10 @@ impl LocalDrives {
         }
         for MissingDrive { drive, label, is_needed } in missing {
             if *is_needed { &mut failed } else { &mut unneeded }.push(format!("{label} (drive {drive}) is missing"));
-            let reason = locked.reason_at(label).unwrap_or("the drive is missing").to_owned();
+            let reason = locked
+                .reason_at(label)
+                .cloned()
+                .unwrap_or_else(|| Fault::new(FaultKind::Missing, "the drive is missing"));
             let error = OpenError::Directory { drive: *drive, reason };
             placeholders.push(Arc::new(FailedDrive::new(*drive, Path::new(label), error)));
         }
@@ -178,16 +182,17 @@ impl LocalDrives {
 
     /// Needs no I/O. `metadata` is this node's member, if it has one.
     pub fn report(&self, metadata: Option<&MetadataNode>) -> StorageReport {
-        let problem = |store: &dyn ChunkStore| Some((store.drive(), store.writable().err()?.to_string()));
-        let mut problems: BTreeMap<_, _> = self.failed.iter().filter_map(|drive| problem(&**drive)).collect();
-        problems.extend(self.entries().iter().filter_map(|entry| problem(&*entry.published)));
+        let fault = |store: &dyn ChunkStore| Some((store.drive(), store.writable().err()?));
+        let mut faults: BTreeMap<_, _> = self.failed.iter().filter_map(|drive| fault(&**drive)).collect();
+        faults.extend(self.entries().iter().filter_map(|entry| fault(&*entry.published)));
         for (drive, waited) in metadata.into_iter().flat_map(hung_log_writes) {
             if self.entries().iter().any(|entry| entry.drive.drive() == drive) {
-                problems.entry(drive).or_insert_with(|| format!("a write has hung for {} s", waited.as_secs()));
+                let message = format!("a write has hung for {} s", waited.as_secs());
+                faults.entry(drive).or_insert_with(|| Fault::new(FaultKind::Hung, message));
             }
         }
         let disks = self.disks.lock().clone();
-        let mut log = metadata.map(|node| LogReport::new(node, &problems));
+        let mut log = metadata.map(|node| LogReport::new(node, &faults));
         // The log leaves a detached drive before the runs do, and a restart would lose those that have not moved.
         if let Some((log, location)) = log.as_mut().zip(self.metadata.location())
             && location.moving
@@ -201,7 +206,8 @@ impl LocalDrives {
             .iter()
             .map(|(drive, since)| (*drive, since.elapsed().as_millis() as u64))
             .collect();
-        StorageReport { disks, log, problems, failed_for_ms }
+        let fault_texts = faults.iter().map(|(drive, fault)| (*drive, legacy_text::write_drive_fault(fault))).collect();
+        StorageReport { disks, fault_texts, log, failed_for_ms, faults }
     }
 
     pub fn witness_problem(&self) -> Option<WitnessProblem> {

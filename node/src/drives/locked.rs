@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_admin_api::format::shell::quote;
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, Geometry, NodeId};
 use cairn_oplog::DriveFailure;
@@ -54,14 +55,14 @@ pub struct UnusableDir {
     pub path: PathBuf,
     /// The drive's id, if it could be read.
     pub drive: Option<DriveId>,
-    pub reason: String,
+    pub reason: Fault,
 }
 
 impl LockedDrives {
     /// Opens the existing drives of `cairn dev` and formats the new ones.
     pub fn open_dev(env: &Environment, dir: &Path, plan: &Plan, file: &ClusterFile) -> anyhow::Result<Self> {
         let mut dirs = Vec::new();
-        let fail = |number: u16, drive: Option<DriveId>, reason: String| UnusableDir {
+        let fail = |number: u16, drive: Option<DriveId>, reason: Fault| UnusableDir {
             path: dev_layout::path(dir, number),
             drive,
             reason,
@@ -75,7 +76,7 @@ impl LockedDrives {
                 Err(error @ DirError::Io { .. })
                     if plan.bootstrapped && plan.to_format.len() + unusable.len() < tolerated =>
                 {
-                    unusable.push(fail(number, Some(identity.drive), dev_layout::error_chain(&error)));
+                    unusable.push(fail(number, Some(identity.drive), error.fault()));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -132,7 +133,7 @@ impl LockedDrives {
                     dirs.push(Arc::new(opened));
                 }
                 Err(error @ (DirError::Io { .. } | DirError::Corrupt { .. })) if discovery.bootstrapped => {
-                    let reason = dev_layout::error_chain(&error);
+                    let reason = error.fault();
                     unusable.push(UnusableDir { path: path.clone(), drive: Some(identity.drive), reason });
                 }
                 Err(error) => return Err(error.into()),
@@ -161,7 +162,7 @@ impl LockedDrives {
         let unidentified = discovery.skipped.iter().filter(|dir| dir.io_error).map(|dir| UnusableDir {
             path: dir.path.clone(),
             drive: None,
-            reason: format!("{} {}", dir.path.display(), dir.reason),
+            reason: Fault::new(dir.reason.kind, format!("{} {}", dir.path.display(), dir.reason)),
         });
         Ok(Self {
             dirs,
@@ -179,10 +180,10 @@ impl LockedDrives {
     }
 
     /// Why the directory at the registered path of a missing drive cannot be used, if that is known.
-    pub fn reason_at(&self, label: &str) -> Option<&str> {
+    pub fn reason_at(&self, label: &str) -> Option<&Fault> {
         let is_at_label =
             |dir: &&UnusableDir| std::path::absolute(&dir.path).is_ok_and(|path| path == Path::new(label));
-        self.unidentified.iter().chain(&self.unusable).find(is_at_label).map(|dir| dir.reason.as_str())
+        self.unidentified.iter().chain(&self.unusable).find(is_at_label).map(|dir| &dir.reason)
     }
 
     /// Opens the drives of a cluster node, and formats them if the node is new. Nothing is formatted next to existing
@@ -210,7 +211,7 @@ impl LockedDrives {
                 )
             };
             unusable.extend(blank.drain(..).map(|(path, description)| UnusableDir {
-                reason: reason(&path, description),
+                reason: Fault::new(FaultKind::Missing, reason(&path, description)),
                 path,
                 drive: None,
             }));
@@ -293,7 +294,7 @@ impl LockedDrives {
                     self.unneeded.clear();
                 }
                 let path = self.dirs.remove(position).path().to_owned();
-                self.unusable.push(UnusableDir { path, drive: Some(*drive), reason: source.to_string() });
+                self.unusable.push(UnusableDir { path, drive: Some(*drive), reason: source.fault() });
             }
         }
         self.log_dirs().len() < before
@@ -440,11 +441,7 @@ impl NodeDirs {
             match opened {
                 Ok(dir) => result.dirs.push(Arc::new(dir)),
                 Err(error @ (DirError::Io { .. } | DirError::Corrupt { .. })) => {
-                    result.unusable.push(UnusableDir {
-                        path: path.clone(),
-                        drive,
-                        reason: dev_layout::error_chain(&error),
-                    });
+                    result.unusable.push(UnusableDir { path: path.clone(), drive, reason: error.fault() });
                 }
                 Err(error) => return Err(error),
             }

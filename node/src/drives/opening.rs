@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_journal::WriterMode;
 use cairn_storage_node::{Drive, DriveDir, DriveOptions, OpenError, OpenProgress};
 use futures::future::join_all;
@@ -33,7 +34,7 @@ pub async fn open_all(env: &Environment, dirs: &[Arc<DriveDir>], options: &Drive
 /// Uses a thread of its own, because the runtime would wait for a blocking task at shutdown.
 async fn open_on_thread(env: &Environment, dir: &Arc<DriveDir>, options: &DriveOptions) -> Opened {
     let drive = dir.identity().drive;
-    let failed = |reason: String| OpenError::Directory { drive, reason };
+    let failed = |reason: String| OpenError::Directory { drive, reason: Fault::new(FaultKind::Failed, reason) };
     let progress = Arc::new(OpenProgress::default());
     let (sender, mut receiver) = oneshot::channel();
     let open = {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::drive::AddedDrive;
 use cairn_admin_api::format::shell::quote;
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{ChunkStore, ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::scan::drive_states;
@@ -226,7 +227,10 @@ impl DriveAdder {
         self.local.add(drive, &self.env, &self.damage);
         if let Some((old, row)) = old {
             // The old drive may resume, and a lost drive that works would return to service.
-            let error = OpenError::Directory { drive: old, reason: "the drive has been replaced".to_owned() };
+            let error = OpenError::Directory {
+                drive: old,
+                reason: Fault::new(FaultKind::Missing, "the drive has been replaced"),
+            };
             self.local.substitute(Arc::new(FailedDrive::new(old, Path::new(&row.label), error)));
             self.local.retire_path(old, &row.label).await;
         }

@@ -5,7 +5,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_core::{DriveId, NodeId};
+use cairn_core::fault::Fault;
+use cairn_core::{DriveId, NodeId, legacy_text};
 use cairn_metadata::{MetadataNode, MetadataStatus};
 use cairn_storage_node::{DriveDir, device};
 use minicbor::{Decode, Encode};
@@ -22,15 +23,27 @@ pub struct StorageReport {
     /// on different nodes.
     #[n(0)]
     pub disks: BTreeMap<DriveId, Vec<String>>,
-    /// Why drives do not accept writes.
+    /// The faults in the words of release 0.2.0.
     #[n(1)]
-    pub problems: BTreeMap<DriveId, String>,
+    pub fault_texts: BTreeMap<DriveId, String>,
     /// `None` if the node has no open log.
     #[n(2)]
     pub log: Option<LogReport>,
     /// For how many milliseconds drives have not accepted writes, if that began while the node ran.
     #[n(3)]
     pub failed_for_ms: BTreeMap<DriveId, u64>,
+    /// Release 0.2.0 does not send them, so read them with [`Self::fault`].
+    #[n(4)]
+    #[cbor(default)]
+    pub faults: BTreeMap<DriveId, Fault>,
+}
+
+impl StorageReport {
+    /// Why a drive does not accept writes.
+    pub fn fault(&self, drive: DriveId) -> Option<Fault> {
+        let from_text = || self.fault_texts.get(&drive).map(|text| legacy_text::read_drive_fault(text));
+        self.faults.get(&drive).cloned().or_else(from_text)
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -63,8 +76,8 @@ pub struct LogReport {
 }
 
 impl LogReport {
-    /// `problems` are those of the chunk stores, which may notice a failure before the log does.
-    pub(super) fn new(node: &MetadataNode, problems: &BTreeMap<DriveId, String>) -> Self {
+    /// `faults` are those of the chunk stores, which may notice a failure before the log does.
+    pub(super) fn new(node: &MetadataNode, faults: &BTreeMap<DriveId, Fault>) -> Self {
         let status = node.status();
         let (log, quorum) = (&status.log, &status.log.epoch.quorum);
         let has_failed = |drive: &DriveId| {
@@ -72,7 +85,7 @@ impl LogReport {
             // A read-only log writes to no drive, so it calls none healthy.
             let is_only_read = node.read_only().is_some_and(|log| !log.missing.contains(drive));
             !(log.healthy.contains(drive) || is_full || is_only_read)
-                || problems.get(drive).is_some_and(|problem| !cairn_repair::is_out_of_space(problem))
+                || faults.get(drive).is_some_and(|fault| !fault.is_full())
         };
         let is_leader = status.leader == Some(status.voter);
         let leads_others = is_leader && status.members.iter().filter(|it| it.is_voter).count() > 1;
@@ -124,4 +137,19 @@ pub(super) fn local_disk_names(location: device::DeviceLocation, path: &Path) ->
         _ => None,
     }));
     names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn faults_are_read_from_a_report_of_release_0_2_0() {
+        let texts = BTreeMap::from([(DriveId(1), "detached: /srv/disk full was deleted, moved or unmounted")]);
+        let none = BTreeMap::<DriveId, u64>::new();
+        let sent = minicbor::to_vec((&none, texts, None::<LogReport>, &none)).unwrap();
+        let report: StorageReport = minicbor::decode(&sent).unwrap();
+        assert_eq!(report.fault(DriveId(1)).unwrap().kind, cairn_core::fault::FaultKind::Detached);
+        assert_eq!(report.fault(DriveId(2)), None);
+    }
 }

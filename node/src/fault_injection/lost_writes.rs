@@ -2,6 +2,7 @@
 //! dev --lose-writes-on`.
 
 use cairn_core::Drives;
+use cairn_core::fault::Fault;
 use cairn_metadata::Client;
 use std::ops::Range;
 use std::sync::Arc;
@@ -73,7 +74,7 @@ impl ChunkStore for LosesWrites {
         self.0.health()
     }
 
-    fn writable(&self) -> Result<(), Arc<str>> {
+    fn writable(&self) -> Result<(), Fault> {
         self.0.writable()
     }
 

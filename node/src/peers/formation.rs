@@ -19,7 +19,8 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{
-    Call, CallError, Class, Listener, ListenerOptions, Network, Pool, Service, ServiceId, Services, Target,
+    Call, CallError, Class, ConnectError, Listener, ListenerOptions, Network, Pool, Service, ServiceId, Services,
+    Target,
 };
 use cairn_core::{ClusterId, Entropy, NodeId, watch};
 use futures::FutureExt as _;
@@ -286,13 +287,13 @@ async fn ask(pool: &Pool, address: SocketAddr) -> Response {
             Ok(state) => Response::State(reply.from, state),
             Err(_) => Response::Problem("runs an incompatible release".to_owned()),
         },
-        Err(error) if error.is_closed_in_handshake() => Response::Problem(
+        Err(CallError::Unreachable(_, ConnectError::ClosedInHandshake)) => Response::Problem(
             "does not accept this node's cluster secret, or differs in its use of TLS. If the secret was rotated, use the \
              output of `cairn node token` as the secret"
                 .to_owned(),
         ),
         Err(CallError::Rejected(_, rejection)) => Response::Problem(format!("rejects this node: {rejection}")),
-        Err(CallError::Unreachable(_, reason)) if reason.contains("certificate") => {
+        Err(CallError::Unreachable(_, ConnectError::Tls(reason))) => {
             Response::Problem(format!("cannot be reached over TLS: {reason}"))
         }
         Err(error) => {

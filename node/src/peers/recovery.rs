@@ -17,6 +17,7 @@ use std::time::Duration;
 use cairn_backup::{BackupConfig, BackupPeers};
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Keyring, Method, Payload, Pool, ServiceId, Target};
+use cairn_core::legacy_text::WITHHELD_LOG;
 use cairn_core::{ClusterId, DriveId, Drives, LogIndex, NodeId, watch};
 use cairn_metadata::MetadataNode;
 use cairn_metadata::export::{Base, CopyStatus, Entries, Export, MetadataSource, RunPiece, RunRef, SourceError};
@@ -46,9 +47,6 @@ const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The member id of a copy that can be exported, but does not vote. No voter has it, so such a copy never counts toward a quorum.
 pub const NO_MEMBER: u64 = u64::MAX;
-
-/// The reason that a node gives if it has not tried to read its log, because it has diverged.
-pub const UNREAD_LOG: &str = "it has no usable log";
 
 /// The log of a node that takes no part in Raft.
 #[derive(Debug, Clone)]
@@ -91,15 +89,20 @@ pub enum LogState {
     Opening,
     #[n(1)]
     Open(#[n(0)] CopyStatus),
-    /// With the reason.
     #[n(2)]
-    Unusable(#[n(0)] String),
+    Unusable {
+        #[n(0)]
+        reason: String,
+        /// Release 0.2.0 does not send it, so read it with [`Self::is_withheld`].
+        #[n(1)]
+        is_withheld: Option<bool>,
+    },
 }
 
 impl LogState {
     pub async fn of(node: &MetadataNode) -> Self {
         match node.copy_status().await {
-            Ok(copy) if copy.voters.is_empty() => Self::Unusable("its log is empty".to_owned()),
+            Ok(copy) if copy.voters.is_empty() => Self::unusable("its log is empty".to_owned()),
             // A sole voter that is read-only begins its term with an entry that is only in memory, and cannot be copied.
             Ok(copy) if node.read_only().is_some() => {
                 let status = node.status();
@@ -107,8 +110,17 @@ impl LogState {
                 Self::Open(CopyStatus { index: copy.index.min(stored), ..copy })
             }
             Ok(copy) => Self::Open(copy),
-            Err(error) => Self::Unusable(error.to_string()),
+            Err(error) => Self::unusable(error.to_string()),
         }
+    }
+
+    pub fn unusable(reason: String) -> Self {
+        Self::Unusable { reason, is_withheld: Some(false) }
+    }
+
+    /// Whether the node has a log that it does not offer, and that may be newer than all others.
+    pub fn is_withheld(&self) -> bool {
+        matches!(self, Self::Unusable { reason, is_withheld } if is_withheld.unwrap_or(reason == WITHHELD_LOG))
     }
 
     pub fn copy(&self) -> Option<&CopyStatus> {
@@ -295,9 +307,9 @@ impl RecoveryService {
 
     async fn inactive_state(&self) -> LogState {
         match self.inactive_log() {
-            InactiveLog::Absent => LogState::Unusable("it has no readable log".to_owned()),
+            InactiveLog::Absent => LogState::unusable("it has no readable log".to_owned()),
             InactiveLog::Opening => LogState::Opening,
-            InactiveLog::Withheld => LogState::Unusable(UNREAD_LOG.to_owned()),
+            InactiveLog::Withheld => LogState::Unusable { reason: WITHHELD_LOG.to_owned(), is_withheld: Some(true) },
             InactiveLog::Readable(node) => match LogState::of(&node).await {
                 LogState::Open(copy) => LogState::Open(CopyStatus { member: NO_MEMBER, ..copy }),
                 // The log was closed during the request.

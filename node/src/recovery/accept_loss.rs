@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use cairn_core::LogIndex;
 use cairn_metadata::restore::{RestoreError, RestoreTarget};
 use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
-use cairn_state_machine::rows::recovery::{DRILL_PREFIX, RecoveryRow};
+use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Row, Table};
@@ -57,8 +57,8 @@ pub(crate) async fn start_store(
     let stopped = shortened.stop().await;
     let restored = restored.and_then(|restored| stopped.map(|()| restored)).map_err(|error| copy_failed(&error))?;
     let index = restored.point().index;
-    let drill = if RecoveryRow::is_drill(&restored.rows())? { DRILL_PREFIX } else { "" };
-    new.write_log(restored, &format!("{drill}the log that --accept-loss kept")).await?;
+    let is_drill = RecoveryRow::is_drill(&restored.rows())?;
+    new.write_log(restored, "the log that --accept-loss kept", is_drill).await?;
     new.commit(MemberRecord::default())?;
     abandoned::mark(env, locked, record.generation);
     terminal::notice(format_args!(

@@ -85,7 +85,7 @@ impl Prepared {
         if plan.drill && (!plan.standalone || node.is_new) {
             node.locked.dirs().iter().chain(&node.others).try_for_each(|dir| drill::mark(dir))?;
         }
-        if let Err(error) = Box::pin(write_log(&node, &attempt, restored, &plan.source)).await {
+        if let Err(error) = Box::pin(write_log(&node, &attempt, restored, &plan.source, plan.drill)).await {
             node.delete_attempt();
             return Err(error);
         }
@@ -116,12 +116,18 @@ impl Prepared {
     }
 }
 
-async fn write_log(node: &StoppedNode, attempt: &Attempt, restored: Restored, source: &str) -> anyhow::Result<()> {
+async fn write_log(
+    node: &StoppedNode,
+    attempt: &Attempt,
+    restored: Restored,
+    source: &str,
+    is_drill: bool,
+) -> anyhow::Result<()> {
     // Lost voters may have returned while the rows were rebuilt, or while the operator read the plan.
     let mut again = Survey::default();
     attempt.surveyor.ask(&mut again, attempt.survey.asked.iter().copied()).await?;
     attempt.require_no_quorum(node, &again)?;
     again.require_nothing_beyond(attempt.known, &attempt.survey)?;
 
-    attempt.new_generation(node).write_log(restored, source).await
+    attempt.new_generation(node).write_log(restored, source, is_drill).await
 }

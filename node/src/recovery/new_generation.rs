@@ -10,7 +10,6 @@ use cairn_metadata::export::MetadataSource;
 use cairn_metadata::restore::{self, RestoreProgress, RestoreTarget, Restored, next_generation};
 use cairn_metadata::{BlockingMode, MetadataConfig};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, copies_wanted};
-use cairn_state_machine::rows::backup::BACKUP_TEXT_BYTES_MAX;
 use cairn_storage_node::{DirError, DriveDir, MemberRecord};
 
 use crate::drives::generation;
@@ -69,7 +68,7 @@ impl<'a> NewGeneration<'a> {
     }
 
     /// Writes the log on the data drives. The node moves it to its metadata drives once it runs.
-    pub async fn write_log(&self, restored: Restored, source: &str) -> anyhow::Result<()> {
+    pub async fn write_log(&self, restored: Restored, source: &str, is_drill: bool) -> anyhow::Result<()> {
         let generation = self.number;
         let (env, dirs) = (self.env, self.locked.dirs());
         let drive = |dir: &Arc<DriveDir>| LogDrive {
@@ -83,8 +82,7 @@ impl<'a> NewGeneration<'a> {
             Options { copies_wanted: copies_wanted(MIN_PARITY, 0, dirs.len()), ..Options::new(env.clock.clone()) };
         let drives = dirs.iter().map(drive).collect();
         let (log, _) = OpLog::open(drives, identity, options, env.entropy.clone(), env.writer_mode).await?;
-        let source = source[..source.floor_char_boundary(BACKUP_TEXT_BYTES_MAX)].to_owned();
-        let begun = restored.begin_generation(&log, source, env.clock.wall()).await;
+        let begun = restored.begin_generation(&log, source.to_owned(), is_drill, env.clock.wall()).await;
         let closed = log.close().await;
         begun?;
         Ok(closed?)

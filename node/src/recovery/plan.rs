@@ -10,14 +10,14 @@ use cairn_metadata::export::CopyStatus;
 use cairn_metadata::restore::Restored;
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
-use cairn_state_machine::rows::recovery::{DRILL_PREFIX, RecoveryRow};
+use cairn_state_machine::rows::recovery::RecoveryRow;
 use serde::Serialize;
 
 use super::commit::Attempt;
 use super::dropped::Dropped;
 use super::stopped_node::StoppedNode;
 use crate::drives::names::registered_nodes;
-use crate::peers::recovery::{LogState, UNREAD_LOG};
+use crate::peers::recovery::LogState;
 use crate::status::transfers;
 
 const REJOIN_STEP: &str = "The nodes that answered join by themselves. Keep any other node stopped until this node runs. If it \
@@ -69,6 +69,8 @@ pub struct NodeReport {
     pub position: Option<Position>,
     /// Why it has no position.
     pub problem: Option<String>,
+    #[serde(skip)]
+    is_withheld: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -108,8 +110,15 @@ impl NodeReport {
     pub(super) fn new(node: NodeId, address: Option<String>, generation: u64, log: &LogState) -> Self {
         let position =
             |copy: &CopyStatus| Position { term: copy.term, index: copy.index.0, time: timestamp(copy.applied.time) };
-        let problem = if let LogState::Unusable(reason) = log { Some(reason.clone()) } else { None };
-        Self { id: node.to_string(), address, generation, position: log.copy().map(position), problem }
+        let problem = if let LogState::Unusable { reason, .. } = log { Some(reason.clone()) } else { None };
+        Self {
+            id: node.to_string(),
+            address,
+            generation,
+            position: log.copy().map(position),
+            problem,
+            is_withheld: log.is_withheld(),
+        }
     }
 
     pub fn name(&self) -> &str {
@@ -251,7 +260,7 @@ impl Plan {
         let mut steps =
             vec!["Start `cairn server` with the same drives and settings. It reads the objects from the backup."];
         if self.drill {
-            self.source.insert_str(0, DRILL_PREFIX);
+            self.source.insert_str(0, "a drill with ");
             self.warnings[0] =
                 "This is a drill. It only reads the backup, contacts no other node, and does not fill its drives."
                     .to_owned();
@@ -274,7 +283,7 @@ impl Plan {
     }
 
     fn describe_drill(&mut self) {
-        self.source.insert_str(0, DRILL_PREFIX);
+        self.source.insert_str(0, "a drill with ");
         self.warnings
             .push("A drill replaces the metadata like any recovery, so these drives must be copies.".to_owned());
         let copied = self.nodes.iter().find_map(|node| node.position.as_ref());
@@ -323,7 +332,7 @@ fn losses(plan: &Plan, has_target: bool, recovery: Option<&RecoveryRow>) -> Vec<
             ));
         }
     }
-    for node in plan.nodes.iter().filter(|node| !has_target && node.problem.as_deref() == Some(UNREAD_LOG)) {
+    for node in plan.nodes.iter().filter(|node| !has_target && node.is_withheld) {
         warnings.push(format!(
             "{} has diverged, and may have a newer log that it does not offer. To compare, stop it and run \
              this command there with --dry-run. Otherwise that log is discarded.",

@@ -246,7 +246,7 @@ async fn from_best_copy(
             findings.source = format!("the log of node {}", node.locked.node());
             (Box::new(store.node.export(PAGE_BYTES)), rank)
         }
-        (None, None, LogState::Unusable(reason)) => return Err(Refusal::NoCopy(reason.clone()).into()),
+        (None, None, LogState::Unusable { reason, .. }) => return Err(Refusal::NoCopy(reason.clone()).into()),
         (None, None, _) => unreachable!("a copy that is not unusable is open"),
     };
     let copy = remote.map_or(&attempt.local.log, |(peer, _)| &attempt.survey.answers[&peer].state.log).copy();

@@ -152,7 +152,7 @@ impl StoppedNode {
     /// A copy that cannot be opened is described, and is no error. The caller must stop the store.
     pub async fn open_copy(&self) -> (LocalCopy, Option<MetadataStore>) {
         let unusable = |reason| LocalCopy {
-            log: LogState::Unusable(reason),
+            log: LogState::unusable(reason),
             can_vote: false,
             addresses: Vec::new(),
             freed: Freed::default(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_cluster::service::Declined;
-use cairn_cluster::{CallError, Keyring, Network, Pool, Target};
+use cairn_cluster::{CallError, ConnectError, Keyring, Network, Pool, Target};
 use cairn_core::{ClusterId, Entropy, LogIndex, NodeId};
 use cairn_metadata::export::CopyStatus;
 use futures::future::join_all;
@@ -118,9 +118,7 @@ impl Surveyor {
 /// Whether the error shows that no member runs at the address. Any other leaves open whether there is a quorum.
 fn is_absent(error: &RequestError) -> bool {
     match error {
-        RequestError::Call(error @ CallError::Unreachable(_, reason)) => {
-            !error.is_closed_in_handshake() && !reason.contains("certificate")
-        }
+        RequestError::Call(CallError::Unreachable(_, ConnectError::Other(_))) => true,
         // A node with empty drives that is looking for its cluster.
         RequestError::Call(CallError::Declined(_, Declined::NotReady)) => true,
         _ => false,

@@ -147,6 +147,8 @@ pub(super) mod tests {
             resource: None,
             error_code: None,
             reason: None,
+            denied_action: None,
+            denied_resource: None,
             duration: Duration::ZERO,
             received_bytes: 0,
             sent_bytes: 0,

@@ -82,7 +82,7 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
     let drives = &remembered::resolve(&*files, &options.config, &options.config.drives)?;
     let found = discovery::discover(&*files, drives, false)?;
     if let Some(without) = found.skipped.into_iter().next() {
-        return Err(ConversionError::Unusable { path: without.path, reason: without.reason });
+        return Err(ConversionError::Unusable { path: without.path, reason: without.reason.to_string() });
     }
     let (dirs, generation) = open(&files, drives)?;
     let failed = |path: &Path| {

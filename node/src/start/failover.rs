@@ -144,10 +144,7 @@ async fn obstacle(
     let missing = &store.report.missing;
     let is_full = |drive: &DriveId| {
         store.failed_at_start.iter().any(|failure| failure.drive == *drive && failure.is_full())
-            || locked
-                .unusable()
-                .iter()
-                .any(|dir| dir.drive == Some(*drive) && cairn_repair::is_out_of_space(&dir.reason))
+            || locked.unusable().iter().any(|dir| dir.drive == Some(*drive) && dir.reason.is_full())
     };
     if missing.iter().all(is_full) {
         return Ok(Some(ReadOnlyReason::Full));

@@ -70,7 +70,6 @@ mod tests {
     use cairn_core::capacity::Fullness;
     use cairn_core::chunk_store::DriveHealth;
     use cairn_core::units::{GIB, MIB};
-    use cairn_repair::is_out_of_space;
 
     #[test]
     fn laptop_with_a_few_gib_free_is_not_nearly_full() {
@@ -84,13 +83,5 @@ mod tests {
         assert_eq!(fullness(500 * GIB, 60 * GIB, 430 * GIB), Fullness::Normal);
         assert_eq!(fullness(500 * GIB, MIB, 0), Fullness::Full);
         assert_eq!(fullness(0, 0, 0), Fullness::Normal, "a drive that does not respond is not full");
-    }
-
-    #[test]
-    fn lack_of_space_is_distinguished_from_other_errors() {
-        let full = cairn_journal::JournalError::Full { path: "log".into(), available_bytes: 0, required_bytes: 1 };
-        assert!(is_out_of_space(&full.to_string()));
-        assert!(is_out_of_space(&std::io::Error::from(rustix::io::Errno::NOSPC).to_string()));
-        assert!(!is_out_of_space(&std::io::Error::from(rustix::io::Errno::IO).to_string()));
     }
 }

@@ -7,6 +7,7 @@ use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::status::{ClusterStatus, DegradedObjects, ObjectCount};
 use cairn_admin_api::format::safety::standard_tolerance;
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{DriveId, Geometry, NodeId};
 use cairn_metadata::query;
 use cairn_placement::Layout;
@@ -20,6 +21,7 @@ use cairn_state_machine::{Row, RowError, RowSource};
 use serde::{Deserialize, Serialize};
 
 use super::probe::Probes;
+use super::report::refusal;
 use super::verdict::{self, Observations};
 use super::{RPC_TIMEOUT, StatusService, classes, durability, standard};
 use crate::api_error::Result;
@@ -181,8 +183,7 @@ impl StatusService {
             let Ok(id) = drive.id.parse::<DriveId>() else { continue };
             let has_returned = |row: DriveRow| Some(row.since.0) > status.data.as_of_index;
             let was_lost = drive.state == DriveState::Lost || DriveRow::get(rows, &id)?.is_some_and(has_returned);
-            let writable = self.drives.get(id).map(|store| store.writable());
-            let works = writable.is_ok_and(|it| it.err().is_none_or(|reason| cairn_repair::is_out_of_space(&reason)));
+            let works = self.drives.get(id).is_ok_and(|store| !store.has_failed());
             returning.extend((was_lost && works).then_some(id));
         }
         Ok(returning)
@@ -237,17 +238,20 @@ impl StatusService {
         for drive in status.drives.iter_mut().filter(|drive| drive.state != DriveState::Lost && !drive.has_failed()) {
             let Ok(id) = drive.id.parse::<DriveId>() else { continue };
             let owner = status.nodes.iter().find(|node| node.id == drive.node);
-            let refusal = |reason: &str| format!("does not accept writes: {reason}");
-            let problems = [
-                reports.get(&drive.node).and_then(|report| report.problems.get(&id)).map(|reason| refusal(reason)),
-                self.drives.get(id).ok().and_then(|store| store.writable().err()).map(|reason| refusal(&reason)),
+            let unreachable = |message: String| Fault::new(FaultKind::Unreachable, message);
+            let refusals = [
+                reports.get(&drive.node).and_then(|report| report.fault(id)),
+                self.drives.get(id).ok().and_then(|store| store.writable().err()),
                 owner
                     .filter(|node| !node.responds())
-                    .map(|node| refusal(&format!("node {} is unreachable", node.name()))),
-                unresponsive.contains(&id).then(|| "did not respond to the last scan".to_owned()),
+                    .map(|node| unreachable(format!("node {} is unreachable", node.name()))),
             ];
-            if let Some(problem) = problems.iter().flatten().find(|problem| !cairn_repair::is_out_of_space(problem)) {
-                drive.problem = Some(names.replace_ids(problem));
+            let refused = refusals.iter().flatten().find(|fault| !fault.is_full()).map(refusal);
+            let silence =
+                || unresponsive.contains(&id).then(|| unreachable("did not respond to the last scan".to_owned()));
+            if let Some(problem) = refused.or_else(silence) {
+                drive.problem = Some(names.replace_ids(&problem.message));
+                drive.fault = Some(problem.kind);
                 drive.out_of_space = false;
             }
         }

@@ -45,7 +45,8 @@ impl From<CallError> for ProbeError {
         Self::Unreachable(match error {
             CallError::Rejected(_, HandshakeRejection::WrongNode(other)) => return Self::Replaced(other),
             CallError::Rejected(_, rejection) => rejection.to_string(),
-            CallError::Unreachable(_, reason) | CallError::ConnectionLost(_, reason) => reason.to_string(),
+            CallError::Unreachable(_, cause) => cause.to_string(),
+            CallError::ConnectionLost(_, reason) => reason.to_string(),
             CallError::BackingOff(..) => "the last connection attempt failed".to_owned(),
             CallError::TimedOut(..) | CallError::PoolExhausted(_) => "the request timed out".to_owned(),
             CallError::UnknownAddress(_) => "it has sent no heartbeat since the reporting node started".to_owned(),

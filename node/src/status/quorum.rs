@@ -9,6 +9,7 @@ use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
 use cairn_admin_api::api::raft::{RaftRole, RaftStatus};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::{ApiError, ErrorCode};
+use cairn_core::fault::FaultKind;
 use cairn_core::{Clock, Drives};
 use cairn_metadata::MetadataNode;
 use cairn_repair::StatusTracker;
@@ -99,6 +100,7 @@ impl LocalState<'_> {
             for drive in drives.iter_mut().filter(|drive| drive.node == node.id && node.id != local_id) {
                 let is_down = probes.get(node).is_some_and(Result::is_err);
                 drive.problem = is_down.then(|| format!("node {} is unreachable", node.name()));
+                drive.fault = is_down.then_some(FaultKind::Unreachable);
                 drive.available_bytes = None;
                 drive.out_of_space = false;
             }

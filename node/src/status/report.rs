@@ -9,6 +9,8 @@ use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::repair::{RepairJob, RepairJobKind, RepairStatus, StalledJob, ThrottleStatus};
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DataRedundancy, MetadataRedundancy, Usage};
+use cairn_core::fault::{Fault, FaultKind};
+use cairn_core::legacy_text;
 use cairn_core::{ChunkStore as _, DriveId, Drives, MonotonicTime, WallTime};
 use cairn_repair::StatusTracker;
 use cairn_repair::status::jobs;
@@ -148,13 +150,18 @@ fn drives(rows: &impl RowSource, sources: &Sources<'_>, names: &Names) -> Result
     Ok(drives)
 }
 
+/// A fault as the problem of a drive.
+pub(super) fn refusal(fault: &Fault) -> Fault {
+    Fault::new(fault.kind, format!("does not accept writes: {}", legacy_text::write_drive_problem(fault)))
+}
+
 fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'_>, names: &Names) -> Drive {
     let (state, health) = (drive_state(row.state), sources.drives.get(id).map(|store| store.health()));
     let open = sources.open.iter().find(|open| open.drive() == id);
     let problem = match &health {
         _ if state == DriveState::Lost => None,
-        Err(error) => Some(error.to_string()),
-        Ok(health) => health.writable.as_ref().err().map(|reason| format!("does not accept writes: {reason}")),
+        Err(error) => Some(Fault::new(FaultKind::Unreachable, error.to_string())),
+        Ok(health) => health.writable.as_ref().err().map(refusal),
     };
     let health = health.ok();
     // A drive reports a size of zero when its filesystem cannot be queried.
@@ -169,8 +176,9 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
         state,
         replaced: false,
         failed_since_ms: (state == DriveState::Lost).then_some(row.changed.as_millis()),
-        out_of_space: problem.as_deref().is_some_and(cairn_repair::is_out_of_space),
-        problem: problem.map(|problem| names.replace_ids(&problem)),
+        out_of_space: problem.as_ref().is_some_and(Fault::is_full),
+        fault: problem.as_ref().map(|problem| problem.kind),
+        problem: problem.map(|problem| names.replace_ids(&problem.message)),
         chunks: ledger.chunks,
         bytes: ledger.bytes,
         garbage_bytes: ledger.garbage_bytes,
@@ -230,7 +238,7 @@ fn job(job: RepairJob, paused: bool, paused_jobs: &PausedJobsRow) -> RepairJob {
     } else if paused_jobs.contains(name) && moves_data {
         Some(StalledJob::paused(name).message)
     } else {
-        job.blocked_by.filter(|reason| reason != jobs::PAUSED)
+        job.blocked_by
     };
     RepairJob { blocked_by, ..job }
 }
@@ -258,7 +266,7 @@ fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>
         jobs: sources
             .repair_status
             .jobs()
-            .all(sources.now)
+            .describe(sources.now, settings.paused)
             .into_iter()
             .map(|each| job(each, settings.paused, &paused_jobs))
             .collect(),

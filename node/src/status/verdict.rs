@@ -18,7 +18,7 @@ use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUn
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
 use cairn_admin_api::format::advice::ADD_DRIVE;
 use cairn_admin_api::format::{advice, counted, counted_phrase};
-use cairn_core::chunk_store::DETACHED;
+use cairn_core::fault::FaultKind;
 use cairn_core::{DriveId, Geometry};
 use cairn_metadata::NoWriteQuorum;
 use cairn_repair::margins::{Margin, Margins};
@@ -289,8 +289,7 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
     let degraded =
         scan.stripes_degraded.saturating_sub(scan.stripes_lost + scan.stripes_in_backup + scan.stripes_unreachable);
     // The scan counts the chunks of a detached drive as missing, but they may still be copied out, or be mounted again.
-    let is_detached =
-        |drive: &Drive| drive.chunks > 0 && drive.problem.as_ref().is_some_and(|it| it.contains(DETACHED));
+    let is_detached = |drive: &Drive| drive.chunks > 0 && drive.fault_kind() == Some(FaultKind::Detached);
     let (loss, lack) = if seen.status.drives.iter().any(is_detached) {
         (MayBeUnreadable, "too few chunks without the detached drives".to_owned())
     } else if let Some(drive) = seen.returning_drives.first() {

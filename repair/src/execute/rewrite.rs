@@ -59,8 +59,10 @@ impl RewriteContext {
     /// Shows the remaining work in `cairn repair status`.
     pub fn publish(&self, kind: RepairJobKind, left: Amount, blocked: Option<&str>) {
         self.status.jobs().set_remaining(kind, left, self.clock.elapsed());
-        if let Some(reason) = blocked {
-            self.status.jobs().set_wait_reason(kind, reason.to_owned());
+        match blocked {
+            Some(_) if self.limiter.is_paused() => self.status.jobs().pause_all(),
+            Some(reason) => self.status.jobs().set_wait_reason(kind, reason.to_owned()),
+            None => {}
         }
     }
 }

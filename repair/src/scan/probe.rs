@@ -9,15 +9,6 @@ use cairn_core::{ChunkStore, DriveId, Drives};
 const SAMPLE_CHUNKS: usize = 4;
 const SAMPLE_RANGE: usize = 1024;
 
-/// How the journal and the operating system describe a lack of space.
-const NO_SPACE_ERRORS: [&str; 5] =
-    ["disk full", "reserve are full", "no storage space", "No space left", "quota exceeded"];
-
-/// Whether a drive's error means that it ran out of space. `DriveHealth` carries the error only as text, also between nodes.
-pub fn is_out_of_space(error: &str) -> bool {
-    NO_SPACE_ERRORS.iter().any(|text| error.contains(text))
-}
-
 /// Whether a drive can list its chunks and read one back from the device. A listing alone proves nothing, because it
 /// comes from memory even if the disk was pulled.
 pub async fn is_readable(store: &dyn ChunkStore, timeout: Duration) -> bool {
@@ -36,5 +27,5 @@ pub async fn is_readable(store: &dyn ChunkStore, timeout: Duration) -> bool {
 /// Whether a drive has reported an error and returns no chunks. Its listing must then not be trusted.
 pub(super) async fn is_dead(drives: &Drives, drive: DriveId, timeout: Duration) -> bool {
     let Ok(store) = drives.get(drive) else { return false };
-    store.writable().is_err_and(|reason| !is_out_of_space(&reason)) && !is_readable(&*store, timeout).await
+    store.has_failed() && !is_readable(&*store, timeout).await
 }

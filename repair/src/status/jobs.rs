@@ -79,9 +79,17 @@ pub struct Tally {
     done: Amount,
     left: Amount,
     pub rate: RateEstimator,
-    wait_reason: Option<String>,
+    wait: Option<Wait>,
     /// The chunks examined since a count last found new work for an idle job.
     examined: u64,
+}
+
+/// Why a job does not progress.
+#[derive(Debug)]
+enum Wait {
+    /// It lasts until the job's next step, which may be a while after repair was resumed.
+    Paused,
+    Other(String),
 }
 
 impl Tally {
@@ -96,8 +104,17 @@ impl Tally {
 impl RepairJobs {
     /// The jobs that have completed or remaining work.
     pub fn all(&self, now: MonotonicTime) -> Vec<RepairJob> {
+        self.describe(now, true)
+    }
+
+    /// Like [`Self::all`]. A job that has found repair paused counts as blocked only if it `is_still_paused`.
+    pub fn describe(&self, now: MonotonicTime, is_still_paused: bool) -> Vec<RepairJob> {
         let job = |(&kind, progress): (&RepairJobKind, &Tally)| {
             let speed = progress.rate.bytes_per_second(now);
+            let blocked_by = progress.wait.as_ref().and_then(|wait| match wait {
+                Wait::Paused => is_still_paused.then_some(PAUSED),
+                Wait::Other(reason) => Some(reason.as_str()),
+            });
             RepairJob {
                 kind,
                 chunks_done: progress.done.chunks,
@@ -111,7 +128,7 @@ impl RepairJobs {
                 seconds_left: speed
                     .filter(|_| progress.left.chunks > 0)
                     .map(|speed| progress.left.bytes.div_ceil(speed)),
-                blocked_by: progress.wait_reason.clone().filter(|_| progress.left.chunks > 0),
+                blocked_by: blocked_by.filter(|_| progress.left.chunks > 0).map(str::to_owned),
             }
         };
         self.lock().iter().filter(|(_, found)| found.done.chunks + found.left.chunks > 0).map(job).collect()
@@ -128,7 +145,7 @@ impl RepairJobs {
         let mut jobs = self.lock();
         for (kind, progress) in jobs.iter_mut().filter(|(kind, _)| is_counted_by_scan(**kind)) {
             progress.set_left(backlog.of(*kind));
-            progress.wait_reason = None;
+            progress.wait = None;
         }
         for (&kind, &left) in &backlog.0 {
             jobs.entry(kind).or_default().left = left;
@@ -139,7 +156,7 @@ impl RepairJobs {
     pub fn begin(&self, kind: RepairJobKind, now: MonotonicTime) {
         let mut jobs = self.lock();
         let progress = jobs.entry(kind).or_default();
-        progress.wait_reason = None;
+        progress.wait = None;
         progress.rate.begin(now);
     }
 
@@ -173,14 +190,14 @@ impl RepairJobs {
     }
 
     pub fn set_wait_reason(&self, kind: RepairJobKind, reason: String) {
-        self.lock().entry(kind).or_default().wait_reason = Some(reason);
+        self.lock().entry(kind).or_default().wait = Some(Wait::Other(reason));
     }
 
-    /// Records why all jobs that move data are blocked.
-    pub(crate) fn block_all(&self, reason: &str) {
+    /// Records that all jobs that move data are paused.
+    pub(crate) fn pause_all(&self) {
         let mut jobs = self.lock();
         let moving = jobs.iter_mut().filter(|(kind, _)| **kind != RepairJobKind::Collect);
-        moving.for_each(|(_, progress)| progress.wait_reason = Some(reason.to_owned()));
+        moving.for_each(|(_, progress)| progress.wait = Some(Wait::Paused));
     }
 
     /// Clears all progress when another daemon becomes the leader.

@@ -12,7 +12,7 @@ use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use futures::future::join_all;
 
 use super::{LivenessMap, NodeLiveness};
-use crate::scan::probe::{is_out_of_space, is_readable};
+use crate::scan::probe::is_readable;
 use crate::throttle::peers::RepairPeers;
 
 const PROBES_PER_GRACE: u32 = 10;
@@ -66,7 +66,7 @@ impl FailingDrives {
                 Ok(store) if is_trusted && store.writable().is_ok() => Condition::Working,
                 Ok(store) if store.is_detached() => Condition::Unreadable,
                 Ok(store) if is_readable(&*store, timeout).await => match store.writable() {
-                    Err(reason) if !is_out_of_space(&reason) => Condition::ReadOnly,
+                    Err(fault) if !fault.is_full() => Condition::ReadOnly,
                     _ => Condition::Working,
                 },
                 // An error means that its node does not have the drive.

@@ -359,7 +359,7 @@ impl TestCluster {
         let (drives, files) = metadata_drives(generation.0, LsmSizes::default(), 3, self.clock.clone());
         let restored = restore(source, target, drives.config.clone(), drives.rows.clone(), &|_| ()).await?;
         let (log, _) = drives.open_log().await.unwrap();
-        restored.begin_generation(&log, "a test".into(), self.clock.wall()).await?;
+        restored.begin_generation(&log, "a test".into(), false, self.clock.wall()).await?;
         log.close().await.unwrap();
         self.node.clone().close().await.unwrap();
         (self.node, _) = drives.start().await.unwrap();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
 use cairn_erasure::testing::DriveFault;
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
@@ -48,7 +49,7 @@ impl ChunkStore for Hanging {
 
     fn health(&self) -> DriveHealth {
         DriveHealth {
-            writable: self.1.map_err(Arc::from),
+            writable: self.1.map_err(|message| Fault::new(FaultKind::Failed, message)),
             chunks: 0,
             live_bytes: 0,
             allocated_bytes: 0,

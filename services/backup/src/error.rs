@@ -3,7 +3,7 @@
 use cairn_core::ClusterId;
 use cairn_metadata::export::SourceError;
 use cairn_state_machine::RowError;
-use cairn_state_machine::rows::backup::DISPLACED;
+use cairn_state_machine::rows::backup::BackupFailureKind;
 
 use crate::store::StoreError;
 
@@ -37,7 +37,8 @@ pub enum BackupError {
     Forked { first: String, second: String, index: u64 },
     /// The text is the evidence.
     #[error(
-        "{DISPLACED} ({0}): a clone, a recovered copy, or this cluster before its disks were reverted. THIS CLUSTER IS NOT \
+        "another copy of this cluster has written to the backup location ({0}): a clone, \
+         a recovered copy, or this cluster before its disks were reverted. THIS CLUSTER IS NOT \
          BACKED UP THERE, because that would mix two histories. Replication is paused too. If this is production, stop the other copy and run `cairn backup \
          take-over`; otherwise remove its replication rules, and then run `cairn backup disable`"
     )]
@@ -72,6 +73,10 @@ impl BackupError {
 
     pub fn damaged(name: impl ToString, reason: impl ToString) -> Self {
         Self::Damaged { name: name.to_string(), reason: reason.to_string() }
+    }
+
+    pub(crate) fn failure_kind(&self) -> BackupFailureKind {
+        if matches!(self, Self::Displaced(_)) { BackupFailureKind::Displaced } else { BackupFailureKind::Temporary }
     }
 
     /// Whether one file is unusable, as opposed to the whole backup or the way to it.

@@ -22,7 +22,7 @@ use cairn_metadata::{Client, MetadataNode};
 use cairn_placement::StripePlacer;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{
-    BACKUP_TEXT_BYTES_MAX, BackupDestination, BackupFailure, BackupProgress, BackupRow, BackupTarget,
+    BackupDestination, BackupFailure, BackupFailureKind, BackupProgress, BackupRow, BackupTarget,
 };
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::pack::CopyLedgerRow;
@@ -278,7 +278,7 @@ impl Shipper {
         if let Some(failure) =
             assignment.row.progress.failure.as_ref().filter(|_| assignment.row.progress.is_displaced())
         {
-            let progress = self.behind(&assignment.row.progress, failure.reason.clone());
+            let progress = self.behind(&assignment.row.progress, BackupFailureKind::Displaced, failure.reason.clone());
             self.report(&mut assignment.row, progress).await?;
             return self.mark_rival(&assignment).await;
         }
@@ -308,7 +308,7 @@ impl Shipper {
                 } else if assignment.row.progress.failure.is_none() {
                     tracing::warn!(backup = self.target.name(), %error, "the metadata backup failed; it will be retried");
                 }
-                let progress = self.behind(&assignment.row.progress, error.to_string());
+                let progress = self.behind(&assignment.row.progress, error.failure_kind(), error.to_string());
                 self.report(&mut assignment.row, progress).await?;
                 if assignment.row.progress.is_displaced() {
                     // The other copy may need this file now.
@@ -330,8 +330,8 @@ impl Shipper {
     ) -> Result<(), BackupError> {
         let before = &assignment.row.progress;
         let error = async { repository?.probe().await }.await.err();
-        let failure = error
-            .and_then(|error| self.behind(&BackupProgress { hold: None, ..before.clone() }, error.to_string()).failure);
+        let unheld = BackupProgress { hold: None, ..before.clone() };
+        let failure = error.and_then(|error| self.behind(&unheld, error.failure_kind(), error.to_string()).failure);
         let progress =
             BackupProgress { failure, hold: before.hold.filter(|_| assignment.is_recovering), ..before.clone() };
         self.report(&mut assignment.row, progress).await
@@ -389,7 +389,7 @@ impl Shipper {
     }
 
     /// The progress of a backup that cannot keep up.
-    fn behind(&self, before: &BackupProgress, mut reason: String) -> BackupProgress {
+    fn behind(&self, before: &BackupProgress, kind: BackupFailureKind, reason: String) -> BackupProgress {
         let now = self.client().confirmed_time();
         let since = before.failure.as_ref().map_or(self.client().estimated_time(), |failure| failure.since);
         let releases = self.client().is_reclaim_urgent() || since <= earlier(now, hold_limit(self.target));
@@ -400,8 +400,7 @@ impl Shipper {
                  deleted or overwritten since"
             );
         }
-        reason.truncate(reason.floor_char_boundary(BACKUP_TEXT_BYTES_MAX));
-        let failure = Some(BackupFailure { since, reason });
+        let failure = Some(BackupFailure::new(since, kind, reason, self.client().machine_version()));
         BackupProgress { hold: before.hold.filter(|_| !releases), failure, upload: None, ..*before }
     }
 

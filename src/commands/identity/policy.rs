@@ -140,7 +140,7 @@ async fn check(CheckArgs { user, action, resource, context, scope }: CheckArgs) 
     };
     let request = CheckRequest { kind, name: name.to_owned(), account: scope.account, action, resource, context };
     let decision = scope.connection.client()?.call(endpoints::CHECK_ACCESS, &request).await?;
-    let Decision { allowed, principal, action, resource, reason } = &decision;
+    let Decision { allowed, principal, action, resource, reason, .. } = &decision;
     let (verdict, may) = if *allowed { ("allowed", "may") } else { ("denied", "may not") };
     let text = format!("{verdict}: {principal} {may} perform {action} on {resource} because {reason}");
     output::print(scope.connection.json, &decision, output::escape(&text) + "\n")?;

@@ -210,7 +210,7 @@ impl DriveInner {
             VerifyError::Damaged(reason) => self.damaged(name, reason),
             VerifyError::Newer { found } => self.unavailable(format!("{name} has unsupported header version {found}")),
             VerifyError::Read(error) => {
-                self.faults.record_fault(Some(name), &error);
+                self.faults.record_fault(Some(name), super::io_fault(&error));
                 self.unavailable(error.to_string())
             }
         }
@@ -277,7 +277,7 @@ impl DriveInner {
                 }
             }
             JournalError::Io { source, .. } => {
-                self.faults.record_fault(Some(name), source);
+                self.faults.record_fault(Some(name), super::io_fault(source));
                 self.unavailable(error.to_string())
             }
             JournalError::Newer { .. }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord};
 use cairn_journal::{Append, JournalError, RecordLocation};
 use tokio::sync::OwnedSemaphorePermit;
@@ -79,9 +80,12 @@ impl DriveInner {
 
     /// Returns the reason if the drive is not writable. A failure is permanent, but a hung write counts only until it
     /// completes.
-    pub(super) fn write_status(&self) -> Result<(), Arc<str>> {
-        self.dir.detached().map_or_else(|| self.faults.writable(), Err)?;
-        self.hung_for().map_or(Ok(()), |busy| Err(format!("a write has hung for {} s", busy.as_secs()).into()))
+    pub(super) fn write_status(&self) -> Result<(), Fault> {
+        self.dir
+            .detached()
+            .map_or_else(|| self.faults.writable(), |reason| Err(Fault::new(FaultKind::Detached, reason)))?;
+        let hung = |busy: Duration| Fault::new(FaultKind::Hung, format!("a write has hung for {} s", busy.as_secs()));
+        self.hung_for().map(hung).map_or(Ok(()), Err)
     }
 
     pub(super) fn hung_for(&self) -> Option<Duration> {
@@ -90,7 +94,7 @@ impl DriveInner {
     }
 
     pub(super) fn ensure_writable(&self) -> Result<(), ChunkError> {
-        self.write_status().map_err(|reason| ChunkError::ReadOnly(self.id, reason))
+        self.write_status().map_err(|fault| ChunkError::ReadOnly(self.id, fault.message))
     }
 
     pub(super) fn write_error(&self, error: &JournalError) -> ChunkError {
@@ -106,8 +110,8 @@ impl DriveInner {
             JournalError::Busy => ChunkError::Busy(self.id),
             JournalError::Closed | JournalError::TooLarge { .. } => self.unavailable(error.to_string()),
             JournalError::Poisoned(reason) => {
-                self.faults.record_write_failure(error);
-                ChunkError::ReadOnly(self.id, reason.clone())
+                self.faults.record_write_failure(error.fault());
+                ChunkError::ReadOnly(self.id, reason.message.clone())
             }
             JournalError::Io { .. }
             | JournalError::Gone(_)
@@ -115,7 +119,7 @@ impl DriveInner {
             | JournalError::WrongName { .. }
             | JournalError::Newer { .. }
             | JournalError::Foreign { .. } => {
-                self.faults.record_write_failure(error);
+                self.faults.record_write_failure(error.fault());
                 self.unavailable(error.to_string())
             }
         }

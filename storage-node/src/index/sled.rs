@@ -11,7 +11,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_core::ChunkName;
+use cairn_core::fault::FaultKind;
 use cairn_journal::RecordLocation;
+use cairn_journal::files::fault_kind;
 
 use super::{ChunkIndex, IndexError};
 
@@ -48,18 +50,23 @@ impl SledIndex {
 fn catch_failures<T>(call: impl FnOnce() -> ::sled::Result<T>) -> Result<T, IndexError> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => Err(IndexError { reason: error.to_string() }),
+        Ok(Err(error)) => {
+            let kind = if let ::sled::Error::Io(cause) = &error { fault_kind(cause) } else { FaultKind::Failed };
+            Err(IndexError { kind, reason: error.to_string() })
+        }
         Err(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
-            Err(IndexError { reason: format!("sled panicked: {text}") })
+            Err(IndexError { kind: FaultKind::Failed, reason: format!("sled panicked: {text}") })
         }
     }
 }
 
 fn decode_location(bytes: &[u8]) -> Result<RecordLocation, IndexError> {
-    RecordLocation::from_slice(bytes)
-        .ok_or_else(|| IndexError { reason: format!("invalid location of {} bytes", bytes.len()) })
+    RecordLocation::from_slice(bytes).ok_or_else(|| IndexError {
+        kind: FaultKind::Failed,
+        reason: format!("invalid location of {} bytes", bytes.len()),
+    })
 }
 
 impl ChunkIndex for SledIndex {
@@ -84,8 +91,10 @@ impl ChunkIndex for SledIndex {
         entries
             .iter()
             .map(|(key, value)| {
-                let name = ChunkName::from_slice(key)
-                    .ok_or_else(|| IndexError { reason: format!("invalid chunk name of {} bytes", key.len()) })?;
+                let name = ChunkName::from_slice(key).ok_or_else(|| IndexError {
+                    kind: FaultKind::Failed,
+                    reason: format!("invalid chunk name of {} bytes", key.len()),
+                })?;
                 Ok((name, decode_location(value)?))
             })
             .collect()

@@ -298,7 +298,7 @@ pub fn backup(input: &[u8]) -> bool {
         let source = repository.restore_point(catalog, RestoreTarget::Latest).await?;
         let restored = restore(&source, RestoreTarget::Latest, config, lsm_options(&restored), &|_| ()).await?;
         let (log, _) = open_log(&disk_with([]), 0).await?;
-        anyhow::Ok(restored.begin_generation(&log, "fuzz".into(), WallTime(1)).await?)
+        anyhow::Ok(restored.begin_generation(&log, "fuzz".into(), false, WallTime(1)).await?)
     };
     simulate(run).is_ok()
 }

@@ -51,7 +51,7 @@ impl Sample {
             ControlFlow::Continue(())
         })?;
         let own = running.drives.iter().filter_map(|store| store.upgrade());
-        let refusing = own.filter(|store| store.writable().is_err_and(|error| !cairn_repair::is_out_of_space(&error)));
+        let refusing = own.filter(|store| store.has_failed());
         let copies = |machine: &Machine| Some(machine.running()?.metadata.status().log.epoch.quorum.copies);
         Ok(Self {
             stripes,

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use cairn_core::fault::FaultKind;
+use cairn_core::legacy_text;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +31,10 @@ pub struct Drive {
     pub replaced: bool,
     /// Why it does not accept writes; null if it does.
     pub problem: Option<String>,
+    /// The kind of `problem`: `full`, `hung`, `detached`, `unreachable`, `missing`, `damaged`, `outdated_copy` or `failed`. Release 0.2.0 omits it.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub fault: Option<FaultKind>,
     /// When it failed, or was declared lost or replaced, in milliseconds since the Unix epoch; null if its node did not see the failure begin.
     #[serde(default)]
     pub failed_since_ms: Option<u64>,
@@ -55,6 +61,12 @@ pub struct Drive {
 }
 
 impl Drive {
+    /// The kind of its problem, also if the status came from release 0.2.0.
+    pub fn fault_kind(&self) -> Option<FaultKind> {
+        let problem = self.problem.as_deref()?;
+        Some(self.fault.unwrap_or_else(|| legacy_text::read_drive_problem(problem)))
+    }
+
     /// Whether it has a problem other than a lack of space, and has not been declared lost yet.
     pub fn has_failed(&self) -> bool {
         self.state != DriveState::Lost && self.problem.is_some() && !self.out_of_space

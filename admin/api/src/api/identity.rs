@@ -445,4 +445,16 @@ pub struct Decision {
     pub resource: String,
     /// The deciding statement or rule, as a clause that can follow "because".
     pub reason: String,
+    /// If it is denied only because no statement allows it, the policy that lacks one.
+    pub missing: Option<MissingAllow>,
+}
+
+/// The kind of policy that would have to allow a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MissingAllow {
+    /// A policy of the caller.
+    IdentityPolicy,
+    /// A policy or an ACL of the resource.
+    ResourcePolicy,
 }

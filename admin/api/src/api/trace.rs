@@ -88,6 +88,12 @@ pub struct TraceRecord {
     pub error_code: Option<String>,
     /// Why the request, or a part of it, was denied. The client may have been told less.
     pub reason: Option<String>,
+    /// The action to which `reason` refers. It is present only if policies have denied the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub denied_action: Option<String>,
+    /// The ARN of the resource of that action.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub denied_resource: Option<String>,
     /// The time until the last byte was sent or the request was aborted.
     pub duration_micros: u64,
     /// The bytes read from the request body.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::chunk_store::{DETACHED, REPLACED_MARKER};
+use cairn_core::chunk_store::REPLACED_MARKER;
+use cairn_core::fault::FaultKind;
 
 use crate::api::drive::{Drive, DriveState};
 use crate::api::metadata::MetadataLocation;
@@ -145,7 +146,8 @@ fn for_drive(status: &ClusterStatus, drive: &Drive, excluded: Option<&ExcludedDr
         );
     }
     let replace = format!("run {}", replace_command(drive));
-    let is_detached = drive.problem.as_ref().is_some_and(|problem| problem.contains(DETACHED));
+    let fault = drive.fault_kind();
+    let is_detached = fault == Some(FaultKind::Detached);
     let verdict = status.verdict();
     let is_tolerated = verdict.data.drives.min(verdict.metadata.drives) >= Some(0);
     let is_storage_only = status.nodes.iter().any(|node| node.id == drive.node && node.storage_only);
@@ -157,11 +159,10 @@ fn for_drive(status: &ClusterStatus, drive: &Drive, excluded: Option<&ExcludedDr
             "{name} is detached from its path, and may be needed. If it was deleted, a restart closes its files for good, so let repair copy from them first: run {}, and do not restart until `cairn status` exits with 0. If it was only moved or unmounted, stop its server, put it back and start again.",
             add_command(drive)
         ),
-        // The problem contains the command.
-        None if drive.problem.as_ref().is_some_and(|problem| problem.contains(REPLACED_MARKER)) => format!(
+        None if fault == Some(FaultKind::OutdatedCopy) => format!(
             "{name} is a copy that may be outdated. Stop its server, put the original back if it still exists, remove the file {REPLACED_MARKER} from it, and start again."
         ),
-        None if drive.problem.as_ref().is_some_and(|problem| problem.contains("is damaged: ")) => format!(
+        None if fault == Some(FaultKind::Damaged) => format!(
             "{name} is damaged. Replace the drive: {replace}. To reuse the disk, check that `cairn unreadable` lists no objects, then empty the directory and pass it as DIR."
         ),
         None => format!(

@@ -1,6 +1,6 @@
 //! "Why was this denied?": evaluates a hypothetical request, and shows the statement that decides it.
 
-use cairn_admin_api::api::identity::{CheckRequest, Decision, Kind};
+use cairn_admin_api::api::identity::{CheckRequest, Decision, Kind, MissingAllow};
 use cairn_admin_api::endpoints;
 use cairn_iam::policy::S3_ARN_PREFIX;
 use http::Method;
@@ -92,7 +92,7 @@ async fn check(cx: &Context<'_>, principal: &str, action: &str, resource: &str) 
         (Some((number, source)), None) => deciding_statement(cx, &decision, number, source).await,
         (None, None) => advice(cx, target, &decision),
     };
-    let Decision { allowed, principal, action, resource, reason } = &decision;
+    let Decision { allowed, principal, action, resource, reason, .. } = &decision;
     let (tone, verdict, may) =
         if *allowed { (Tone::Good, "Allowed", "may") } else { (Tone::Danger, "Denied", "may not") };
     Ok(ui::card(
@@ -171,11 +171,11 @@ async fn deciding_statement(cx: &Context<'_>, decision: &Decision, number: usize
 }
 
 /// What to change if no statement decides.
-fn advice(cx: &Context<'_>, target: Target<'_>, Decision { action, resource, reason, .. }: &Decision) -> Markup {
+fn advice(cx: &Context<'_>, target: Target<'_>, Decision { action, resource, missing, .. }: &Decision) -> Markup {
     let editor_url =
         target.url("identity-document").with("new", true).with("action", action).with("resource", resource);
     html! {
-        @if *reason == cairn_iam::Reason::NoIdentityPolicy.to_string() {
+        @if *missing == Some(MissingAllow::IdentityPolicy) {
             h3 { "What to change" }
             p {
                 "Add a statement like this one to " (target.kind.to_string()) " " (target.link(cx)) ". "
@@ -185,7 +185,7 @@ fn advice(cx: &Context<'_>, target: Target<'_>, Decision { action, resource, rea
             @if may(cx, target.kind, "Put{}Policy") {
                 div { (ui::dialog_button(editor_url, "", "Add as inline policy")) }
             }
-        } @else if *reason == cairn_iam::Reason::NoResourceGrant.to_string() {
+        } @else if *missing == Some(MissingAllow::ResourcePolicy) {
             h3 { "What to change" }
             p { "The owner of the resource must also allow the request, for example in the bucket policy." }
         }

@@ -3,6 +3,7 @@
 use cairn_admin_api::api::trace::{TraceNode, TraceRecord, TraceRequest};
 use cairn_admin_api::endpoints;
 use cairn_admin_api::format::{bytes, counted};
+use cairn_core::legacy_text;
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -218,7 +219,7 @@ fn details(record: &TraceRecord) -> Markup {
         @if let Some(reason) = &record.reason {
             (ui::notice(Tone::Warning, html! {
                 (text(reason))
-                @if let Some(link) = access_check(reason) {
+                @if let Some(link) = access_check(record) {
                     // Leaving the page would discard the requests that it has collected.
                     p { a href=(link) target="_blank" { "Why was this denied?" } " " (icon("chevron-right")) }
                 }
@@ -233,12 +234,10 @@ fn details(record: &TraceRecord) -> Markup {
     }
 }
 
-/// A record names the denied action and resource only in the text of a [`cairn_iam::Denial`]. An object key may contain any of
-/// the separators.
-fn access_check(reason: &str) -> Option<Url> {
-    let (principal, rest) = reason.split_once(" is not authorized to perform ")?;
-    let (action, rest) = rest.split_once(" on ")?;
-    let (resource, _) = rest.rsplit_once(" because ")?;
+fn access_check(record: &TraceRecord) -> Option<Url> {
+    let principal = record.arn.as_deref()?;
+    let denied = record.denied_action.as_deref().zip(record.denied_resource.as_deref());
+    let (action, resource) = denied.or_else(|| legacy_text::read_denial(record.reason.as_deref()?))?;
     let has_policies = [":user/", ":assumed-role/"].iter().any(|kind| principal.contains(kind));
     has_policies.then(|| url!("access-check", principal = principal, action = action, resource = resource))
 }
@@ -252,7 +251,12 @@ mod tests {
         let (user, key) = ("arn:aws:iam::1:user/a", "arn:aws:s3:::b/ on x because y");
         let reason = format!("{user} is not authorized to perform s3:GetObject on {key} because no policy allows it");
         let link = url!("access-check", principal = user, action = "s3:GetObject", resource = key);
-        assert_eq!(access_check(&reason), Some(link));
-        assert_eq!(access_check(&reason.replace(user, "anonymous")), None);
+        let caller = TraceRecord { arn: Some(user.into()), ..TraceRecord::default() };
+        let of_release_0_2 = TraceRecord { reason: Some(reason), ..caller.clone() };
+        let record =
+            TraceRecord { denied_action: Some("s3:GetObject".into()), denied_resource: Some(key.into()), ..caller };
+        assert_eq!(access_check(&record), Some(link));
+        assert_eq!(access_check(&of_release_0_2), access_check(&record));
+        assert_eq!(access_check(&TraceRecord { arn: Some("anonymous".into()), ..record }), None);
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest};
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, NodeId, watch};
 use futures::FutureExt as _;
@@ -65,10 +66,12 @@ async fn refresh_node(drives: &[&RemoteDrive]) {
         let mut cache = drive.health_cache();
         match reports.as_ref().map(|reports| reports.get(&drive.drive)) {
             Ok(Some(Some(report))) => cache.record_report(report.clone()),
-            Ok(Some(None)) => cache.record_failure(Arc::from("it does not report its health; check the disk")),
+            Ok(Some(None)) => {
+                cache.record_failure(Fault::new(FaultKind::Hung, "it does not report its health; check the disk"))
+            }
             // The drive failed to open at startup.
-            Ok(None) => cache.record_failure(Arc::from("not connected")),
-            Err(reason) => cache.record_failure(Arc::from(reason.as_str())),
+            Ok(None) => cache.record_failure(Fault::new(FaultKind::Unreachable, "not connected")),
+            Err(reason) => cache.record_failure(Fault::new(FaultKind::Unreachable, reason.as_str())),
         }
     }
 }
@@ -100,7 +103,7 @@ impl RemoteDrive {
     /// Marks the node as down. Calls in progress fail immediately with an unknown outcome, and new calls fail until
     /// [`Self::mark_up`]. This is not meant for a drive that is merely slow.
     pub fn mark_down(&self, reason: Arc<str>) {
-        self.health_cache().record_failure(reason.clone());
+        self.health_cache().record_failure(Fault::new(FaultKind::Unreachable, reason.clone()));
         self.down_reason.replace(Some(reason));
     }
 
@@ -150,7 +153,7 @@ impl RemoteDrive {
             }
             Err(error) => {
                 let reason: Arc<str> = Arc::from(error.to_string());
-                self.health_cache().record_failure(reason.clone());
+                self.health_cache().record_failure(Fault::new(FaultKind::Unreachable, reason.clone()));
                 return Err(self.unavailable(reason));
             }
         };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::chunk_store::DriveHealth;
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::Mutex;
 use cairn_core::{ChunkStore, DriveId};
 use futures::FutureExt as _;
@@ -92,12 +93,12 @@ impl Reporter {
 pub(super) struct HealthCache {
     newest: Option<HealthReport>,
     /// Set while the drive is unreachable.
-    unreachable: Option<Arc<str>>,
+    unreachable: Option<Fault>,
 }
 
 impl Default for HealthCache {
     fn default() -> Self {
-        Self { newest: None, unreachable: Some(Arc::from("no health report received yet")) }
+        Self { newest: None, unreachable: Some(Fault::new(FaultKind::Unreachable, "no health report received yet")) }
     }
 }
 
@@ -120,8 +121,8 @@ impl HealthCache {
         }
     }
 
-    pub(super) fn record_failure(&mut self, reason: Arc<str>) {
-        self.unreachable = Some(reason);
+    pub(super) fn record_failure(&mut self, fault: Fault) {
+        self.unreachable = Some(fault);
     }
 
     /// The newest report. An unreachable drive is reported as not writable.
@@ -139,7 +140,7 @@ impl HealthCache {
             |newest| newest.health.clone(),
         );
         match &self.unreachable {
-            Some(reason) => DriveHealth { writable: Err(reason.clone()), ..cache },
+            Some(fault) => DriveHealth { writable: Err(fault.clone()), ..cache },
             None => cache,
         }
     }
@@ -177,8 +178,9 @@ mod tests {
     fn unreachable_drive_is_unwritable_and_keeps_its_statistics() {
         let mut cache = HealthCache::default();
         cache.record_report(report(1, 5));
-        cache.record_failure(Arc::from("gone"));
-        assert_eq!(cache.health(), DriveHealth { writable: Err(Arc::from("gone")), ..report(1, 5).health });
+        let gone = Fault::new(FaultKind::Unreachable, "gone");
+        cache.record_failure(gone.clone());
+        assert_eq!(cache.health(), DriveHealth { writable: Err(gone), ..report(1, 5).health });
         cache.record_response();
         assert_eq!(cache.health(), report(1, 5).health);
     }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DELETE_CANDIDATES_MAX, DriveHealth, RangeDigest};
-use cairn_core::{ChunkError, ChunkName, DriveId};
+use cairn_core::fault::Fault;
+use cairn_core::{ChunkError, ChunkName, DriveId, legacy_text};
 use minicbor::{Decode, Encode};
 
 use crate::service::Method;
@@ -173,6 +174,7 @@ struct HealthWire {
     process: u64,
     #[n(1)]
     number: u64,
+    /// The fault in the words of release 0.2.0.
     #[n(2)]
     not_writable: Option<String>,
     #[n(3)]
@@ -187,6 +189,9 @@ struct HealthWire {
     total_bytes: u64,
     #[n(8)]
     errors: u64,
+    /// Release 0.2.0 neither sends nor reads it.
+    #[n(9)]
+    fault: Option<Fault>,
 }
 
 #[derive(Encode, Decode)]
@@ -225,22 +230,25 @@ fn truncate_text(text: &str) -> String {
 impl HealthWire {
     fn new(report: HealthReport) -> Self {
         let HealthReport { process, number, health } = report;
+        let fault = health.writable.err().map(|fault| Fault::new(fault.kind, truncate_text(&fault.message)));
         Self {
             process,
             number,
-            not_writable: health.writable.err().map(|reason| truncate_text(&reason)),
+            not_writable: fault.as_ref().map(legacy_text::write_drive_fault),
             chunks: health.chunks,
             live_bytes: health.live_bytes,
             allocated_bytes: health.allocated_bytes,
             available_bytes: health.available_bytes,
             total_bytes: health.total_bytes,
             errors: health.errors,
+            fault,
         }
     }
 
     fn report(self) -> HealthReport {
+        let fault = self.fault.or_else(|| self.not_writable.as_deref().map(legacy_text::read_drive_fault));
         let health = DriveHealth {
-            writable: self.not_writable.map_or(Ok(()), |reason| Err(Arc::from(reason))),
+            writable: fault.map_or(Ok(()), Err),
             chunks: self.chunks,
             live_bytes: self.live_bytes,
             allocated_bytes: self.allocated_bytes,
@@ -317,6 +325,7 @@ pub(super) fn decode_response(drive: DriveId, bytes: &[u8]) -> Result<ResponseHe
 
 #[cfg(test)]
 mod tests {
+    use cairn_core::fault::FaultKind;
     use cairn_core::{SessionId, StripeId, WriteId};
     use proptest::prelude::*;
 
@@ -345,6 +354,37 @@ mod tests {
         }
     }
 
+    #[test]
+    fn health_is_exchanged_with_release_0_2_0() {
+        #[derive(Encode, Decode)]
+        struct Health0_2(
+            #[n(0)] u64,
+            #[n(1)] u64,
+            #[n(2)] Option<String>,
+            #[n(3)] u64,
+            #[n(4)] u64,
+            #[n(5)] u64,
+            #[n(6)] u64,
+            #[n(7)] u64,
+            #[n(8)] u64,
+        );
+
+        let text = "write /srv/d1/chunks/1: No space left on device (os error 28)";
+        let sent = minicbor::to_vec(Health0_2(1, 2, Some(text.to_owned()), 3, 4, 5, 6, 7, 8)).unwrap();
+        let mut report = minicbor::decode::<HealthWire>(&sent).unwrap().report();
+        assert_eq!(report.health.writable, Err(Fault::new(FaultKind::Full, text)));
+
+        report.health.writable = Err(Fault::new(FaultKind::Detached, "new words"));
+        let sent = minicbor::to_vec(HealthWire::new(report)).unwrap();
+        assert_eq!(minicbor::decode::<Health0_2>(&sent).unwrap().2.unwrap(), "detached: new words");
+    }
+
+    #[test]
+    fn fault_of_a_later_release_is_a_failure() {
+        let sent = minicbor::to_vec((200u8, "new")).unwrap();
+        assert_eq!(minicbor::decode::<Fault>(&sent).unwrap(), Fault::new(FaultKind::Failed, "new"));
+    }
+
     proptest! {
         #[test]
         fn requests_and_responses_round_trip(a: u64, position: u8, start: u32, end: u32, limit in 0..=PAGE_MAX) {
@@ -366,7 +406,7 @@ mod tests {
             let (drive, rest) = split_drive(encode_request(DriveId(a), &[b"re", b"st"])).unwrap();
             prop_assert_eq!((drive, &rest[..]), (DriveId(a), &b"rest"[..]));
             let health = DriveHealth {
-                writable: if position.is_multiple_of(2) { Ok(()) } else { Err(Arc::from("no")) },
+                writable: if position.is_multiple_of(2) { Ok(()) } else { Err(Fault::new(FaultKind::Hung, "no")) },
                 chunks: a,
                 live_bytes: 1,
                 allocated_bytes: 2,

@@ -9,7 +9,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, timeout_at};
 
-use crate::call::{Call, CallError, CallResponse, Target};
+use crate::call::{Call, CallError, CallResponse, ConnectError, Target};
 use crate::class::Class;
 use crate::guarded_io::GuardedIo;
 use crate::handshake::keyring::Keys;
@@ -87,8 +87,12 @@ impl Connection {
                         identity.keys.observe(rejection);
                         return Err(CallError::Rejected(target, rejection));
                     }
-                    Err(error @ HandshakeError::Closed) => CallError::Unreachable(target, Arc::from(error.to_string())),
-                    Err(error) => return Err(CallError::Unreachable(target, Arc::from(error.to_string()))),
+                    Err(HandshakeError::Closed) => CallError::Unreachable(target, ConnectError::ClosedInHandshake),
+                    // In TLS 1.3, a client learns only from its first read that its certificate was refused.
+                    Err(HandshakeError::Io(error)) => return Err(CallError::Unreachable(target, error.into())),
+                    Err(error) => {
+                        return Err(CallError::Unreachable(target, ConnectError::Other(error.to_string().into())));
+                    }
                 };
                 last = Some(error);
             }
@@ -112,13 +116,14 @@ impl Connection {
         class: Class,
         deadline: Instant,
     ) -> Result<Result<Self, HandshakeError>, CallError> {
-        let unreachable =
-            |reason: &dyn std::fmt::Display| CallError::Unreachable(target, Arc::from(reason.to_string()));
+        let unreachable = |reason: &dyn std::fmt::Display| {
+            CallError::Unreachable(target, ConnectError::Other(reason.to_string().into()))
+        };
         let step_deadline = deadline.min(Instant::now() + CONNECT_TIMEOUT);
         let mut stream = timeout_at(step_deadline, identity.network.connect(address))
             .await
             .map_err(|_| unreachable(&"connection timed out"))?
-            .map_err(|error| unreachable(&error))?;
+            .map_err(|error| CallError::Unreachable(target, error.into()))?;
         let expected = match target {
             Target::Node(node) => Some(node),
             Target::Address(_) => None,

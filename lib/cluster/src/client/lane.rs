@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::connection::{CallOutcome, Connection};
 use super::pool::Pool;
-use crate::call::{Call, CallError, CallResponse, Target};
+use crate::call::{Call, CallError, CallResponse, ConnectError, Target};
 use crate::class::Class;
 use crate::outbound::check_lengths;
 
@@ -51,7 +51,7 @@ impl Lane {
                 CallOutcome::Unsent(_) => {
                     return Err(CallError::Unreachable(
                         self.target,
-                        Arc::from("every connection closed before the request could be sent"),
+                        ConnectError::Other("every connection closed before the request could be sent".into()),
                     ));
                 }
             }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use super::backoff::ReconnectBackoff;
 use super::connection::{CallOutcome, Connection, Identity};
 use super::lane::Lane;
-use crate::call::{Call, CallError, CallResponse, Target};
+use crate::call::{Call, CallError, CallResponse, ConnectError, Target};
 use crate::class::Class;
 use crate::handshake::{HandshakeRejection, Keyring};
 use crate::message::Payload;
@@ -172,7 +172,7 @@ impl Pool {
                 CallOutcome::Unsent(_) => {
                     return Err(CallError::Unreachable(
                         target,
-                        Arc::from("every connection closed before the request could be sent"),
+                        ConnectError::Other("every connection closed before the request could be sent".into()),
                     ));
                 }
             }

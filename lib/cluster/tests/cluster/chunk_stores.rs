@@ -86,7 +86,7 @@ async fn connected(
 /// Polls a drive, and fails if it is not writable.
 async fn refresh(remote: &Arc<RemoteDrive>) -> Result<DriveHealth, ChunkError> {
     refresh_health(std::slice::from_ref(remote)).await;
-    remote.writable().map_err(|reason| ChunkError::Unavailable(remote.drive(), reason))?;
+    remote.writable().map_err(|fault| ChunkError::Unavailable(remote.drive(), fault.message))?;
     Ok(remote.health())
 }
 

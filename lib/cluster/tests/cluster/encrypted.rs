@@ -118,6 +118,8 @@ async fn secret_without_trusted_certificate_is_rejected() {
     ] {
         let error = call(from, to).await.unwrap_err();
         assert!(matches!(error, CallError::Unreachable(..)) && error.to_string().contains(reason), "{error}");
+        let is_tls = matches!(error, CallError::Unreachable(_, cairn_cluster::ConnectError::Tls(_)));
+        assert_eq!(is_tls, reason == "certificate", "{error}");
         assert_eq!(to.listener.counts().requests, 0);
     }
     // Credentials that peers would reject fail at construction.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
 use futures::future::BoxFuture;
@@ -293,7 +294,7 @@ impl ChunkStore for MemoryDrive {
             | Some(DriveFault::LosesReplies | DriveFault::Holding | DriveFault::Slow(_) | DriveFault::OutOfSpace) => {
                 Ok(())
             }
-            Some(fault) => Err(Arc::from(format!("{fault:?}"))),
+            Some(fault) => Err(Fault::new(FaultKind::Failed, format!("{fault:?}"))),
         };
         DriveHealth {
             writable,

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_core::clock::MonotonicTime;
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::{Mutex, MutexGuard};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -104,7 +105,7 @@ pub(super) struct Worker {
     journal: Journal,
     queue: UnboundedReceiver<Command>,
     permits: Arc<Semaphore>,
-    poisoned: Arc<OnceLock<Arc<str>>>,
+    poisoned: Arc<OnceLock<Fault>>,
     busy: Arc<Busy>,
     previous: PreviousGroup,
     /// Only a dedicated thread may linger.
@@ -114,12 +115,12 @@ pub(super) struct Worker {
 }
 
 /// Poisons the journal if the writer panics. Otherwise it would appear to have been closed normally.
-struct PanicGuard(Arc<OnceLock<Arc<str>>>);
+struct PanicGuard(Arc<OnceLock<Fault>>);
 
 impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.get_or_init(|| Arc::from("the journal writer panicked"));
+            self.0.get_or_init(|| Fault::new(FaultKind::Failed, "the journal writer panicked"));
         }
     }
 }
@@ -160,7 +161,7 @@ impl Worker {
         journal: Journal,
         queue: UnboundedReceiver<Command>,
         permits: Arc<Semaphore>,
-        poisoned: Arc<OnceLock<Arc<str>>>,
+        poisoned: Arc<OnceLock<Fault>>,
         busy: Arc<Busy>,
     ) -> Self {
         let guard = PanicGuard(poisoned.clone());

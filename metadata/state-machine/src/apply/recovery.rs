@@ -52,8 +52,8 @@ pub(crate) fn begin(rows: &mut Transaction<'_>, context: &Context<'_>, start: &R
         let progress = BackupProgress { hold, ..BackupProgress::default() };
         rows.put(&target, BackupRow { progress, ..(*row).clone() })?;
     }
-    let RecoveryStart { recovered, source, began, .. } = start.clone();
-    rows.put(&(), RecoveryRow { generation, recovered, source, began, finished: None })?;
+    let RecoveryStart { recovered, source, began, drill, .. } = start.clone();
+    rows.put(&(), RecoveryRow { generation, recovered, source, began, finished: None, drill })?;
     Ok(Outcome::Done)
 }
 

@@ -74,6 +74,9 @@ pub struct RecoveryStart {
     pub source: String,
     #[n(3)]
     pub began: WallTime,
+    /// `None` before version 12.
+    #[n(4)]
+    pub drill: Option<bool>,
 }
 
 impl BackupChange {

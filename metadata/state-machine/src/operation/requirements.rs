@@ -1,6 +1,6 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
-use super::{Operation, ProfileChange};
+use super::{BackupChange, Operation, ProfileChange};
 use crate::batch::{RELEASE_0_2_VERSION, RELEASE_0_3_VERSION};
 
 impl Operation {
@@ -12,6 +12,12 @@ impl Operation {
     pub fn min_version(&self) -> u8 {
         match self.unguarded() {
             Self::UpgradeStateMachine { to } => *to,
+            Self::Backup(BackupChange::Report { progress, .. })
+                if progress.failure.as_ref().is_some_and(|failure| failure.kind.is_some()) =>
+            {
+                RELEASE_0_3_VERSION
+            }
+            Self::BeginRecovery(start) if start.drill.is_some() => RELEASE_0_3_VERSION,
             Self::Profile(ProfileChange::RenameClass { .. }) => RELEASE_0_3_VERSION,
             Self::PutBucketConfig { config, .. } => config.min_version(),
             Self::RemoveBucketConfig { kind, .. } => kind.min_version(),

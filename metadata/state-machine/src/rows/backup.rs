@@ -1,9 +1,10 @@
 //! Metadata backups: their settings and progress, and the files of the backup that is stored on the cluster's own drives.
 
-use cairn_core::{BucketId, ExtentId, LogIndex, WallTime};
+use cairn_core::{BucketId, ExtentId, LogIndex, WallTime, legacy_text};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
+use crate::batch::RELEASE_0_3_VERSION;
 use crate::key::Key;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::object::ExtentRange;
@@ -17,9 +18,6 @@ pub const BACKUP_TEXT_BYTES_MAX: usize = 2048;
 
 /// The maximum length of the encrypted secrets, which may include CA certificates.
 pub const BACKUP_SECRETS_BYTES_MAX: usize = 20 * 1024;
-
-/// The reason of a failure begins with this if the location was lost. It is part of the format: version 10 has no field for it.
-pub const DISPLACED: &str = "another copy of this cluster has written to the backup location";
 
 /// How many tokens a [`BackupOwner`] has at most.
 pub const OWNER_TOKENS_MAX: usize = 16;
@@ -128,6 +126,33 @@ pub struct BackupFailure {
     pub since: WallTime,
     #[n(1)]
     pub reason: String,
+    /// `None` before version 12, when the reason shows it.
+    #[n(2)]
+    pub kind: Option<BackupFailureKind>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum BackupFailureKind {
+    /// The backup is retried.
+    #[n(0)]
+    Temporary,
+    /// Another copy of the cluster has written to the location. The backup stops.
+    #[n(1)]
+    Displaced,
+}
+
+impl BackupFailure {
+    /// The failure as this version of the state machine stores it.
+    pub fn new(since: WallTime, kind: BackupFailureKind, reason: String, machine_version: u8) -> Self {
+        let (mut reason, kind) = if machine_version >= RELEASE_0_3_VERSION {
+            (reason, Some(kind))
+        } else {
+            (legacy_text::write_backup_failure(reason, kind == BackupFailureKind::Displaced), None)
+        };
+        reason.truncate(reason.floor_char_boundary(BACKUP_TEXT_BYTES_MAX));
+        Self { since, reason, kind }
+    }
 }
 
 /// What the repair leader last reported about a backup.
@@ -157,9 +182,12 @@ pub struct BackupProgress {
 }
 
 impl BackupProgress {
-    /// Whether the cluster has lost the location. That lasts until a takeover, because the evidence may be purged from the log.
+    /// Whether the cluster has lost the location. That lasts until `cairn backup take-over`, because the evidence may be purged from the log.
     pub fn is_displaced(&self) -> bool {
-        self.failure.as_ref().is_some_and(|failure| failure.reason.starts_with(DISPLACED))
+        self.failure.as_ref().is_some_and(|failure| match failure.kind {
+            Some(kind) => kind == BackupFailureKind::Displaced,
+            None => legacy_text::is_displaced(&failure.reason),
+        })
     }
 }
 

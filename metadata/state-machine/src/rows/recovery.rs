@@ -1,14 +1,11 @@
 //! The most recent disaster recovery. A cluster that was never recovered has no row.
 
-use cairn_core::{LogIndex, WallTime};
+use cairn_core::{LogIndex, WallTime, legacy_text};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::backup::LogPoint;
 use crate::source::{RowError, RowSource};
-
-/// The source of a drill begins with this. Unlike a field, it can be written at every state machine version.
-pub const DRILL_PREFIX: &str = "a drill with ";
 
 /// Why a drill refuses a request.
 pub const DRILL_REFUSAL: &str = "this cluster is a restore drill, which cannot be finished and must not write to the external \
@@ -32,12 +29,15 @@ pub struct RecoveryRow {
     /// Until an operator has finished the recovery, no chunk is deleted (invariant 21).
     #[n(4)]
     pub finished: Option<WallTime>,
+    /// `None` if it began before version 12, when the source shows it.
+    #[n(5)]
+    pub drill: Option<bool>,
 }
 
 impl RecoveryRow {
     /// Whether the cluster is a drill: a recovery that is never finished.
     pub fn is_drill(rows: &(impl RowSource + ?Sized)) -> Result<bool, RowError> {
-        Ok(Self::unfinished(rows)?.is_some_and(|row| row.source.starts_with(DRILL_PREFIX)))
+        Ok(Self::unfinished(rows)?.is_some_and(|row| row.drill.unwrap_or_else(|| legacy_text::is_drill(&row.source))))
     }
 
     /// If the last recovery has undone this index, the one that it returned to.

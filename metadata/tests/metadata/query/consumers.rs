@@ -72,7 +72,8 @@ fn consumer_gets_changes_and_gaps_in_order_also_after_its_bucket_is_deleted() {
     bucket.commit(vec![bucket.put("b", 1)]);
     let (recovered, began) = (LogPoint { index: bucket.index, time: WallTime(0) }, WallTime(0));
     bucket.index.0 += 1000;
-    let recovery = RecoveryRow { generation: bucket.index, recovered, source: String::new(), began, finished: None };
+    let recovery =
+        RecoveryRow { generation: bucket.index, recovered, source: String::new(), began, finished: None, drill: None };
     put(&mut bucket.rows, &(), &recovery);
     bucket.commit(["a", "b", "c"].map(|name| bucket.delete(name, VersionChoice::Newest)).into());
     bucket.commit(vec![Operation::DeleteBucket { id: bucket.id }]);

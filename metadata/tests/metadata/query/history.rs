@@ -210,7 +210,8 @@ fn moment_resolves_to_the_last_change_until_it_expires() {
     }
     assert!(matches!(bucket.resolve(Moment::Snapshot("other".into())), Err(MomentError::NoSuchSnapshot(_))));
     let (recovered, generation) = (LogPoint { index: horizon, time: time_of(horizon) }, bucket.index);
-    let recovery = RecoveryRow { generation, recovered, source: String::new(), began: WallTime(0), finished: None };
+    let recovery =
+        RecoveryRow { generation, recovered, source: String::new(), began: WallTime(0), finished: None, drill: None };
     bucket.rows.apply([(RecoveryRow::key(&()), Some(recovery.encode()))]);
     let undone = bucket.resolve(Moment::Index(LogIndex(horizon.0 + 1)));
     assert!(matches!(undone, Err(MomentError::Lost(index)) if index == horizon));

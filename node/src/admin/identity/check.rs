@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use cairn_admin_api::api::identity::{CheckRequest, Decision, Kind};
+use cairn_admin_api::api::identity::{CheckRequest, Decision, Kind, MissingAllow};
 use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_core::BucketName;
-use cairn_iam::Principal;
 use cairn_iam::condition_keys::{self, KeyValues};
 use cairn_iam::policy::{PolicyKind, S3_ARN_PREFIX};
+use cairn_iam::{Principal, Reason};
 use cairn_identity::{Access, Caller, Directory};
 use cairn_metadata::query;
 use serde_json::json;
@@ -39,8 +39,13 @@ fn decide(access: &mut Access<'_>, request: &CheckRequest) -> Result<Decision> {
         Principal::simulate(access.view(), subject, cairn_objects::transfer::charge).map_err(unavailable)?;
     let verdict =
         cairn_gateway::explain(access.view(), &principal, (&action, &resource), &keys).map_err(unavailable)?;
+    let missing = match verdict.reason {
+        Reason::NoIdentityPolicy => Some(MissingAllow::IdentityPolicy),
+        Reason::NoResourceGrant => Some(MissingAllow::ResourcePolicy),
+        _ => None,
+    };
     let (principal, reason) = (principal.arn().to_owned(), verdict.reason.to_string());
-    Ok(Decision { allowed: verdict.allowed, principal, action, resource, reason })
+    Ok(Decision { allowed: verdict.allowed, principal, action, resource, reason, missing })
 }
 
 /// Adds the service. A misspelled action is an error, because "denied" would mislead.

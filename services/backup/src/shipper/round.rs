@@ -9,7 +9,7 @@ use cairn_core::{LogIndex, NodeId, WallTime};
 use cairn_metadata::export::{MetadataSource, SourceError};
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::BackupChange;
-use cairn_state_machine::rows::backup::{BackupProgress, BackupTarget, OWNER_TOKENS_MAX};
+use cairn_state_machine::rows::backup::{BackupFailureKind, BackupProgress, BackupTarget, OWNER_TOKENS_MAX};
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
@@ -436,7 +436,11 @@ impl<'a> Round<'a> {
         let progress = match self.catalog.bases.contains_key(base) {
             true => self.up_to_date(),
             false if before.hold.is_none() => before.clone(),
-            false => self.shipper.behind(before, "the log has a gap; a new base is being uploaded".to_owned()),
+            false => self.shipper.behind(
+                before,
+                BackupFailureKind::Temporary,
+                "the log has a gap; a new base is being uploaded".to_owned(),
+            ),
         };
         self.report(BackupProgress { upload: Some(upload), ..progress }).await
     }

@@ -61,7 +61,7 @@ fn arrives_despite_a_failed_sync(seed: u64) -> bool {
         }
         assert!(matches!(drive.delete(name(1, 0)).await, Err(ChunkError::ReadOnly(..))));
         let health = drive.health();
-        assert!(health.writable.unwrap_err().contains("sync"));
+        assert!(health.writable.unwrap_err().message.contains("sync"));
         assert!(health.errors >= 1);
         assert_holds(&*drive, &record(name(1, 0), 5000)).await;
     });

@@ -3,6 +3,7 @@
 use std::sync::Condvar;
 use std::time::Duration;
 
+use cairn_core::fault::FaultKind;
 use cairn_journal::files::faulty::FileOperation;
 use futures::future::join_all;
 
@@ -124,7 +125,7 @@ fn writer_panic_makes_drive_read_only() {
         assert!(drive.put(record(name(2, 0), 5000)).await.is_err());
         disk.files.stop_faults();
         assert!(!drive.check_files().await, "no further checks are needed");
-        assert!(drive.health().writable.unwrap_err().contains("panicked"));
+        assert!(drive.health().writable.unwrap_err().message.contains("panicked"));
         assert!(matches!(drive.put(record(name(3, 0), 5000)).await, Err(ChunkError::ReadOnly(..))));
         assert_holds(&*drive, &record(name(1, 0), 5000)).await;
     });
@@ -241,7 +242,8 @@ async fn hung_write_makes_drive_temporarily_read_only() {
         clock.advance(Duration::from_secs(29));
         assert_eq!(drive.writable(), Ok(()));
         clock.advance(Duration::from_secs(1));
-        assert_eq!(drive.health().writable, Err(Arc::from("a write has hung for 30 s")));
+        let fault = drive.health().writable.unwrap_err();
+        assert_eq!((fault.kind, &*fault.message), (FaultKind::Hung, "a write has hung for 30 s"));
         assert!(matches!(drive.put(record(name(2, 0), 9000)).await, Err(ChunkError::ReadOnly(..))));
         hold.set(false);
     };

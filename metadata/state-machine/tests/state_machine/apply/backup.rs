@@ -56,7 +56,7 @@ fn is_collectable(harness: &Harness) -> bool {
 pub(super) fn begin_recovery(harness: &mut Harness, node: NodeId) -> LogIndex {
     let recovered = LogPoint { index: harness.index, time: WallTime(1) };
     harness.index.0 += 1 << 36;
-    let start = RecoveryStart { node, recovered, source: "a test".into(), began: WallTime(2) };
+    let start = RecoveryStart { node, recovered, source: "a test".into(), began: WallTime(2), drill: None };
     assert_eq!(harness.without_session(Operation::BeginRecovery(start)), Outcome::Done);
     harness.index
 }

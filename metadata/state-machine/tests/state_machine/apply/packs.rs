@@ -2,7 +2,8 @@
 
 use cairn_state_machine::operation::{BackupChange, ByteRange, PACK_CHANGE_EXTENTS_MAX, PackChange, ProfileChange};
 use cairn_state_machine::rows::backup::{
-    BackupDestination, BackupFailure, BackupOptions, BackupProgress, BackupRow, BackupTarget, DISPLACED, KeptPoints,
+    BackupDestination, BackupFailure, BackupFailureKind, BackupOptions, BackupProgress, BackupRow, BackupTarget,
+    KeptPoints,
 };
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
@@ -268,15 +269,17 @@ fn offload_keeps_the_local_copy_unless_it_is_safe() {
     };
     let shared = NewContent::Shared { bucket, key: key("a"), version, range: None, at: None };
     let share = put_with(bucket, "b", LENGTH.into(), shared, Conditions::default());
-    let failure = Some(BackupFailure { since: WallTime(0), reason: DISPLACED.into() });
-    let displaced = BackupProgress { failure, ..BackupProgress::default() };
     assert!(is_offloaded_after(&|_| ()));
     assert!(!is_offloaded_after(&|harness| _ = harness.one(GATEWAY, share.clone())));
     assert!(!is_offloaded_after(&|harness| _ = harness.propose(GATEWAY, vec![share.clone(), delete(bucket, "a")])));
     assert!(!is_offloaded_after(&|harness| _ = harness.change_packs([PackChange::SetLost(pack, true)])));
     assert!(!is_offloaded_after(&|harness| _ = harness.add_pack(&[extent], true)));
     assert!(!is_offloaded_after(&|harness| _ = backup::begin_recovery(harness, NODE)));
-    assert!(!is_offloaded_after(&|harness| harness.report_external(displaced.clone())));
+    for version in [11, 12] {
+        let failure = Some(BackupFailure::new(WallTime(0), BackupFailureKind::Displaced, "any words".into(), version));
+        let displaced = BackupProgress { failure, ..BackupProgress::default() };
+        assert!(!is_offloaded_after(&|harness| harness.report_external(displaced.clone())));
+    }
     assert!(!is_offloaded_after(&|harness| harness.set_copies_data(true)));
     assert!(!is_offloaded_after(&|harness| assert_eq!(enable_object_lock(harness, bucket), Outcome::Done)));
 }

@@ -31,7 +31,7 @@ fn destination() -> BackupDestination {
 }
 
 fn progress() -> BackupProgress {
-    let failure = Some(BackupFailure { since: POINT.time, reason: "timed out".into() });
+    let failure = Some(BackupFailure { since: POINT.time, reason: "timed out".into(), kind: None });
     BackupProgress {
         last: Some(POINT),
         hold: Some(LogIndex(60)),
@@ -59,7 +59,7 @@ pub(super) fn rows(on: &mut impl Examples) {
     on.row(
         "recovery",
         &(),
-        RecoveryRow { generation: GENERATION, recovered: POINT, source, began, finished: Some(began) },
+        RecoveryRow { generation: GENERATION, recovered: POINT, source, began, finished: Some(began), drill: None },
     );
 }
 
@@ -67,7 +67,13 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let place = NewPlace::Stripe { stripe: StripeId(write(3)), offset: 0 };
     let extent = NewExtent { id: ExtentId { write: write(3), ordinal: 0 }, length: 100, place, frames: None };
     let report = BackupChange::Report { target: BackupTarget::External, configured: LogIndex(9), progress: progress() };
-    let start = RecoveryStart { node: NodeId(4), recovered: POINT, source: "the drives".into(), began: POINT.time };
+    let start = RecoveryStart {
+        node: NodeId(4),
+        recovered: POINT,
+        source: "the drives".into(),
+        began: POINT.time,
+        drill: None,
+    };
     vec![
         ("backup_drives", Operation::Backup(BackupChange::SetDrives(false))),
         ("backup_external", Operation::Backup(BackupChange::SetExternal(Some(destination())))),

@@ -1,15 +1,19 @@
 //! Examples of what state machine version 12 can newly store.
 
-use cairn_core::{BucketId, BucketName, LogIndex, VersionId};
+use cairn_core::{BucketId, BucketName, LogIndex, NodeId, VersionId, WallTime};
 use cairn_state_machine::batch::RELEASE_0_3_VERSION;
-use cairn_state_machine::operation::{Operation, ProfileChange};
+use cairn_state_machine::operation::{BackupChange, Operation, ProfileChange, RecoveryStart};
+use cairn_state_machine::rows::backup::{BackupFailure, BackupFailureKind, BackupProgress, BackupTarget, LogPoint};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
 use cairn_state_machine::rows::encryption::DefaultEncryption;
 use cairn_state_machine::rows::logging::{BucketLogging, LogKeyFormat};
+use cairn_state_machine::rows::recovery::RecoveryRow;
 
 use super::{Examples, key};
 
 const BUCKET: BucketId = BucketId(9 << 16);
+
+const POINT: LogPoint = LogPoint { index: LogIndex(7), time: WallTime(1) };
 
 fn configs() -> [(&'static str, BucketConfig); 4] {
     let blocked = DefaultEncryption { blocks_customer_keys: Some(true), ..DefaultEncryption::default() };
@@ -28,12 +32,25 @@ pub(super) fn rows(on: &mut impl Examples) {
     for (name, config) in configs() {
         on.row(name, &(BUCKET, config.kind()), BucketConfigRow { config });
     }
+    let (generation, began) = (LogIndex(9), WallTime(2));
+    let drill =
+        RecoveryRow { generation, recovered: POINT, source: "a".into(), began, finished: None, drill: Some(true) };
+    on.row("recovery_drill", &(), drill);
 }
 
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let version = VersionId { index: LogIndex(12), ordinal: 1 };
     let change = ProfileChange::RenameClass { bucket: BUCKET, key: key(), version, class: "STANDARD_IA".into() };
-    vec![("rename_class", Operation::Profile(change))]
+    let failure = Some(BackupFailure::new(WallTime(1), BackupFailureKind::Displaced, "a".into(), RELEASE_0_3_VERSION));
+    let progress = BackupProgress { failure, ..BackupProgress::default() };
+    let report = BackupChange::Report { target: BackupTarget::External, configured: LogIndex(9), progress };
+    let drill =
+        RecoveryStart { node: NodeId(4), recovered: POINT, source: "a".into(), began: WallTime(2), drill: Some(true) };
+    vec![
+        ("rename_class", Operation::Profile(change)),
+        ("backup_report_displaced", Operation::Backup(report)),
+        ("begin_drill", Operation::BeginRecovery(drill)),
+    ]
 }
 
 #[test]
