@@ -91,7 +91,7 @@ pub enum StartError {
     #[error(transparent)]
     Format(#[from] FormatError),
     #[error("cannot read the operation log: {0}")]
-    Log(#[source] Box<dyn std::error::Error + Send + Sync>),
+    Log(#[source] Box<cairn_oplog::OpLogError>),
     /// Too few of the log's drives are present to acknowledge writes. Restore them.
     #[error("the operation log is read-only because {} of its drives are missing: {}", missing.len(), list(missing))]
     ReadOnly { missing: Vec<DriveId> },

@@ -1,5 +1,7 @@
 //! Opens the operation log on this node's drives and starts the Raft member on it.
 
+mod error;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +18,13 @@ use cairn_metadata::{
     StartMode,
 };
 use cairn_oplog::{
-    DriveFailure, GroupNumber, LogIdentity, OpLog, OpLogError, Options, Recovered, RecoveryDirectives,
-    RecoveryRejection, StartReport, VoterId, Witness, copies_wanted,
+    DriveFailure, GroupNumber, LogIdentity, OpLog, Options, Recovered, RecoveryDirectives, RecoveryRejection,
+    StartReport, VoterId, Witness, copies_wanted,
 };
 use cairn_state_machine::STATE_MACHINE_VERSION;
 use cairn_storage_node::MemberRecord;
 
+pub use self::error::StoreError;
 use crate::drives::generation::RecordWriter;
 use crate::drives::layout::{self, LogLocation};
 use crate::drives::locked::LockedDrives;
@@ -30,7 +33,6 @@ use crate::drives::markers::log::LogMarker;
 use crate::drives::markers::log_end::LogEnd;
 use crate::drives::metadata_drives::MetadataDriveError;
 use crate::drives::raft_identity::first_voter;
-use crate::drives::topology::StartPolicy;
 use crate::environment::Environment;
 
 /// Timeout for one I/O step of a run, which is at most 8 MiB. After it the run goes to another drive: until the run is
@@ -111,12 +113,12 @@ impl MetadataStore {
         locked: &LockedDrives,
         member: RaftMemberConfig,
         directives: RecoveryDirectives,
-    ) -> anyhow::Result<Self> {
+    ) -> Result<Self, StoreError> {
         let mut halted = None;
         loop {
             let opened = Box::pin(Self::open(env, locked, member.clone(), directives.clone(), halted)).await;
             // Each round replays less than the one before.
-            halted = opened.as_ref().err().and_then(apply_panic).cloned();
+            halted = opened.as_ref().err().and_then(StoreError::panic).cloned();
             if halted.is_none() {
                 return opened;
             }
@@ -129,43 +131,12 @@ impl MetadataStore {
         member: RaftMemberConfig,
         directives: RecoveryDirectives,
         halted: Option<ApplyPanic>,
-    ) -> anyhow::Result<Self> {
-        let voter = VoterId(member.member);
-        let identity = LogIdentity { cluster: locked.cluster(), node: locked.node(), voter };
-        // A new log begins on the data drives. Only `LogDrives` moves it to metadata drives, or back.
-        let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.dirs().to_vec() };
-        let directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
-        let copies = copies_wanted(member.parity, 0, dirs.len());
-        let accepts_loss = directives.accept_loss;
-        let log_end = LogEnd::new(env, locked, member.member);
-        let recorded_end =
-            if member.bootstrapped { log_end.read().context("cannot list the state directory")? } else { 0 };
-        let closed = LogMarker::Closed.read(locked, member.member)?;
-        let applied = LogMarker::Applied.read(locked, member.member)?;
-        let acknowledged_min =
-            if accepts_loss { 0 } else { closed.filter(|_| member.bootstrapped).unwrap_or(0).max(recorded_end) };
-        let default = Options::new(env.clock.clone());
+    ) -> Result<Self, StoreError> {
+        let identity = LogIdentity { cluster: locked.cluster(), node: locked.node(), voter: VoterId(member.member) };
         let idle = if member.standalone { IdleTracker::standalone() } else { IdleTracker::default() };
-        let options = Options {
-            idle: idle.clone(),
-            acknowledged_min: GroupNumber(acknowledged_min),
-            read_only: accepts_loss || halted.is_some(),
-            initialized: member.bootstrapped,
-            witness: locked.witness().map(|witness| witness.clone() as Arc<dyn Witness>),
-            bypasses_witness: member.standalone && matches!(member.start_mode, StartMode::Restart),
-            copies_wanted: copies,
-            directives,
-            cache_bytes: env.memory.log_cache as usize,
-            queue_bytes: env.memory.log_queue as usize,
-            initial_segment_bytes: env.initial_segment_bytes(default.initial_segment_bytes),
-            ..default
-        };
-        let drives = dirs.iter().map(|dir| LogLocation::of(dir).log_drive());
-        let opened = OpLog::open(drives.collect(), identity, options, env.entropy.clone(), env.writer_mode).await;
-        let (log, recovered) = opened?;
-        if !accepts_loss && let Err(error) = log_end.remove(recorded_end) {
-            tracing::warn!(%error, "cannot remove the record of the log's end from the state directory");
-        }
+        let log_end = LogEnd::new(env, locked, member.member);
+        let opening = LogOpening { env, locked, member: &member, log_end: &log_end, is_halted: halted.is_some() };
+        let (log, recovered, applied_max) = Box::pin(opening.open(identity, directives, idle.clone())).await?;
         let foreign: BTreeSet<DriveId> = recovered.report.foreign.iter().copied().collect();
         foreign.iter().for_each(|drive| locked.metadata().fail(*drive, FOREIGN_LOG));
         let mut drives: Vec<LogLocation> = locked.log_dirs().iter().map(|dir| LogLocation::of(dir)).collect();
@@ -183,9 +154,7 @@ impl MetadataStore {
         config.idle = idle;
         config.halted = halted;
         config.panic_on_key = crate::fault_injection::panic_on_key();
-        if !accepts_loss {
-            config.applied_earlier_max = applied_earlier_max(&recovered, closed, applied);
-        }
+        config.applied_earlier_max = applied_max.unwrap_or(config.applied_earlier_max);
         let applied_max = config.applied_earlier_max;
         let report = Arc::new(recovered.report.clone());
         let failed_at_start = recovered.failed.clone();
@@ -199,33 +168,34 @@ impl MetadataStore {
         }
         let clock = env.clock.clone();
         let started = MetadataNode::start(config, log.clone(), recovered, rows, clock, env.entropy.clone()).await;
-        // The caller may open the log again.
+        // After a failure the caller may open the log again, so it must be closed.
         if started.is_err()
             && let Err(error) = log.close().await
         {
             tracing::info!(%error, "cannot close the log after a failed start");
         }
         let markers = RecordWriter::new(locked, env.writer_mode);
-        // Opening the log may have extended it. The replay has acknowledged nothing.
+        // An entry has panicked during the replay, which acknowledges nothing. Opening the log may have extended it, so renew the marker.
         if is_writable && matches!(started, Err(StartError::Stopped(NodeFailure::Panicked(_)))) {
             mark_closed(&markers, member.member, &log, applied_max).await;
         }
         Ok(Self { identity, log, report, failed_at_start, foreign, reserves, log_end, node: started?, markers })
     }
 
-    /// Starts a member of a cluster, which gives up its log if that [is unusable](is_unusable).
+    /// Starts a member of a cluster, which gives up its log if that [is unusable](StoreError::is_unusable).
     pub async fn start_with_retries(
         env: &Environment,
         locked: &LockedDrives,
         member: RaftMemberConfig,
-    ) -> anyhow::Result<Self> {
+    ) -> Result<Self, StoreError> {
         let mut delays = RETRY_DELAYS.into_iter();
         loop {
             let error = match Self::start(env, locked, member.clone(), RecoveryDirectives::default()).await {
-                Err(error) if is_unusable(&error) => error,
+                Err(error) if error.is_unusable() => error,
                 started => return started,
             };
             let Some(delay) = delays.next() else { return Err(error) };
+            let error = anyhow::Error::from(error);
             tracing::warn!(error = format!("{error:#}"), ?delay, "cannot open this node's metadata; retrying");
             tokio::time::sleep(delay).await;
         }
@@ -238,21 +208,17 @@ impl MetadataStore {
     pub async fn start_standalone(
         env: &Environment,
         locked: &LockedDrives,
-        StartPolicy { bootstrapped, directives, state_machine_version, .. }: StartPolicy,
-    ) -> anyhow::Result<Self> {
+        member: RaftMemberConfig,
+        directives: RecoveryDirectives,
+    ) -> Result<Self, StoreError> {
+        let log_missing = || StoreError::Other(MetadataDriveError::LogMissing.into());
         let is_log_missing = locked.metadata().is_log_missing(locked.dirs());
         if is_log_missing && (directives.accept_loss || !directives.declared_lost.is_empty()) {
-            return Err(MetadataDriveError::LogMissing.into());
+            return Err(log_missing());
         }
-        let member = RaftMemberConfig { state_machine_version, ..RaftMemberConfig::standalone(locked, bootstrapped) };
         // Without directives the log itself refuses an outdated history, and still opens if the move never began.
         let started = Self::start(env, locked, member, directives).await;
-        started.map_err(|error| match error.downcast_ref() {
-            Some(OpLogError::Rejected { rejection, .. }) if is_log_missing && is_log_lost(rejection) => {
-                MetadataDriveError::LogMissing.into()
-            }
-            _ => error,
-        })
+        started.map_err(|error| if is_log_missing && error.is_log_lost() { log_missing() } else { error })
     }
 
     /// Opens the node's copy of the metadata without contact to other nodes, even if the log is read-only. Returns `None` if the
@@ -261,7 +227,7 @@ impl MetadataStore {
         env: &Environment,
         locked: &LockedDrives,
         record: MemberRecord,
-    ) -> anyhow::Result<Option<Self>> {
+    ) -> Result<Option<Self>, StoreError> {
         let alone = RaftMemberConfig { start_mode: StartMode::Restart, ..RaftMemberConfig::standalone(locked, true) };
         let member = match record.membership {
             Some(membership) => {
@@ -279,8 +245,14 @@ impl MetadataStore {
             ))
         };
         match start(false).await {
-            // It may still be the best copy that the cluster has.
-            Err(error) if (is_log_shortened(&error) || is_log_salvageable(&error)) && record.is_cluster_node() => {
+            // A member's log that is damaged or has lost its end may still be the best copy that the cluster has.
+            Err(error)
+                if record.is_cluster_node()
+                    && matches!(
+                        error.rejection(),
+                        Some(RecoveryRejection::Shortened { .. } | RecoveryRejection::Salvageable { .. })
+                    ) =>
+            {
                 start(true).await.map(Some)
             }
             started => started.map(Some),
@@ -333,6 +305,61 @@ impl MetadataStore {
     }
 }
 
+struct LogOpening<'a> {
+    env: &'a Environment,
+    locked: &'a LockedDrives,
+    member: &'a RaftMemberConfig,
+    log_end: &'a LogEnd,
+    is_halted: bool,
+}
+
+impl LogOpening<'_> {
+    /// Opens the log, which must reach the end that the markers record. Unless a loss is accepted, also returns the highest index
+    /// that the member may have applied.
+    async fn open(
+        self,
+        identity: LogIdentity,
+        directives: RecoveryDirectives,
+        idle: IdleTracker,
+    ) -> Result<(OpLog, Recovered, Option<LogIndex>), StoreError> {
+        let Self { env, locked, member, log_end, is_halted } = self;
+        // A new log begins on the data drives. Only `LogDrives` moves it to metadata drives, or back.
+        let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.dirs().to_vec() };
+        let directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
+        let copies = copies_wanted(member.parity, 0, dirs.len());
+        let accepts_loss = directives.accept_loss;
+        let recorded_end =
+            if member.bootstrapped { log_end.read().context("cannot list the state directory")? } else { 0 };
+        let closed = LogMarker::Closed.read(locked, member.member)?;
+        let applied = LogMarker::Applied.read(locked, member.member)?;
+        let acknowledged_min =
+            if accepts_loss { 0 } else { closed.filter(|_| member.bootstrapped).unwrap_or(0).max(recorded_end) };
+        let default = Options::new(env.clock.clone());
+        let options = Options {
+            idle,
+            acknowledged_min: GroupNumber(acknowledged_min),
+            read_only: accepts_loss || is_halted,
+            initialized: member.bootstrapped,
+            witness: locked.witness().map(|witness| witness.clone() as Arc<dyn Witness>),
+            bypasses_witness: member.standalone && matches!(member.start_mode, StartMode::Restart),
+            copies_wanted: copies,
+            directives,
+            cache_bytes: env.memory.log_cache as usize,
+            queue_bytes: env.memory.log_queue as usize,
+            initial_segment_bytes: env.initial_segment_bytes(default.initial_segment_bytes),
+            ..default
+        };
+        let drives = dirs.iter().map(|dir| LogLocation::of(dir).log_drive());
+        let opened = OpLog::open(drives.collect(), identity, options, env.entropy.clone(), env.writer_mode).await;
+        let (log, recovered) = opened?;
+        if !accepts_loss && let Err(error) = log_end.remove(recorded_end) {
+            tracing::warn!(%error, "cannot remove the record of the log's end from the state directory");
+        }
+        let applied_max = (!accepts_loss).then(|| applied_earlier_max(&recovered, closed, applied));
+        Ok((log, recovered, applied_max))
+    }
+}
+
 /// Records a clean shutdown of the log.
 async fn mark_closed(markers: &RecordWriter, member: u64, log: &OpLog, applied_max: LogIndex) {
     let group = log.stats().acknowledged.0;
@@ -351,81 +378,6 @@ async fn mark_closed(markers: &RecordWriter, member: u64, log: &OpLog, applied_m
 fn applied_earlier_max(recovered: &Recovered, closed: Option<u64>, applied: Option<u64>) -> LogIndex {
     let recorded = applied.filter(|_| closed == Some(recovered.report.last.0));
     LogIndex(recorded.or(recovered.last_index).unwrap_or(0))
-}
-
-/// The panic that has caused this error, if one has.
-pub fn apply_panic(error: &anyhow::Error) -> Option<&ApplyPanic> {
-    match (error.downcast_ref(), error.downcast_ref()) {
-        (Some(NodeFailure::Panicked(panic)), _) | (_, Some(StartError::Stopped(NodeFailure::Panicked(panic)))) => {
-            Some(panic)
-        }
-        _ => None,
-    }
-}
-
-/// Whether this error of [`MetadataStore::start`] means that the node's own copy of the metadata is of no use.
-pub fn is_unusable(error: &anyhow::Error) -> bool {
-    is_log_unusable(error) || is_lsm_unusable(error)
-}
-
-/// Whether the error means that no drive that is present has any part of the log.
-pub fn is_log_absent(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::LogLost { .. }, .. }))
-}
-
-/// Whether the error means that the log is intact, but has lost acknowledged entries at its end.
-pub fn is_log_shortened(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Shortened { .. }, .. }))
-}
-
-/// Whether the error means that the log is damaged, but appears to have all its entries.
-pub fn is_log_salvageable(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Salvageable { .. }, .. }))
-}
-
-/// Whether the error means that a group in the middle of the log has no intact copy.
-pub fn has_log_hole(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Hole { .. }, .. }))
-}
-
-pub fn is_divergence(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(NodeFailure::Diverged { .. }))
-}
-
-/// Whether the log is missing, has an unreadable entry, or is on too few drives to be written. The member can then no
-/// longer honor its votes and acknowledgments, so its id must not be used again.
-fn is_log_unusable(error: &anyhow::Error) -> bool {
-    let lost = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref() {
-        // The record of an epoch is corrupt on every drive that has it.
-        Some(OpLogError::Rejected { rejection: RecoveryRejection::UnknownEpoch { .. }, .. }) => true,
-        // A drive returned wrong data at an earlier start, which therefore missed an epoch and began another.
-        Some(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { .. }, .. }) => true,
-        Some(OpLogError::Rejected { rejection, .. }) => is_log_lost(rejection),
-        Some(OpLogError::Unreadable { .. }) => true,
-        _ => matches!(
-            cause.downcast_ref(),
-            Some(StartError::LogLost { .. } | StartError::ReadOnly { .. } | StartError::Stopped(NodeFailure::Log(_)))
-        ),
-    };
-    error.chain().any(lost)
-}
-
-/// Whether the log is missing, damaged on all drives, or possibly newest on drives that are missing. Those drives may
-/// return, but the other nodes have the entries now.
-fn is_log_lost(rejection: &RecoveryRejection) -> bool {
-    match rejection {
-        RecoveryRejection::LogLost { .. }
-        | RecoveryRejection::TooManyMissing { .. }
-        | RecoveryRejection::Salvageable { .. }
-        | RecoveryRejection::Shortened { .. } => true,
-        RecoveryRejection::Hole { missing, .. } | RecoveryRejection::Damaged { missing, .. } => missing.is_empty(),
-        _ => false,
-    }
-}
-
-/// Whether no local copy of the LSM store is readable.
-fn is_lsm_unusable(error: &anyhow::Error) -> bool {
-    error.chain().any(|cause| matches!(cause.downcast_ref(), Some(StartError::Rows(_))))
 }
 
 pub fn lsm_options(env: &Environment, reserves: Arc<Reserves>) -> LsmOptions {

@@ -235,7 +235,7 @@ impl Process {
         let reason = tokio::select! {
             result = self.interrupt.received() => StopReason::Exit(result),
             failure = runtime.failed() => StopReason::Failed(failure),
-            failure = runtime.removed() => StopReason::Failed(failure),
+            removal = runtime.removed() => StopReason::Removed(removal),
             reason = other_reason => reason,
             never = runtime.keep_root_key_saved(&self.config.state) => match never {},
             never = runtime.record_metrics_history(&self.config.state) => match never {},
@@ -260,7 +260,7 @@ impl Process {
             terminal::notice(format_args!("closed {aborted} connections whose requests did not finish in time"));
         }
         match (reason, runtime.newer_generation()) {
-            (StopReason::Failed(_), Some(newer)) => StopReason::Restart(newer.to_string()),
+            (StopReason::Failed(_) | StopReason::Removed(_), Some(newer)) => StopReason::Restart(newer.to_string()),
             (reason, _) => reason,
         }
     }

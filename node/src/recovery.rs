@@ -12,7 +12,7 @@
 pub(crate) mod accept_loss;
 mod commit;
 mod dropped;
-pub mod fencing;
+pub(crate) mod fencing;
 mod freed;
 mod new_drives;
 mod new_generation;

@@ -9,10 +9,13 @@
 //! Startup registers new drives and, if instructed, declares missing drives lost. A drive leaves the operation log only
 //! after that change is committed.
 //!
-//! `standalone` and `member` start the metadata, and `services` what runs on it. `storage_only` is a node without metadata.
+//! `decision` says whether and how the drives may start, from the facts in `evidence`. `standalone` and `member` carry that out and
+//! start the metadata, and `services` what runs on it. `storage_only` is a node without metadata.
 
+mod decision;
 mod diverged;
-pub(crate) mod failover;
+pub mod evidence;
+pub mod failure;
 pub mod halted;
 pub mod member;
 mod member_id;
@@ -20,7 +23,7 @@ pub mod phase;
 mod readmission;
 pub mod root_key;
 mod services;
-pub(crate) mod shutdown;
+pub mod shutdown;
 mod standalone;
 pub mod storage_only;
 
@@ -55,7 +58,7 @@ use crate::metrics::Metrics;
 use crate::peers::PeerNetwork;
 use crate::peers::registration::RegistrationRequest;
 use crate::peers::view::ClusterView;
-use crate::start::shutdown::ShutdownTimeouts;
+use crate::start::shutdown::{ShutdownTimeouts, StopError};
 
 /// How long a cluster node tries to close its sessions at shutdown.
 const SESSION_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -257,7 +260,7 @@ impl NodeRuntime {
 
     /// Stops the components in reverse order, letting each finish its work. A component that exceeds its timeout is
     /// abandoned.
-    pub async fn stop(self) -> anyhow::Result<()> {
+    pub async fn stop(self) -> Result<(), StopError> {
         let Self {
             store,
             local_drives,
@@ -284,7 +287,7 @@ impl NodeRuntime {
         if let Some(log_drive_task) = log_drive_task {
             shutdown.wait_for("the log drive reconciler", log_drive_task.stop()).await;
         }
-        // It ships its last entries with the repair daemon's session.
+        // The backup ships its last entries with the repair daemon's session, so it stops before that is closed.
         if let Some(backup) = backup {
             shutdown.wait_for("the backup", backup.stop()).await;
         }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use anyhow::anyhow;
 use cairn_admin_api::format::shell::quote;
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::Mutex;
@@ -41,8 +42,6 @@ pub struct LockedDrives {
     /// Only a standalone server that is going to serve has one: an offline command may work on copies of its drives.
     witness: Option<Arc<WitnessFile>>,
     read_only: Option<ReadOnlyMode>,
-    /// The missing drives that no stripe needs, as far as a scan with the present `dirs` has shown.
-    pub(crate) unneeded: BTreeSet<DriveId>,
     unusable: Vec<UnusableDir>,
     /// Directories of a standalone server whose identity cannot be read. Their drives already count as missing.
     unidentified: Vec<UnusableDir>,
@@ -58,9 +57,37 @@ pub struct UnusableDir {
     pub reason: Fault,
 }
 
+/// To print it, convert it to an [`anyhow::Error`].
+#[derive(Debug)]
+pub enum LockError {
+    Dir(DirError),
+    Other(anyhow::Error),
+}
+
+impl From<DirError> for LockError {
+    fn from(error: DirError) -> Self {
+        Self::Dir(error)
+    }
+}
+
+impl From<anyhow::Error> for LockError {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Other(error)
+    }
+}
+
+impl From<LockError> for anyhow::Error {
+    fn from(error: LockError) -> Self {
+        match error {
+            LockError::Dir(error) => error.into(),
+            LockError::Other(error) => error,
+        }
+    }
+}
+
 impl LockedDrives {
     /// Opens the existing drives of `cairn dev` and formats the new ones.
-    pub fn open_dev(env: &Environment, dir: &Path, plan: &Plan, file: &ClusterFile) -> anyhow::Result<Self> {
+    pub fn open_dev(env: &Environment, dir: &Path, plan: &Plan, file: &ClusterFile) -> Result<Self, LockError> {
         let mut dirs = Vec::new();
         let fail = |number: u16, drive: Option<DriveId>, reason: Fault| UnusableDir {
             path: dev_layout::path(dir, number),
@@ -85,7 +112,7 @@ impl LockedDrives {
             dirs.push(Arc::new(DriveDir::open(env.files.clone(), path)?));
         }
         if dirs.is_empty() && !plan.present.is_empty() {
-            anyhow::bail!("none of the drives can be opened");
+            return Err(anyhow!("none of the drives can be opened").into());
         }
         let (cluster, node) = (file.cluster, standalone_node(env, &dirs, file.cluster)?);
         plan.to_format.iter().try_for_each(|&number| require_capacity(&*env.files, &dev_layout::path(dir, number)))?;
@@ -111,7 +138,6 @@ impl LockedDrives {
             metadata: Arc::default(),
             witness: None,
             read_only: None,
-            unneeded: BTreeSet::new(),
             unusable,
             unidentified: Vec::new(),
             secret: file.secret.clone(),
@@ -120,16 +146,15 @@ impl LockedDrives {
     }
 
     /// Opens the existing drives of `cairn server`, and formats new ones during a bootstrap.
-    pub fn open_server(env: &Environment, discovery: &Discovery, file: &ClusterFile) -> anyhow::Result<Self> {
+    pub fn open_server(env: &Environment, discovery: &Discovery, file: &ClusterFile) -> Result<Self, LockError> {
         let (mut dirs, mut unusable) = (Vec::new(), Vec::new());
         for (path, identity) in &discovery.present {
             match DriveDir::open(env.files.clone(), path).and_then(|opened| Ok((opened.member_record()?, opened))) {
                 Ok((record, opened)) => {
-                    anyhow::ensure!(
-                        !record.is_cluster_node(),
-                        "{} belongs to a cluster node: start it with --peers, or with its configuration file",
-                        path.display()
-                    );
+                    if record.is_cluster_node() {
+                        let advice = "start it with --peers, or with its configuration file";
+                        return Err(anyhow!("{} belongs to a cluster node: {advice}", path.display()).into());
+                    }
                     dirs.push(Arc::new(opened));
                 }
                 Err(error @ (DirError::Io { .. } | DirError::Corrupt { .. })) if discovery.bootstrapped => {
@@ -140,7 +165,7 @@ impl LockedDrives {
             }
         }
         if let Some(UnusableDir { reason, .. }) = unusable.first().filter(|_| dirs.is_empty()) {
-            anyhow::bail!("none of the drives can be opened: {reason}");
+            return Err(anyhow!("none of the drives can be opened: {reason}").into());
         }
         let (cluster, node) = (file.cluster, standalone_node(env, &dirs, file.cluster)?);
         let count = u16::try_from(discovery.present.len() + discovery.to_format.len()).unwrap_or(u16::MAX);
@@ -171,7 +196,6 @@ impl LockedDrives {
             metadata: Arc::default(),
             witness: None,
             read_only: None,
-            unneeded: BTreeSet::new(),
             unusable,
             unidentified: unidentified.collect(),
             secret: file.secret.clone(),
@@ -193,13 +217,14 @@ impl LockedDrives {
         paths: &[PathBuf],
         cluster: ClusterId,
         secret: &ClusterSecret,
-    ) -> anyhow::Result<Self> {
+    ) -> Result<Self, LockError> {
         let NodeDirs { dirs, mut unusable, mut blank } = NodeDirs::inspect(env, paths)?;
         let mut seen = BTreeSet::new();
         for dir in &dirs {
             dir.require(cluster, None)?;
-            let path = dir.path().display();
-            anyhow::ensure!(seen.insert(dir.identity().drive), "{path} is a copy of another drive");
+            if !seen.insert(dir.identity().drive) {
+                return Err(anyhow!("{} is a copy of another drive", dir.path().display()).into());
+            }
         }
         let node = majority_node(&dirs.iter().map(|dir| dir.identity().node).collect::<Vec<_>>());
         let (mut dirs, moved): (Vec<_>, Vec<_>) = dirs.into_iter().partition(|dir| Some(dir.identity().node) == node);
@@ -216,11 +241,11 @@ impl LockedDrives {
                 drive: None,
             }));
         } else if let Some(UnusableDir { path, reason, .. }) = unusable.first() {
-            anyhow::bail!(
+            return Err(LockError::Other(anyhow!(
                 "cannot initialize a new node while an unreadable directory may hold one of its drives: {}: {reason}. \
                  Make it readable; or, if it is damaged and the other nodes are healthy, erase it to join as a new node",
                 path.display()
-            );
+            )));
         }
         let node = node.unwrap_or_else(|| NodeId(env.entropy.next_u64().max(1)));
         blank.iter().try_for_each(|(path, _)| require_capacity(&*env.files, path))?;
@@ -244,7 +269,6 @@ impl LockedDrives {
             metadata: Arc::default(),
             witness: None,
             read_only: None,
-            unneeded: BTreeSet::new(),
             unusable,
             secret: secret.clone(),
             total: u16::try_from(paths.len()).unwrap_or(u16::MAX),
@@ -252,12 +276,11 @@ impl LockedDrives {
     }
 
     /// Also opens the metadata drives, and formats them if the node is new. Required before the log is opened, even if there are none.
-    pub fn with_metadata_drives(self, env: &Environment, settings: &MetadataDriveSettings) -> anyhow::Result<Self> {
-        // `retry_while_locked` looks for a `DirError`.
+    pub fn with_metadata_drives(self, env: &Environment, settings: &MetadataDriveSettings) -> Result<Self, LockError> {
         match MetadataDrives::open(env, settings, &self.dirs) {
             Ok(metadata) => Ok(Self { metadata: Arc::new(metadata), ..self }),
             Err(MetadataDriveError::Dir(error)) => Err(error.into()),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(LockError::Other(error.into())),
         }
     }
 
@@ -281,23 +304,18 @@ impl LockedDrives {
         self.read_only = Some(mode);
     }
 
-    /// Treats the drives on which the log has failed as unusable, unless no data drive would remain. Returns whether there were any.
-    pub fn exclude(&mut self, failed: &[DriveFailure]) -> bool {
+    /// Treats the drives on which the log has failed as unusable, unless no data drive would remain.
+    pub fn exclude(&mut self, failed: &[DriveFailure]) {
         if self.dirs.iter().all(|dir| failed.iter().any(|failure| failure.drive == dir.identity().drive)) {
-            return false;
+            return;
         }
-        let before = self.log_dirs().len();
         for DriveFailure { drive, source } in failed {
             self.metadata.fail(*drive, source);
             if let Some(position) = self.dirs.iter().position(|dir| dir.identity().drive == *drive) {
-                if !self.unneeded.contains(drive) {
-                    self.unneeded.clear();
-                }
                 let path = self.dirs.remove(position).path().to_owned();
                 self.unusable.push(UnusableDir { path, drive: Some(*drive), reason: source.fault() });
             }
         }
-        self.log_dirs().len() < before
     }
 
     /// Whether this is one of the usable data drives.
@@ -376,14 +394,14 @@ impl LockedDrives {
 }
 
 /// Retries `open` while a directory is still locked by this process or a killed predecessor.
-pub async fn retry_while_locked<T>(open: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub async fn retry_while_locked<T>(open: impl Fn() -> Result<T, LockError>) -> anyhow::Result<T> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match open() {
-            Err(error) if matches!(error.downcast_ref(), Some(DirError::Locked(_))) && Instant::now() < deadline => {
+            Err(LockError::Dir(DirError::Locked(_))) if Instant::now() < deadline => {
                 tokio::time::sleep(LOCK_RETRY_DELAY).await;
             }
-            opened => return opened,
+            opened => return Ok(opened?),
         }
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! The path is remembered first. If a crash leaves a formatted drive that is not registered, the next start finds and registers it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{ChunkStore, ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::Operation;
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
+use cairn_state_machine::{MapRows, Operation};
 use cairn_storage_node::{
     DirError, DirState, Drive, DriveClass, DriveDir, DriveIdentity, FailedDrive, Formation, MemberRecord, OpenError,
 };
@@ -159,45 +159,15 @@ impl DriveAdder {
             self.give_up_missing(old, new, &read_only).await?;
             return Err(AddDriveError::Restarting);
         }
-        let unavailable = |error: &dyn std::fmt::Display| AddDriveError::Unavailable(error.to_string());
         let view = self.registry.select(Selection { with_lost: true, ..Selection::new(self.node, []) }).await?;
-        let rows = drive_states(&view).map_err(|error| unavailable(&error))?;
-        let names = Names::read(&view).map_err(|error| unavailable(&error))?;
+        let rows = drive_states(&view).map_err(unavailable)?;
+        let names = Names::read(&view).map_err(unavailable)?;
         let old = old.map(|name| names.find_drive(name, Some(self.node))).transpose().map_err(|error| match error {
             FindDriveError::Unknown(name) => AddDriveError::NotOnThisNode(name),
             FindDriveError::Ambiguous { .. } => AddDriveError::Find(error),
         })?;
         if let Some((old, row)) = old.filter(|(_, row)| row.state != DriveState::Lost) {
-            let mut working = self.drives.writable();
-            working.retain(|drive| rows.get(drive).is_none_or(|row| row.state != DriveState::Lost));
-            let mut lost = 1;
-            for (drive, _) in
-                rows.iter().filter(|(drive, row)| **drive != old && row.state == DriveState::Lost && !row.is_former())
-            {
-                let ledger = DriveLedgerRow::get(&view, drive).map_err(|error| unavailable(&error))?;
-                lost += usize::from(ledger.is_some_and(|ledger| ledger.chunks > 0));
-            }
-            let standard = ProfileRow::get(&view, &ProfileId::STANDARD).map_err(|error| unavailable(&error))?;
-            let tolerated = standard.map_or(0, |row| Geometry::tolerance(row.geometry));
-            // Only lost stripes are fetched from the backup. A lost drive that returns is still used for the newest data.
-            let copies = CopyLedgerRow::read(&view).map_err(|error| unavailable(&error))?;
-            // The stripes on this drive may have more parity than STANDARD.
-            if lost > tolerated
-                && !(copies.is_enabled && copies.sweep.is_none())
-                && self.registry.is_needed(old, working.clone()).await?
-            {
-                return Err(AddDriveError::TooManyLost { lost, tolerated });
-            }
-            if self.drives.get(old).is_ok_and(|store| store.writable().is_ok()) {
-                return Err(AddDriveError::Healthy(row.label.clone(), old));
-            }
-            let ledger = DriveLedgerRow::get(&view, &old).map_err(|error| unavailable(&error))?;
-            if ledger.is_some_and(|ledger| ledger.chunks > 0)
-                && let Ok(store) = self.drives.get(old)
-                && must_be_drained(&*self.registry, &*store, working).await?
-            {
-                return Err(AddDriveError::StillNeeded(row.label.clone(), old));
-            }
+            self.require_replaceable(&view, &rows, old, row).await?;
         }
         self.require_formattable(new)?;
         // A full state directory must not prevent the replacement of a drive.
@@ -205,24 +175,7 @@ impl DriveAdder {
         let dir = self.format(new)?;
         let options = drive_options(&self.env, self.local.count() + 1);
         let drive = Drive::open(dir.clone(), &options, self.env.clock.clone(), self.env.entropy.clone())?;
-        let register = Operation::RegisterDrives { node: self.node, drives: vec![new_drive(&dir)] };
-        let mut operations = vec![register];
-        if let Some((drive, row)) = old {
-            if row.class.is_some() {
-                let inherit =
-                    ProfileChange::SetDriveClass { drive: dir.identity().drive, drive_class: row.class.clone() };
-                operations.push(Operation::Profile(inherit));
-            }
-            let change = |from, to| Operation::SetDriveState { drive, from, to };
-            operations.extend(match row.state {
-                // A storage-only node may not return a drive to service.
-                DriveState::Lost if self.log_drives.is_none() => Vec::new(),
-                // A drive counts as replaced if it was declared lost in the same log entry that added another one.
-                DriveState::Lost => vec![change(row.state, DriveState::Active), change(DriveState::Active, row.state)],
-                state => vec![change(state, DriveState::Lost)],
-            });
-        }
-        self.registry.commit(operations).await?;
+        self.registry.commit(self.registration(&dir, old)).await?;
         self.added.lock().push(Arc::downgrade(&dir));
         self.local.add(drive, &self.env, &self.damage);
         if let Some((old, row)) = old {
@@ -262,13 +215,76 @@ impl DriveAdder {
         })
     }
 
+    /// Refuses to declare `old` lost if it is healthy, or if that could make data unreadable.
+    async fn require_replaceable(
+        &self,
+        view: &MapRows,
+        rows: &BTreeMap<DriveId, DriveRow>,
+        old: DriveId,
+        row: &DriveRow,
+    ) -> Result<(), AddDriveError> {
+        let mut working = self.drives.writable();
+        working.retain(|drive| rows.get(drive).is_none_or(|row| row.state != DriveState::Lost));
+        let mut lost = 1;
+        for (drive, _) in
+            rows.iter().filter(|(drive, row)| **drive != old && row.state == DriveState::Lost && !row.is_former())
+        {
+            let ledger = DriveLedgerRow::get(view, drive).map_err(unavailable)?;
+            lost += usize::from(ledger.is_some_and(|ledger| ledger.chunks > 0));
+        }
+        let standard = ProfileRow::get(view, &ProfileId::STANDARD).map_err(unavailable)?;
+        let tolerated = standard.map_or(0, |row| Geometry::tolerance(row.geometry));
+        // Only lost stripes are fetched from the backup. A lost drive that returns is still used for the newest data.
+        let copies = CopyLedgerRow::read(view).map_err(unavailable)?;
+        // The stripes on this drive may have more parity than STANDARD.
+        if lost > tolerated
+            && !(copies.is_enabled && copies.sweep.is_none())
+            && self.registry.is_needed(old, working.clone()).await?
+        {
+            return Err(AddDriveError::TooManyLost { lost, tolerated });
+        }
+        if self.drives.get(old).is_ok_and(|store| store.writable().is_ok()) {
+            return Err(AddDriveError::Healthy(row.label.clone(), old));
+        }
+        let ledger = DriveLedgerRow::get(view, &old).map_err(unavailable)?;
+        if ledger.is_some_and(|ledger| ledger.chunks > 0)
+            && let Ok(store) = self.drives.get(old)
+            && must_be_drained(&*self.registry, &*store, working).await?
+        {
+            return Err(AddDriveError::StillNeeded(row.label.clone(), old));
+        }
+        Ok(())
+    }
+
+    /// The operations that register `dir`, and declare the drive that it replaces lost.
+    fn registration(&self, dir: &DriveDir, old: Option<(DriveId, &DriveRow)>) -> Vec<Operation> {
+        let register = Operation::RegisterDrives { node: self.node, drives: vec![new_drive(dir)] };
+        let mut operations = vec![register];
+        if let Some((drive, row)) = old {
+            if row.class.is_some() {
+                let inherit =
+                    ProfileChange::SetDriveClass { drive: dir.identity().drive, drive_class: row.class.clone() };
+                operations.push(Operation::Profile(inherit));
+            }
+            let change = |from, to| Operation::SetDriveState { drive, from, to };
+            operations.extend(match row.state {
+                // A storage-only node may not return a drive to service.
+                DriveState::Lost if self.log_drives.is_none() => Vec::new(),
+                // A drive counts as replaced if it was declared lost in the same log entry that added another one.
+                DriveState::Lost => vec![change(row.state, DriveState::Active), change(DriveState::Active, row.state)],
+                state => vec![change(state, DriveState::Lost)],
+            });
+        }
+        operations
+    }
+
     /// Makes a read-only server restart without its missing drives, if `old` is one of them and that loses nothing.
     async fn give_up_missing(&self, old: Option<&str>, new: &Path, read_only: &str) -> Result<(), AddDriveError> {
         let refused =
             || AddDriveError::Rejected(format!("{read_only}. {}", self.local.read_only_remedy().unwrap_or_default()));
         let (mode, old) = self.local.read_only().filter(|mode| mode.can_give_up()).zip(old).ok_or_else(refused)?;
         let view = self.registry.select(Selection::new(self.node, [])).await?;
-        let names = Names::read(&view).map_err(|error| AddDriveError::Unavailable(error.to_string()))?;
+        let names = Names::read(&view).map_err(unavailable)?;
         let (old, _) = names.find_drive(old, Some(self.node)).map_err(AddDriveError::Find)?;
         if !mode.missing.contains(&old) {
             return Err(refused());
@@ -341,6 +357,10 @@ impl DriveAdder {
     }
 }
 
+fn unavailable(error: impl std::fmt::Display) -> AddDriveError {
+    AddDriveError::Unavailable(error.to_string())
+}
+
 /// A replaced drive is no longer read, unless it is detached.
 async fn must_be_drained(
     registry: &dyn DriveRegistry,
@@ -363,7 +383,6 @@ fn shared_device_note(new: &Path, mut others: impl Iterator<Item = PathBuf>) -> 
 #[cfg(test)]
 mod tests {
     use cairn_erasure::testing::{DriveFault, MemoryDrive};
-    use cairn_state_machine::MapRows;
 
     use super::*;
 

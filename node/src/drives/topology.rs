@@ -6,16 +6,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_cluster::RemoteDrive;
+use cairn_cluster::{Pool, RemoteDrive};
 use cairn_core::units::GIB;
-use cairn_core::{ChunkStore as _, DriveId, EpochId, Geometry, NodeId};
+use cairn_core::{ChunkStore as _, DriveId, Geometry, NodeId};
 use cairn_metadata::Client;
-use cairn_repair::scan::{drive_states, stripes_needing};
+use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::{DriveMove, Location, NewDrive};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_state_machine::rows::recovery::RecoveryRow;
-use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
-use cairn_state_machine::{Operation, Outcome, Row};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
+use cairn_state_machine::{Operation, Outcome, Row, RowError};
 use cairn_storage_node::{DriveDir, MemberRecord};
 
 use crate::drives::locked::LockedDrives;
@@ -23,8 +22,6 @@ use crate::drives::raft_identity::RaftIdentity;
 use crate::drives::registry::{DriveRegistry, RegistryError, Selection};
 use crate::drives::remembered::{self, Change};
 use crate::environment::Environment;
-use cairn_cluster::Pool;
-use cairn_oplog::RecoveryDirectives;
 
 /// How long to wait for the previous owner of a moved drive to show that it still serves it.
 const OWNER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,23 +29,20 @@ const OWNER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest drive label that the state machine accepts.
 pub(crate) const PATH_BYTES_MAX: usize = 512;
 
-/// The drives found do not match the metadata.
+/// The drives found could not be recorded in the metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum TopologyError {
-    #[error("{} drives are missing, but the data survives the loss of only {tolerated}: {}. If they are permanently lost, see \"Too many disks are missing\" in docs/how-to/one-machine.md", missing.len(), missing.join(", "))]
-    TooManyMissing { missing: Vec<String>, tolerated: usize },
     #[error("cannot register the drive changes: {0}")]
     Rejected(String),
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+    #[error(transparent)]
+    Row(#[from] RowError),
+    #[error(transparent)]
+    Other(#[from] anyhow::Error),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MissingDrivePolicy {
-    DeclareLost,
-    /// Run without them until they return, or repair or an operator declares them lost.
-    Skip,
-}
-
-/// A registered drive that is missing but not declared lost.
+/// A registered drive that is missing, and that the rows do not have as lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MissingDrive {
     pub drive: DriveId,
@@ -58,138 +52,64 @@ pub struct MissingDrive {
     pub is_needed: bool,
 }
 
-#[derive(Debug, Default)]
-pub struct Changes {
-    /// Drives that are missing but not declared lost.
+/// What a standalone server does about the registered drives that it has not found.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct DrivePlan {
+    /// These are declared lost.
+    pub lost: Vec<MissingDrive>,
+    /// The server runs without these.
     pub absent: Vec<MissingDrive>,
-    /// The number of attached drives that are lost or removed, and hold no data. A failure to open them does not matter.
-    pub unneeded: usize,
-    /// The number of other drives that may be missing or unusable, according to the rows.
-    pub tolerated: usize,
-    pub notices: Vec<String>,
+    /// The start fails if more drives than this are absent, are unusable or cannot be opened.
+    pub failing_max: usize,
 }
 
-/// Reconciles a standalone server: declares missing drives lost if the policy says so, and registers new drives.
-/// Idempotent. The `dispensable` drives have failed, and do not count against the tolerance.
+/// Declares drives of a standalone server lost according to `plan`, and registers new ones, unless the log is read-only. Idempotent.
+/// Returns messages for the operator.
 pub async fn reconcile_standalone(
     client: &Client,
     locked: &LockedDrives,
-    policy: &StartPolicy,
-    dispensable: &BTreeSet<DriveId>,
-) -> anyhow::Result<Changes> {
-    let view = client.read().await?;
-    let registered = drive_states(&view)?;
-    let geometry = ProfileRow::get(&view, &ProfileId::STANDARD)?.map(|row| row.geometry);
-    let is_recovering = RecoveryRow::unfinished(&view)?.is_some();
+    registered: &BTreeMap<DriveId, DriveRow>,
+    plan: &DrivePlan,
+) -> anyhow::Result<Vec<String>> {
     let present: BTreeMap<DriveId, &DriveDir> =
         locked.dirs().iter().map(|dir| (dir.identity().drive, &**dir)).collect();
-    let (mut rebuilding, mut empty) = (Vec::new(), BTreeSet::new());
-    for (drive, row) in &registered {
-        if DriveLedgerRow::get(&view, drive)?.is_none_or(|ledger| ledger.chunks == 0) {
-            empty.insert(*drive);
-        } else if row.state == DriveState::Lost && !row.is_former() && !present.contains_key(drive) {
-            rebuilding.push(format!("{} (drive {drive}, lost earlier and not yet rebuilt)", row.label));
-        }
-    }
-    drop(view);
-    let gone = |row: &DriveRow| matches!(row.state, DriveState::Lost | DriveState::Removed);
-    let state = |drive: &DriveId| registered.get(drive).map(|row| row.state);
-    let returned = present.iter().filter(|(drive, _)| state(drive) == Some(DriveState::Lost));
-    let returned = returned.map(|(drive, dir)| {
-        format!("{} (drive {drive}) was declared lost; it returns to service if it works", label(dir))
-    });
-    // Drained drives that are still attached. They hold nothing that is needed and receive no writes.
-    let unused = present.iter().filter(|(drive, _)| state(drive) == Some(DriveState::Removed));
-    let unused = unused.map(|(drive, dir)| format!("{} (drive {drive}) is no longer used: detach it", label(dir)));
-    let notices: Vec<String> = returned.chain(unused).collect();
-    let is_unusable = |drive: &DriveId| locked.unusable().iter().any(|failing| failing.drive == Some(*drive));
-    let is_writable = client.read_only().is_none();
-    let mut missing: Vec<(DriveId, &DriveRow)> = registered
-        .iter()
-        .filter(|(drive, row)| {
-            row.node == locked.node()
-                && !gone(row)
-                && !present.contains_key(drive)
-                && (!is_unusable(drive) || (is_writable && dispensable.contains(drive)))
-        })
-        .map(|(&drive, row)| (drive, row))
-        .collect();
-    let mut tolerated = geometry.map_or(0, Geometry::tolerance);
-    // Lost drives that are still being rebuilt count too. Declaring more drives lost than the data survives would
-    // discard data that the missing drives still hold.
-    let failing = registered.iter().filter(|(drive, row)| !gone(row) && is_unusable(drive)).count();
-    let is_attached = |drive: &DriveId| present.contains_key(drive) || is_unusable(drive);
-    let unneeded = empty.iter().filter(|drive| gone(&registered[drive]) && is_attached(drive)).count()
-        + dispensable.iter().filter(|drive| is_unusable(drive)).count();
-    // Recovered rows may name any number of drives that were drained and detached later. Adoption finds their data, so they
-    // do not prevent the start.
-    let counts = |drive: &DriveId| {
-        !empty.contains(drive)
-            && !dispensable.contains(drive)
-            && (!is_recovering || policy.directives.declared_lost.contains(drive))
+    let in_state = |state: Option<DriveState>| {
+        present.iter().filter(move |(drive, _)| registered.get(drive).map(|row| row.state) == state)
     };
-    let needed: Vec<_> = missing.iter().filter(|(drive, _)| counts(drive)).collect();
-    let too_many = needed.len() + rebuilding.len() + failing > tolerated && !policy.directives.accept_loss;
-    if !needed.is_empty() && too_many {
-        // The stripes on these drives may have more parity than STANDARD, or be in different drive classes.
-        let failed: BTreeSet<DriveId> = needed.iter().map(|(drive, _)| *drive).collect();
-        let view = client.read().await?;
-        if policy.missing_drives == MissingDrivePolicy::DeclareLost
-            || stripes_needing(&view, &failed, |drive| locked.has(drive))? > 0
-        {
-            let missing = needed.iter().map(|(_, row)| row.label.clone()).chain(rebuilding).collect();
-            return Err(TopologyError::TooManyMissing { missing, tolerated }.into());
-        }
-        tolerated = needed.len() + failing;
+    let mut notices = Vec::new();
+    for (drive, dir) in in_state(Some(DriveState::Lost)) {
+        notices.push(format!("{} (drive {drive}) was declared lost; it returns to service if it works", label(dir)));
     }
-    let mut absent = Vec::new();
-    let missing_drive = |(drive, row): (DriveId, &DriveRow)| MissingDrive {
-        drive,
-        label: row.label.clone(),
-        is_needed: counts(&drive),
-    };
-    if !is_writable {
-        // The log is read-only, so run without the missing drives and leave new ones unregistered.
-        return Ok(Changes { absent: missing.into_iter().map(missing_drive).collect(), unneeded, tolerated, notices });
+    // A drained drive that is still attached holds nothing that is needed, and receives no writes.
+    for (drive, dir) in in_state(Some(DriveState::Removed)) {
+        notices.push(format!("{} (drive {drive}) is no longer used: detach it", label(dir)));
     }
-    if policy.missing_drives == MissingDrivePolicy::Skip || is_recovering {
-        let (lost, gone): (Vec<_>, Vec<_>) = missing
-            .into_iter()
-            .partition(|(drive, _)| policy.directives.declared_lost.contains(drive) || dispensable.contains(drive));
-        missing = lost;
-        absent.extend(gone.into_iter().map(missing_drive));
-    } else if locked.unusable().iter().any(|failing| failing.drive.is_none()) {
-        // A drive whose identity is unreadable may be any of the missing ones, so none of them is declared lost.
-        missing.retain(|(drive, _)| dispensable.contains(drive));
+    if client.read_only().is_some() {
+        return Ok(notices);
     }
-    let mut operations: Vec<Operation> = missing
-        .iter()
-        .map(|(drive, row)| Operation::SetDriveState { drive: *drive, from: row.state, to: DriveState::Lost })
-        .collect();
-    let added: Vec<&DriveDir> =
-        present.iter().filter(|(drive, _)| !registered.contains_key(drive)).map(|(_, dir)| *dir).collect();
-    if !added.is_empty() {
-        operations.push(Operation::RegisterDrives {
-            node: locked.node(),
-            drives: added.iter().map(|dir| new_drive(dir)).collect(),
+    let mut operations = Vec::new();
+    for MissingDrive { drive, label, .. } in &plan.lost {
+        operations.push(Operation::SetDriveState {
+            drive: *drive,
+            from: registered[drive].state,
+            to: DriveState::Lost,
         });
+        notices.push(format!("{label} (drive {drive}) is missing and was declared lost"));
+    }
+    for MissingDrive { drive, label, .. } in plan.absent.iter().filter(|absent| !absent.is_needed) {
+        notices.push(format!("if {label} was detached on purpose, retire it with `cairn drive drain {drive}`"));
+    }
+    let added: Vec<NewDrive> = in_state(None).map(|(_, dir)| new_drive(dir)).collect();
+    notices.extend(added.iter().map(|drive| format!("{} was added as drive {}", drive.label, drive.id)));
+    if !added.is_empty() {
+        operations.push(Operation::RegisterDrives { node: locked.node(), drives: added });
     }
     for outcome in client.propose(operations).await? {
         if let Outcome::Rejected(rejection) = outcome {
             return Err(TopologyError::Rejected(rejection.to_string()).into());
         }
     }
-    let mut changes = Changes { absent, unneeded, tolerated, notices };
-    for (drive, row) in &missing {
-        changes.notices.push(format!("{} (drive {drive}) is missing and was declared lost", row.label));
-    }
-    for MissingDrive { drive, label, .. } in changes.absent.iter().filter(|absent| !absent.is_needed) {
-        changes.notices.push(format!("if {label} was detached on purpose, retire it with `cairn drive drain {drive}`"));
-    }
-    for dir in added {
-        changes.notices.push(format!("{} was added as drive {}", label(dir), dir.identity().drive));
-    }
-    Ok(changes)
+    Ok(notices)
 }
 
 /// Reconciles a cluster node: registers new and moved drives, and reports missing ones. The repair leader decides
@@ -199,7 +119,7 @@ pub async fn reconcile_member(
     locked: &LockedDrives,
     identity: &RaftIdentity,
     pool: &Arc<Pool>,
-) -> anyhow::Result<Vec<String>> {
+) -> Result<Vec<String>, TopologyError> {
     let registered = drive_states(&registry.select(selection(locked)).await?)?;
     let present: BTreeSet<DriveId> = locked.dirs().iter().map(|dir| dir.identity().drive).collect();
     let added: Vec<NewDrive> = locked
@@ -229,9 +149,9 @@ fn selection(locked: &LockedDrives) -> Selection {
     Selection::new(locked.node(), locked.dirs().iter().chain(locked.moved()).map(|dir| dir.identity().drive))
 }
 
-async fn commit(registry: &dyn DriveRegistry, operation: Operation) -> anyhow::Result<()> {
+async fn commit(registry: &dyn DriveRegistry, operation: Operation) -> Result<(), TopologyError> {
     registry.commit(vec![operation]).await.map_err(|error| match error {
-        RegistryError::Rejected(reason) => TopologyError::Rejected(reason).into(),
+        RegistryError::Rejected(reason) => TopologyError::Rejected(reason),
         unavailable => unavailable.into(),
     })
 }
@@ -245,7 +165,7 @@ async fn adopt(
     registered: &BTreeMap<DriveId, DriveRow>,
     identity: &RaftIdentity,
     pool: &Arc<Pool>,
-) -> anyhow::Result<String> {
+) -> Result<String, TopologyError> {
     let (drive, path) = (dir.identity().drive, dir.path().display());
     let operation = match registered.get(&drive) {
         Some(row) if row.node == local => None,
@@ -253,11 +173,13 @@ async fn adopt(
             let remote = RemoteDrive::new(pool.clone(), row.node, drive);
             let response = tokio::time::timeout(OWNER_PROBE_TIMEOUT, remote.list(None, 1)).await;
             let still_served = response.is_ok_and(|listed| listed.is_ok());
-            anyhow::ensure!(
-                !still_served,
-                "{path} holds drive {drive}, which node {} serves: one of them is a copy",
-                row.node
-            );
+            if still_served {
+                let node = row.node;
+                return Err(anyhow::anyhow!(
+                    "{path} holds drive {drive}, which node {node} serves: one of them is a copy"
+                )
+                .into());
+            }
             Some(Operation::MoveDrive(DriveMove { drive, from: row.node, to: local }))
         }
         None => Some(Operation::RegisterDrives { node: local, drives: vec![new_drive(dir)] }),
@@ -268,7 +190,7 @@ async fn adopt(
         registry.select(Selection::new(local, [])).await?;
     }
     let previous_node = dir.identity().node;
-    dir.move_to(local, MemberRecord { consent: None, ..identity.record() })?;
+    dir.move_to(local, MemberRecord { consent: None, ..identity.record() }).map_err(anyhow::Error::from)?;
     Ok(format!("{path} holds drive {drive} of node {previous_node}: this node now serves its chunks"))
 }
 
@@ -340,38 +262,4 @@ async fn retire_unused_paths(
 fn weight(dir: &DriveDir) -> u32 {
     let gibibytes = dir.files().space(dir.path()).map_or(1, |space| space.total_bytes / GIB);
     u32::try_from(gibibytes).unwrap_or(u32::MAX).max(1)
-}
-
-/// How a standalone server treats its drives at startup.
-#[derive(Debug, Clone)]
-pub struct StartPolicy {
-    /// Whether the cluster exists. If so, an empty log means that it was lost.
-    pub bootstrapped: bool,
-    pub missing_drives: MissingDrivePolicy,
-    /// The operator's instructions about permanently lost drives.
-    pub directives: RecoveryDirectives,
-    /// The highest supported state machine version. Only upgrade tests lower it.
-    pub state_machine_version: u8,
-    pub previous_run: PreviousRun,
-}
-
-impl StartPolicy {
-    pub fn for_dev(bootstrapped: bool, previous_run: PreviousRun) -> Self {
-        Self {
-            bootstrapped,
-            missing_drives: MissingDrivePolicy::DeclareLost,
-            directives: RecoveryDirectives::default(),
-            state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
-            previous_run,
-        }
-    }
-}
-
-/// What the process knows from before an in-process restart.
-#[derive(Debug, Clone, Default)]
-pub struct PreviousRun {
-    /// The last epoch of the log in which it wrote. Drives that have it are current.
-    pub epoch: Option<EpochId>,
-    /// The missing drives, if an operator is replacing one of them.
-    pub given_up: BTreeSet<DriveId>,
 }

@@ -227,11 +227,11 @@ impl RecoveryService {
     }
 
     /// Drops `work` and fails with [`NewerGeneration`] if the node meets one.
-    pub async fn unless_superseded<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    pub async fn unless_superseded<T>(&self, work: impl Future<Output = T>) -> Result<T, NewerGeneration> {
         tokio::select! {
             biased;
-            newer = self.superseded() => Err(newer.into()),
-            result = work => result,
+            newer = self.superseded() => Err(newer),
+            result = work => Ok(result),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use cairn_core::ClusterId;
 use cairn_journal::FileSystem;
 use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity, Formation};
@@ -14,7 +14,7 @@ use crate::config::join_token::SharedSecret;
 use crate::config::key_files;
 use crate::config::node::NodeConfig;
 use crate::drives::discovery;
-use crate::drives::locked::{LockedDrives, retry_while_locked};
+use crate::drives::locked::{LockError, LockedDrives, retry_while_locked};
 use crate::drives::raft_identity::RaftIdentity;
 use crate::environment::Environment;
 use crate::peers::formation::{Applicant, Decision, History};
@@ -114,8 +114,8 @@ pub async fn run(
     Ok(FoundCluster { file: ClusterFile::new(cluster, secret), is_saved, expected_nodes })
 }
 
-fn inspect(env: &Environment, config: &NodeConfig) -> anyhow::Result<Drives> {
-    discovery::require_distinct(&config.drives)?;
+fn inspect(env: &Environment, config: &NodeConfig) -> Result<Drives, LockError> {
+    discovery::require_distinct(&config.drives).map_err(anyhow::Error::from)?;
     let identity = |path: &Path| match DriveDir::inspect(&*env.files, path) {
         Ok(DirState::Drive { identity, .. }) => Some(identity),
         // Reported below if there is no drive at all, and otherwise when the drives are opened.
@@ -140,10 +140,10 @@ fn inspect(env: &Environment, config: &NodeConfig) -> anyhow::Result<Drives> {
         }
     }
     if present.iter().any(|(_, identity)| identity.state == Formation::Formed) {
-        bail!(
+        return Err(LockError::Other(anyhow!(
             "{} belongs to a standalone server: start it without --peers, or convert it with `cairn init --from-server`",
             first.display()
-        );
+        )));
     }
     Ok(Drives::Formatted(*cluster))
 }

@@ -13,6 +13,8 @@ use cairn_metadata::NodeFailure;
 use crate::process::Process;
 use crate::process::restart::{self, RestartPolicy, StopReason};
 use crate::start::NodeRuntime;
+use crate::start::failure::StartFailure;
+use crate::start::shutdown::StopError;
 use crate::start::storage_only::StorageNode;
 use crate::terminal;
 
@@ -24,7 +26,10 @@ pub(super) trait Mode {
     }
 
     /// Starts the components, and serves until they must be stopped. Returns `None` if a shutdown interrupted the start.
-    async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>>;
+    async fn start_and_serve(
+        &mut self,
+        process: &mut Process,
+    ) -> Result<Option<(Components, StopReason)>, StartFailure>;
 }
 
 pub(super) enum Components {
@@ -40,7 +45,7 @@ impl Components {
         }
     }
 
-    async fn stop(self) -> anyhow::Result<()> {
+    async fn stop(self) -> Result<(), StopError> {
         match self {
             Self::Full(runtime) => Box::pin(runtime.stop()).await,
             Self::StorageOnly(node) => Box::pin(node.stop()).await,
@@ -49,7 +54,7 @@ impl Components {
 }
 
 /// Runs until a shutdown or an unrecoverable failure.
-pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> anyhow::Result<()> {
+pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> Result<(), StartFailure> {
     let mut policy = RestartPolicy::default();
     while let Some((components, reason)) = Box::pin(mode.start_and_serve(process)).await? {
         let added = components.added_drives();
@@ -60,19 +65,24 @@ pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> anyhow:
         match reason {
             StopReason::Exit(result) => {
                 let stopped = components.stop().await;
-                return result.and(stopped);
+                return Ok(result.and(stopped.map_err(anyhow::Error::from))?);
             }
             StopReason::Restart(reason) => {
                 terminal::notice(format_args!("{reason}; restarting"));
-                anyhow::ensure!(
-                    restart::stopped_completely(components.stop()).await,
-                    "the node could not be restarted"
-                );
+                if !restart::stopped_completely(components.stop()).await {
+                    return Err(anyhow::anyhow!("the node could not be restarted").into());
+                }
+            }
+            StopReason::Removed(removal) => {
+                if !restart::stopped_completely(components.stop()).await || !policy.admit() {
+                    return Err(StartFailure::Other(removal.into()));
+                }
+                terminal::notice(format_args!("{removal}; restarting"));
             }
             StopReason::Failed(cause) => {
                 let has_stopped = restart::stopped_completely(components.stop()).await;
                 if !has_stopped || !mode.restarts_after(&cause, &added) || !policy.should_restart(&cause) {
-                    return Err(cause.into());
+                    return Err(StartFailure::Stopped(cause));
                 }
                 terminal::notice(format_args!("{cause}; restarting with the working drives"));
             }

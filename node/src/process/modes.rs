@@ -6,21 +6,21 @@ pub mod server;
 
 use cairn_core::NodeId;
 
-use crate::metadata_store::apply_panic;
 use crate::process::{Process, banner, service_manager};
+use crate::start::failure::StartFailure;
 use crate::start::halted::{self, ANNOUNCEMENT};
 use crate::terminal;
 
-/// If an entry's panic has caused `error`, a standalone server responds with 503 until a shutdown signal. Otherwise returns the error.
+/// If an entry's panic has caused `failure`, a standalone server responds with 503 until a shutdown signal. Otherwise returns the failure.
 ///
 /// `settings` are the arguments that `cairn recover` needs, if they are not those of the server.
 async fn wait_if_halted(
     process: &mut Process,
     node: NodeId,
     settings: Option<&str>,
-    error: anyhow::Error,
+    failure: StartFailure,
 ) -> anyhow::Result<()> {
-    let Some(panic) = apply_panic(&error) else { return Err(error) };
+    let Some(panic) = failure.panic() else { return Err(failure.into()) };
     halted::enter(&process.startup, node, panic);
     if let Some(settings) = settings {
         terminal::notice(format_args!("the whole command is `cairn recover --before {} {settings}`", panic.index.0));

@@ -18,7 +18,8 @@ use cairn_metadata::NodeFailure;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-use crate::start::shutdown::ShutdownTimeouts;
+use crate::start::member::Removal;
+use crate::start::shutdown::StopError;
 
 /// Do not restart again if the previous restart was less than this long ago.
 const RESTART_INTERVAL_MIN: Duration = Duration::from_secs(30);
@@ -32,6 +33,8 @@ pub enum StopReason {
     Restart(String),
     /// [`RestartPolicy`] decides whether the node starts again.
     Failed(NodeFailure),
+    /// The node starts again under a new member id, unless it has just restarted.
+    Removed(Removal),
 }
 
 #[derive(Debug, Default)]
@@ -42,30 +45,33 @@ pub struct RestartPolicy {
 impl RestartPolicy {
     /// Whether to restart after this failure. Call it once for each failure.
     pub fn should_restart(&mut self, cause: &NodeFailure) -> bool {
-        let now = Instant::now();
-        let recoverable = match cause {
-            NodeFailure::Log(_) | NodeFailure::Rows { .. } => true,
-            // The next start opens no log, so it cannot fail in this way again.
-            NodeFailure::Diverged { .. } => return true,
-            // The next start applies the entry, or halts before it.
-            NodeFailure::Panicked(_) => return true,
+        match cause {
+            NodeFailure::Log(_) | NodeFailure::Rows { .. } => self.admit(),
+            // After a divergence, the next start opens no log. After a panic, it applies the entry or halts before it. Neither can
+            // fail in the same way again.
+            NodeFailure::Diverged { .. } | NodeFailure::Panicked(_) => true,
             // An entry that this release cannot apply would fail again.
             NodeFailure::Entry { .. } | NodeFailure::Outdated { .. } | NodeFailure::Raft(_) => false,
-        };
-        let too_soon = self.last.is_some_and(|last| now.duration_since(last) < RESTART_INTERVAL_MIN);
-        if recoverable && !too_soon {
+        }
+    }
+
+    /// Counts a restart, unless the previous one was too recent. Returns whether it may take place.
+    pub fn admit(&mut self) -> bool {
+        let now = Instant::now();
+        let is_due = self.last.is_none_or(|last| now.duration_since(last) >= RESTART_INTERVAL_MIN);
+        if is_due {
             self.last = Some(now);
         }
-        recoverable && !too_soon
+        is_due
     }
 }
 
 /// Waits for the components to stop, ignoring errors caused by the original failure. Returns false if one was
 /// abandoned: it may hold the directory locks forever, so the process must exit.
-pub async fn stopped_completely(stopping: impl Future<Output = anyhow::Result<()>>) -> bool {
+pub async fn stopped_completely(stopping: impl Future<Output = Result<(), StopError>>) -> bool {
     let Err(error) = stopping.await else { return true };
     tracing::info!(error = format!("{error:#}"), "errors while stopping for a restart");
-    !error.is::<ShutdownTimeouts>()
+    matches!(error, StopError::Failed(_))
 }
 
 /// Duplicates a listener. While no copy accepts connections, they wait in the kernel's queue.

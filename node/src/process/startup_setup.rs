@@ -74,7 +74,9 @@ pub async fn apply(
     }
     runtime.begin_shutdown(None, true, async {}).await;
     let stopped = runtime.stop().await;
-    is_applied.and(stopped).map(|()| None)
+    is_applied?;
+    stopped?;
+    Ok(None)
 }
 
 /// A server that cannot write starts without the setup, because it must serve reads, and the deletes that free space.

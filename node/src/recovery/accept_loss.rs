@@ -1,80 +1,55 @@
 //! `cairn server --accept-loss`: copies what is left of a standalone server's log into a new generation, so that the indexes of the
 //! lost entries, and with them version ids, are not issued again (ADR 0100). The old log is only read.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use cairn_core::LogIndex;
+use cairn_core::{DriveId, LogIndex};
 use cairn_metadata::restore::{RestoreError, RestoreTarget};
-use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Row, Table};
 use cairn_storage_node::MemberRecord;
 
-use crate::drives::generation;
 use crate::drives::locked::LockedDrives;
 use crate::drives::markers::abandoned;
-use crate::drives::read_only::id_list;
-use crate::drives::topology::StartPolicy;
 use crate::environment::Environment;
-use crate::metadata_store::{self, MetadataStore};
+use crate::metadata_store::MetadataStore;
 use crate::peers::recovery::PAGE_BYTES;
 use crate::recovery::new_generation::NewGeneration;
 use crate::terminal;
 
-/// Starts a standalone server's metadata. A log that is complete is continued, even if a loss would be accepted.
-pub(crate) async fn start_store(
+/// Commits the new generation, and stops `remainder`, which is the log of the `old` generation.
+pub(crate) async fn copy(
     env: &Environment,
     locked: &LockedDrives,
-    policy: &StartPolicy,
-) -> anyhow::Result<MetadataStore> {
-    let record = generation::enter(locked)?;
-    abandoned::refuse(env, locked, record.generation)?;
-    let directives = RecoveryDirectives {
-        accept_loss: false,
-        discard_in_doubt: policy.directives.accept_loss,
-        ..policy.directives.clone()
-    };
-    let strict = StartPolicy { directives, ..policy.clone() };
-    let refusal = match MetadataStore::start_standalone(env, locked, strict.clone()).await {
-        Err(error) if policy.directives.accept_loss && has_remainder(&error) => error,
-        started => return started,
-    };
-    let shortened = match MetadataStore::start_standalone(env, locked, policy.clone()).await {
-        // A rejection has its own remedy, such as naming more drives.
-        Err(error) if !has_remainder(&error) => return Err(copy_failed(&error)),
-        started => started?,
-    };
-    if (metadata_store::is_log_salvageable(&refusal) || metadata_store::has_log_hole(&refusal))
-        && let Err(error) = require_all_drives(&shortened, locked, policy).await
-    {
-        return shortened.stop().await.and(Err(error));
-    }
-    let known = shortened.log.stats().next_index.unwrap_or(0).max(record.generation);
+    remainder: MetadataStore,
+    old: u64,
+) -> anyhow::Result<()> {
+    let known = remainder.log.stats().next_index.unwrap_or(0).max(old);
     let new = NewGeneration::after(env, locked, LogIndex(known));
-    let restored = new.restore(&shortened.node.export(PAGE_BYTES), RestoreTarget::Latest, &|_| ()).await;
-    let stopped = shortened.stop().await;
+    let restored = new.restore(&remainder.node.export(PAGE_BYTES), RestoreTarget::Latest, &|_| ()).await;
+    let stopped = remainder.stop().await;
     let restored = restored.and_then(|restored| stopped.map(|()| restored)).map_err(|error| copy_failed(&error))?;
     let index = restored.point().index;
     let is_drill = RecoveryRow::is_drill(&restored.rows())?;
     new.write_log(restored, "the log that --accept-loss kept", is_drill).await?;
     new.commit(MemberRecord::default())?;
-    abandoned::mark(env, locked, record.generation);
+    abandoned::mark(env, locked, old);
     terminal::notice(format_args!(
         "any change after log index {index} is lost, and the server continues in generation {}. See what is unreadable with `cairn \
          recover status`, then run `cairn recover finish`: until then no space is freed",
         new.number
     ));
-    MetadataStore::start_standalone(env, locked, strict).await
+    Ok(())
 }
 
-/// An operator who accepts damage to the log has not agreed to give up the changes on a drive that is absent or unreadable.
-async fn require_all_drives(store: &MetadataStore, locked: &LockedDrives, policy: &StartPolicy) -> anyhow::Result<()> {
+/// The drives that the log or the rows of `store` have in use, and that are missing or unreadable.
+pub(crate) async fn absent_drives(store: &MetadataStore, locked: &LockedDrives) -> anyhow::Result<BTreeSet<DriveId>> {
     // A read-only client has no session to close.
     let view = store.node.client(SessionKind::Gateway).await?.read().await?;
-    let mut absent = policy.directives.declared_lost.clone();
-    absent.extend(store.failed_at_start.iter().map(|failure| failure.drive));
+    let mut absent: BTreeSet<DriveId> = store.failed_at_start.iter().map(|failure| failure.drive).collect();
     let attached: Vec<_> = locked.log_dirs().iter().map(|dir| dir.identity().drive).collect();
     absent.extend(store.report.epoch.quorum.drive_set.iter().filter(|drive| !attached.contains(drive)));
     DriveRow::scan(&view, &[Table::Drive as u8], |drive, row| {
@@ -82,16 +57,10 @@ async fn require_all_drives(store: &MetadataStore, locked: &LockedDrives, policy
         absent.extend((is_in_use && !locked.has(drive)).then_some(drive));
         ControlFlow::Continue(())
     })?;
-    anyhow::ensure!(
-        absent == policy.directives.declared_lost,
-        "drives are missing or unreadable, and the server may have continued on them. Nothing was changed. Reattach them. If they are permanently \
-         lost, add --without {} to --accept-loss and lose any later changes",
-        id_list(&absent)
-    );
-    Ok(())
+    Ok(absent)
 }
 
-fn copy_failed(error: &anyhow::Error) -> anyhow::Error {
+pub(crate) fn copy_failed(error: &anyhow::Error) -> anyhow::Error {
     let cause = match error.downcast_ref::<RestoreError>() {
         Some(RestoreError::Empty) => "these drives have no usable part of the operation log".to_owned(),
         _ => format!("{error:#}"),
@@ -102,13 +71,4 @@ fn copy_failed(error: &anyhow::Error) -> anyhow::Error {
          (URL is an external backup, and FILE is its key), or \
          `cairn recover --scan`, which needs enough drives to read the backup on them"
     )
-}
-
-fn has_remainder(error: &anyhow::Error) -> bool {
-    match error.downcast_ref::<OpLogError>() {
-        // The operator must choose one, by detaching the drives of the others.
-        Some(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { .. }, .. }) => false,
-        Some(OpLogError::Rejected { .. }) => !metadata_store::is_log_absent(error),
-        _ => false,
-    }
 }

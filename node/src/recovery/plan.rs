@@ -185,73 +185,87 @@ impl Findings {
             next_steps: next_steps(!node.record.is_cluster_node(), node.cluster_file.is_some()),
         };
         plan.warnings = losses(&plan, self.has_target, RecoveryRow::get(&restored.rows(), &())?.as_ref());
-        plan.warnings.extend(self.freed.iter().map(|reason| format!("Objects may be unreadable: {reason}.")));
-        plan.warnings.extend(self.warnings.iter().cloned());
-        if transfers::summarize(&restored.rows(), point.time)?.buckets_in_files > 0 {
-            plan.warnings.push(
-                "Some objects were still only in the source files of a migration at this point. If you have pruned the source \
-                 since, they will be missing: choose a later point."
-                    .to_owned(),
-            );
-        } else if transfers::uncopied_buckets(&restored.rows())? > 0 {
-            plan.warnings.push(
-                "Some objects were still only at the source of a migration at this point. If that server no longer has them, \
-                 they will be missing: choose a later point."
-                    .to_owned(),
-            );
-        }
-        if self.has_later_timeline {
-            plan.warnings.push(
-                "The backup has a later timeline. If the cluster on these drives wrote it, the data of this one may have been \
-                 freed since."
-                    .to_owned(),
-            );
-        }
-        if self.is_external && !BackupRow::of(&restored.rows(), BackupTarget::External)?.enabled {
-            plan.warnings.push(
-                "The external backup was not enabled at this point, so it will be off. Run `cairn backup enable URL --key-file FILE` again once \
-                 the recovery is finished. URL is the location that you choose, and FILE is your backup key."
-                    .to_owned(),
-            );
-        }
-        if let Some(newer) = node.record.superseded_by {
-            plan.warnings.push(format!(
-                "The cluster was already recovered, into generation {newer}. This recovery replaces that one; to join it \
-                 instead, run `cairn recover rejoin`."
-            ));
-        }
-        for (peer, answer) in answers {
-            if self.scanned_peers.as_ref().is_some_and(|scanned| !scanned.contains(peer)) {
-                plan.warnings.push(format!("The drives of {} were not scanned: list it in --peers.", answer.address));
-            }
-        }
-        if node.locked.metadata().is_log_missing(node.locked.dirs()) {
-            plan.warnings.push(
-                "This node's log is on metadata drives that are missing, empty or not in --metadata-drives. If they still \
-                 work, they may hold newer metadata than this plan, which the recovery discards."
-                    .to_owned(),
-            );
-        }
-        if self.has_other_secret {
-            plan.warnings.push(
-                "This node's cluster secret is not the one in the backup, so no restored access key will work. To use the \
-                 backup's, move cluster.json away, remove the secret from the settings, and repeat the command."
-                    .to_owned(),
-            );
-        }
-        if node.cluster_file.is_none() {
-            plan.warnings.push(
-                "There is no cluster.json. Unless it is restored before the next start, all access keys must be replaced. \
-                 Encrypted objects can be read only with the master keys, which are not on the drives either."
-                    .to_owned(),
-            );
-        }
+        plan.warnings.extend(self.source_warnings(restored)?);
+        plan.warnings.extend(self.node_warnings(node, attempt));
         if node.is_new {
             plan.describe_new_drives();
         } else if self.is_drill {
             plan.describe_drill();
         }
         Ok(plan)
+    }
+
+    /// Warnings about the recovered point, and the backup that it comes from.
+    fn source_warnings(&self, restored: &Restored) -> anyhow::Result<Vec<String>> {
+        let mut warnings = Vec::new();
+        warnings.extend(self.freed.iter().map(|reason| format!("Objects may be unreadable: {reason}.")));
+        warnings.extend(self.warnings.iter().cloned());
+        if transfers::summarize(&restored.rows(), restored.point().time)?.buckets_in_files > 0 {
+            warnings.push(
+                "Some objects were still only in the source files of a migration at this point. If you have pruned the source \
+                 since, they will be missing: choose a later point."
+                    .to_owned(),
+            );
+        } else if transfers::uncopied_buckets(&restored.rows())? > 0 {
+            warnings.push(
+                "Some objects were still only at the source of a migration at this point. If that server no longer has them, \
+                 they will be missing: choose a later point."
+                    .to_owned(),
+            );
+        }
+        if self.has_later_timeline {
+            warnings.push(
+                "The backup has a later timeline. If the cluster on these drives wrote it, the data of this one may have been \
+                 freed since."
+                    .to_owned(),
+            );
+        }
+        if self.is_external && !BackupRow::of(&restored.rows(), BackupTarget::External)?.enabled {
+            warnings.push(
+                "The external backup was not enabled at this point, so it will be off. Run `cairn backup enable URL --key-file FILE` again once \
+                 the recovery is finished. URL is the location that you choose, and FILE is your backup key."
+                    .to_owned(),
+            );
+        }
+        Ok(warnings)
+    }
+
+    /// Warnings about this node and the nodes that answered.
+    fn node_warnings(&self, node: &StoppedNode, attempt: &Attempt) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Some(newer) = node.record.superseded_by {
+            warnings.push(format!(
+                "The cluster was already recovered, into generation {newer}. This recovery replaces that one; to join it \
+                 instead, run `cairn recover rejoin`."
+            ));
+        }
+        for (peer, answer) in &attempt.survey.answers {
+            if self.scanned_peers.as_ref().is_some_and(|scanned| !scanned.contains(peer)) {
+                warnings.push(format!("The drives of {} were not scanned: list it in --peers.", answer.address));
+            }
+        }
+        if node.locked.metadata().is_log_missing(node.locked.dirs()) {
+            warnings.push(
+                "This node's log is on metadata drives that are missing, empty or not in --metadata-drives. If they still \
+                 work, they may hold newer metadata than this plan, which the recovery discards."
+                    .to_owned(),
+            );
+        }
+        if self.has_other_secret {
+            warnings.push(
+                "This node's cluster secret is not the one in the backup, so no restored access key will work. To use the \
+                 backup's, move cluster.json away, remove the secret from the settings, and repeat the command."
+                    .to_owned(),
+            );
+        }
+        if node.cluster_file.is_none() {
+            warnings.push(
+                "There is no cluster.json. Unless it is restored before the next start, all access keys must be replaced. \
+                 Encrypted objects can be read only with the master keys, which are not on the drives either."
+                    .to_owned(),
+            );
+        }
+        warnings
     }
 }
 

@@ -21,7 +21,7 @@ use crate::drives::locked::{LockedDrives, majority_node};
 use crate::drives::markers::log::LogMarker;
 use crate::drives::markers::unfinished_restore;
 use crate::environment::Environment;
-use crate::metadata_store::{self, MetadataStore};
+use crate::metadata_store::MetadataStore;
 use crate::peers::recovery::{self as rpc, LogState};
 
 #[derive(Debug)]
@@ -163,10 +163,10 @@ impl StoppedNode {
         let store = match MetadataStore::open_alone(&self.env, &self.locked, self.record).await {
             Ok(Some(store)) => store,
             Ok(None) => return (unusable("it is not a Raft member".to_owned()), None),
-            Err(error) if metadata_store::is_log_absent(&error) => {
+            Err(error) if error.is_log_absent() => {
                 return (unusable("its log is lost".to_owned()), None);
             }
-            Err(error) => return (unusable(format!("{error:#}")), None),
+            Err(error) => return (unusable(format!("{:#}", anyhow::Error::from(error))), None),
         };
         let addresses = rpc::addresses(&store.node.local_rows());
         let diverged = LogMarker::Diverged.read(&self.locked, store.identity.voter.0);

@@ -38,7 +38,7 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
     // Save the root key first: a key that exists only in the log would lock the operator out.
     key.write(node_dir.path())?;
     let locked = LockedDrives::open_node(&env, drives, cluster.cluster, &cluster.secret);
-    let locked = locked.map_err(|error| SetupError::Drives(format!("{error:#}")))?;
+    let locked = locked.map_err(|error| SetupError::Drives(format!("{:#}", anyhow::Error::from(error))))?;
     let membership = Some(RaftMember { member: FIRST_VOTER, stage: MemberStage::Founding });
     for dir in locked.dirs() {
         dir.set_member_record(MemberRecord { starts: 1, membership, ..MemberRecord::default() })?;

@@ -11,8 +11,8 @@ use cairn_metadata::{MetadataNode, NodeFailure};
 use futures::future::join_all;
 
 use crate::drives::locked::LockedDrives;
-use crate::drives::markers::log::LogMarker;
 use crate::drives::raft_identity::RaftIdentity;
+use crate::peers::recovery::NewerGeneration;
 use crate::peers::{PeerNetwork, node_info, recovery};
 use crate::start::member::RETRY_INTERVAL;
 use crate::start::phase::{Phase, Startup};
@@ -21,30 +21,29 @@ use crate::terminal;
 /// Short, because every start waits this long if a peer hangs.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
-#[derive(Debug, thiserror::Error)]
-#[error("the other nodes know a later start of this node than its drives do, so these were restored from a snapshot")]
-pub(crate) struct ForgottenStarts;
+pub(super) const FORGOTTEN_STARTS: &str =
+    "the other nodes know a later start of this node than its drives do, so these were restored from a snapshot";
 
-/// Gossip ignores a node whose start counter has fallen. Raises it and fails with [`ForgottenStarts`]; the caller must start over.
-pub(crate) async fn check_start_counter(
+/// Gossip ignores a node whose start counter has fallen. In that case raises it and returns false; the caller must start over.
+pub(super) async fn check_start_counter(
     locked: &LockedDrives,
     identity: &mut RaftIdentity,
     peers: &PeerNetwork,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<bool> {
     let ask = |address: SocketAddr| node_info::request_with_timeout(&peers.pool, address.into(), PEER_TIMEOUT);
     let responses = join_all(peers.addresses().into_iter().map(ask)).await;
     let known = responses.iter().flatten().flat_map(|response| &response.nodes);
     let highest = known.filter(|known| known.node == locked.node()).filter_map(|known| known.starts).max().unwrap_or(0);
     if highest <= identity.record().starts {
-        return Ok(());
+        return Ok(true);
     }
     identity.raise_starts(locked, highest)?;
-    terminal::notice(format_args!("{ForgottenStarts}; restarting"));
-    Err(ForgottenStarts.into())
+    terminal::notice(format_args!("{FORGOTTEN_STARTS}; restarting"));
+    Ok(false)
 }
 
 /// Compares a removed member with the nodes that serve clients, until one has answered. Fails with [`NodeFailure::Diverged`] if any differs.
-pub(crate) async fn compare_with_cluster(removed: &MetadataNode, peers: &PeerNetwork) -> anyhow::Result<()> {
+pub(super) async fn compare_with_cluster(removed: &MetadataNode, peers: &PeerNetwork) -> Result<(), NodeFailure> {
     let compare = async |address: SocketAddr| {
         anyhow::ensure!(node_info::request(&peers.pool, address).await?.ready, "it is not ready");
         let (node, state) = recovery::request_state(&peers.pool, Target::Address(address)).await?;
@@ -54,7 +53,7 @@ pub(crate) async fn compare_with_cluster(removed: &MetadataNode, peers: &PeerNet
     loop {
         let answers = join_all(peers.addresses().into_iter().map(&compare)).await;
         if let Some(cause @ NodeFailure::Diverged { .. }) = removed.status().failure {
-            return Err(cause.into());
+            return Err(cause);
         }
         if answers.iter().any(Result::is_ok) {
             return Ok(());
@@ -64,18 +63,8 @@ pub(crate) async fn compare_with_cluster(removed: &MetadataNode, peers: &PeerNet
     }
 }
 
-/// Returns whether an operator has allowed the node to delete the log of this member. If the member has diverged and none has, waits
-/// until the cluster is recovered, and then fails with `NewerGeneration`.
-pub(crate) async fn wait_for_operator(
-    locked: &LockedDrives,
-    member: u64,
-    peers: &PeerNetwork,
-    startup: &Startup,
-) -> anyhow::Result<bool> {
-    if LogMarker::Rejoin.read(locked, member)?.is_some() {
-        return Ok(true);
-    }
-    let Some(index) = LogMarker::Diverged.read(locked, member)? else { return Ok(false) };
+/// Keeps a member that has diverged at `index` in gossip, until the cluster is recovered or the process ends.
+pub(super) async fn wait_for_operator(index: u64, peers: &PeerNetwork, startup: &Startup) -> NewerGeneration {
     let seen = format!("its metadata differs from the cluster's at log index {index}");
     terminal::notice(format_args!(
         "this node has diverged: {seen}. It serves no requests, because it would return other objects than the other nodes. If \
@@ -85,5 +74,5 @@ pub(crate) async fn wait_for_operator(
     peers.recovery.set_inactive_log(recovery::InactiveLog::Withheld);
     peers.recovery.set_without_log();
     startup.enter(Phase::Diverged);
-    Err(peers.recovery.superseded().await.into())
+    peers.recovery.superseded().await
 }

@@ -7,6 +7,7 @@ use cairn_core::NodeId;
 use cairn_metadata::{ApplyPanic, NodeFailure};
 
 use crate::metadata_store::MetadataStore;
+use crate::start::failure::StartFailure;
 use crate::start::phase::{Phase, Startup};
 use crate::terminal;
 
@@ -18,18 +19,16 @@ pub(crate) fn enter(startup: &Startup, node: NodeId, panic: &ApplyPanic) {
     startup.enter(Phase::Halted { node, index: panic.index });
 }
 
-/// Runs the rest of a standalone server's start. If an entry has panicked, or does so meanwhile, stops the store and fails with that.
-pub(crate) async fn unless_halted<T>(
+/// Runs the rest of a standalone server's start. If that fails because an entry panics, stops the store and fails with the panic.
+pub(super) async fn unless_halted<T>(
     store: MetadataStore,
-    starting: impl Future<Output = anyhow::Result<T>>,
-) -> anyhow::Result<T> {
-    let panic = match store.node.halted() {
-        Some(panic) => panic.clone(),
-        None => match (starting.await, store.node.status().failure) {
-            (Err(_), Some(NodeFailure::Panicked(panic))) => panic,
-            (started, _) => return started,
-        },
-    };
-    store.stop().await?;
-    Err(NodeFailure::Panicked(panic).into())
+    starting: impl Future<Output = Result<T, StartFailure>>,
+) -> Result<T, StartFailure> {
+    match (starting.await, store.node.status().failure) {
+        (Err(_), Some(cause @ NodeFailure::Panicked(_))) => {
+            store.stop().await?;
+            Err(StartFailure::Stopped(cause))
+        }
+        (started, _) => started,
+    }
 }

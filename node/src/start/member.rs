@@ -7,7 +7,9 @@
 //!
 //! No step needs a correct wall clock or decides anything about another node. A node that was removed from Raft while it
 //! was down learns that from any member, discards its log unless that has diverged, and rejoins under a new id. A node that meets a newer
-//! generation starts over, and `fencing` decides whether it may join.
+//! generation starts over, and adopts that if it may.
+
+mod raft;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -20,15 +22,14 @@ use cairn_core::ClusterId;
 use cairn_core::task::essential;
 use cairn_core::watch;
 use cairn_gateway::GatewayConfig;
-use cairn_iam::SecretCipher;
-use cairn_metadata::{Client, NodeFailure, ProposeError, SessionPolicy, StartError, StartMode};
+use cairn_metadata::{Client, ProposeError, SessionPolicy};
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_storage_node::member_record::MemberStage;
-use cairn_storage_node::{DriveDir, RaftMember};
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
+use self::raft::RaftStart;
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::credentials::Credentials;
 use crate::config::node::MetadataDriveSettings;
@@ -41,7 +42,7 @@ use crate::drives::names::registered_nodes;
 use crate::drives::raft_identity::RaftIdentity;
 use crate::drives::topology;
 use crate::environment::Environment;
-use crate::metadata_store::{self, MIN_PARITY, MetadataStore, RaftMemberConfig};
+use crate::metadata_store::{MIN_PARITY, MetadataStore};
 use crate::peers::duplicate::{self, AlreadyRunning};
 use crate::peers::recovery::NewerGeneration;
 use crate::peers::registration::{self, RegistrationError, RegistrationRequest};
@@ -52,15 +53,14 @@ use crate::peers::view::ClusterView;
 use crate::peers::view::LocalNode;
 use crate::peers::{MembershipProtocol, PeerNetwork, PeerOptions, drive_summaries};
 use crate::recovery::fencing;
+use crate::start::decision::{Decision, Fact, decide};
 use crate::start::diverged;
-use crate::start::halted;
-use crate::start::member_id::{register, resolve_member_id, wait_for_new_id};
-use crate::start::phase::{Phase, StartingNode, Startup};
-use crate::start::readmission;
+use crate::start::evidence::Evidence;
+use crate::start::failure::StartFailure;
+use crate::start::phase::{Phase, Startup};
 use crate::start::root_key;
 use crate::start::root_key::RootKeySources;
 use crate::start::{CoreComponents, DriveAddition, NodeRuntime};
-use crate::terminal;
 
 /// The delay between attempts to register or to open a session.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -148,22 +148,33 @@ impl NodeRuntime {
             let (locked, mut identity) = lock_drives(&env, &options).await?;
             let (local_drives, mut peers) = open_drives_and_network(&env, &options, &locked, &identity).await?;
             let drives = local_drives.stores();
-            match start_raft(&env, &options, &locked, &mut identity, &mut peers, (&local_drives, &drives)).await {
-                Ok(store) => {
+            let raft = RaftStart {
+                env: &env,
+                options: &options,
+                locked: &locked,
+                request: registration_request(&options, &locked),
+                evidence: Evidence { has_reopened, ..Evidence::of_cluster_node(identity.record(), false) },
+                identity: &mut identity,
+                peers: &mut peers,
+                local_drives: &local_drives,
+                drives: &drives,
+            };
+            match Box::pin(raft.run()).await {
+                Ok(Some(store)) => {
                     let joining = finish_joining(&env, &options, &locked, &mut identity, &peers, (&store, &drives));
                     let joined = tokio::select! {
                         biased;
-                        failure = store.node.failed() => Err(failure.into()),
-                        joined = peers.recovery.unless_superseded(Box::pin(joining)) => joined,
+                        failure = store.node.failed() => Err(StartFailure::Stopped(failure)),
+                        joined = peers.recovery.unless_superseded(Box::pin(joining)) => joined.unwrap_or_else(|newer| Err(newer.into())),
                     };
                     match joined {
-                        Err(error) if starts_over(&error) => stop_raft(&options, &peers, store).await?,
+                        Err(failure) if failure.starts_over() => stop_raft(&options, &peers, store).await?,
                         joined => break (locked, identity, local_drives, peers, drives, store, joined?),
                     }
                 }
-                Err(error) if starts_over(&error) => {}
-                Err(error) if error.is::<DriveReturned>() && !has_reopened => has_reopened = true,
-                Err(error) => return Err(error),
+                Ok(None) => has_reopened = true,
+                Err(failure) if failure.starts_over() => {}
+                Err(failure) => return Err(failure.into()),
             }
             options.startup.enter(Phase::Opening);
             peers.stop().await;
@@ -199,14 +210,14 @@ impl NodeRuntime {
     /// generation.
     ///
     /// A removed member receives no Raft messages, so the check runs only while reads fail.
-    pub async fn removed(&self) -> NodeFailure {
+    pub async fn removed(&self) -> Removal {
         let (Some(peers), Some(registration_request)) = (&self.peers, &self.registration) else {
             return std::future::pending().await;
         };
         tokio::select! {
             biased;
-            newer = peers.recovery.superseded() => NodeFailure::Log(newer.to_string()),
-            failure = self.check_membership(peers, registration_request) => failure,
+            newer = peers.recovery.superseded() => Removal::Superseded(newer),
+            removal = self.check_membership(peers, registration_request) => removal,
         }
     }
 
@@ -215,7 +226,7 @@ impl NodeRuntime {
         self.peers.as_ref()?.recovery.superseded().now_or_never()
     }
 
-    async fn check_membership(&self, peers: &PeerNetwork, registration_request: &RegistrationRequest) -> NodeFailure {
+    async fn check_membership(&self, peers: &PeerNetwork, registration_request: &RegistrationRequest) -> Removal {
         loop {
             tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
             let read = tokio::time::timeout(MEMBERSHIP_CHECK_INTERVAL, self.client.read()).await;
@@ -226,21 +237,22 @@ impl NodeRuntime {
             match registration::request(&peers.pool, &peers.addresses(), registration_request).await {
                 Ok(member) if Some(member) == registration_request.member => {}
                 Err(RegistrationError::Unavailable(_)) => {}
-                Ok(_) => {
-                    return NodeFailure::Log("this node's Raft member was removed while it was unreachable".to_owned());
-                }
-                Err(error) => return NodeFailure::Log(error.to_string()),
+                Ok(_) => return Removal::MemberRemoved,
+                Err(error) => return Removal::Refused(error),
             }
         }
     }
 }
 
-/// Whether the drives now record something that the beginning of a start acts on.
-fn starts_over(error: &anyhow::Error) -> bool {
-    error.is::<NewerGeneration>()
-        || error.is::<diverged::ForgottenStarts>()
-        || metadata_store::is_divergence(error)
-        || metadata_store::apply_panic(error).is_some()
+/// Why a member that was serving must restart.
+#[derive(Debug, thiserror::Error)]
+pub enum Removal {
+    #[error(transparent)]
+    Superseded(NewerGeneration),
+    #[error("this node's Raft member was removed while it was unreachable")]
+    MemberRemoved,
+    #[error(transparent)]
+    Refused(RegistrationError),
 }
 
 struct Joined {
@@ -258,17 +270,20 @@ async fn finish_joining(
     identity: &mut RaftIdentity,
     peers: &PeerNetwork,
     (store, drives): (&MetadataStore, &Arc<cairn_core::Drives>),
-) -> anyhow::Result<Joined> {
-    diverged::check_start_counter(locked, identity, peers).await?;
+) -> Result<Joined, StartFailure> {
+    if !diverged::check_start_counter(locked, identity, peers).await? {
+        return Err(StartFailure::ForgottenStarts);
+    }
     peers.recovery.withdraw_consent().await;
     let is_joining = identity.membership().is_some_and(|it| it.stage == MemberStage::Joining);
     let sources = RootKeySources { is_joining, ..options.root_key.clone() };
     let credentials = root_key::resolve(env, store, locked, sources, options.zone.clone()).await?;
     identity.mark_joined(locked)?;
     locked.mark_formed()?;
-    let client = retry_while_unavailable(|| store.node.client(SessionKind::Gateway)).await?;
+    let client =
+        retry_while_unavailable(|| store.node.client(SessionKind::Gateway)).await.map_err(anyhow::Error::from)?;
     let notices = if options.roles.storage {
-        topology::reconcile_member(&client, locked, identity, &peers.pool).await?
+        topology::reconcile_member(&client, locked, identity, &peers.pool).await.map_err(anyhow::Error::from)?
     } else {
         Vec::new()
     };
@@ -302,7 +317,22 @@ pub(crate) async fn lock_drives(
     let locked = retry_while_locked(open).await?;
     duplicate::require_not_refused(env, locked.node())?;
     let mut identity = RaftIdentity::load(env, &locked)?;
-    Box::pin(fencing::adopt_or_refuse(env, &locked, &mut identity, options.roles.is_storage_only())).await?;
+    let mut evidence = Box::new(Evidence::of_cluster_node(identity.record(), options.roles.is_storage_only()));
+    loop {
+        match decide(&evidence) {
+            Decision::Observe(Fact::OwnMetadata) => {
+                evidence.own_metadata =
+                    Some(Box::pin(fencing::metadata_at_stake(env, &locked, evidence.record)).await?);
+            }
+            Decision::Refuse(refusal) => return Err(refusal.into()),
+            Decision::Adopt(newer) => {
+                fencing::adopt(&locked, &mut identity, newer)?;
+                evidence.record = identity.record();
+            }
+            // The generation is current. The remaining decisions need the peer network.
+            _ => break,
+        }
+    }
     Ok((locked, identity))
 }
 
@@ -387,153 +417,11 @@ async fn start_peer_network(
     started
 }
 
-/// Starts Raft under the node's member id and waits until it has caught up. Rejoins under a new id if necessary.
-async fn start_raft(
-    env: &Environment,
-    options: &MemberOptions,
-    locked: &LockedDrives,
-    identity: &mut RaftIdentity,
-    peers: &mut PeerNetwork,
-    (local_drives, drives): (&Arc<LocalDrives>, &Arc<cairn_core::Drives>),
-) -> anyhow::Result<MetadataStore> {
-    let request = registration_request(options, locked);
-    if identity.membership().is_none() && !options.form {
-        options.startup.enter(Phase::Admission);
-    }
-    let recovery = peers.recovery.clone();
-    if let Some(known) = identity.membership()
-        && diverged::wait_for_operator(locked, known.member, peers, &options.startup).await?
-    {
-        options.startup.enter(Phase::Admission);
-        identity.join(locked, recovery.unless_superseded(register(peers, &request)).await?)?;
-    }
-    let (mut membership, mut assigned) =
-        recovery.unless_superseded(resolve_member_id(identity, locked, peers, &request, options.form)).await?;
-    loop {
-        let assigned = assigned.take();
-        if assigned.is_none() {
-            peers.announce_member(membership.member)?;
-        }
-        let member_config = RaftMemberConfig {
-            member: membership.member,
-            start_mode: match membership.stage {
-                MemberStage::Founding => StartMode::Bootstrap,
-                MemberStage::Joining => StartMode::Join,
-                MemberStage::Member => StartMode::Restart,
-            },
-            bootstrapped: membership.stage == MemberStage::Member,
-            parity: MIN_PARITY,
-            peers: peers.raft_client.clone(),
-            allow_read_only: false,
-            standalone: false,
-            sessions: options.sessions,
-            state_machine_version: options.state_machine_version,
-        };
-        let store = match MetadataStore::start_with_retries(env, locked, member_config).await {
-            Ok(store) => store,
-            // The other nodes have the data. The old log is discarded only after a quorum has assigned a new id.
-            Err(error) if metadata_store::is_unusable(&error) => {
-                if let Some(path) = returned_drive(env, locked) {
-                    return Err(error.context(DriveReturned(path)));
-                }
-                let (member, reason) = (membership.member, format!("{error:#}"));
-                tracing::warn!(
-                    member,
-                    reason,
-                    "this node's log or metadata is unusable; requesting a new member id from the cluster"
-                );
-                options.startup.enter(Phase::Admission);
-                match Box::pin(readmission::wait(env, locked, identity.record(), peers, &request)).await? {
-                    Some(member) => membership = identity.join(locked, member)?,
-                    // The node keeps serving its chunks, which a recovery may need, and tries its log again.
-                    None => terminal::notice(unusable_log_advice(&options.dirs)),
-                }
-                continue;
-            }
-            Err(error) => return Err(error),
-        };
-        if let Some(member) = assigned {
-            membership = rejoin(options, locked, identity, peers, store, member).await?;
-            continue;
-        }
-        peers.raft_server.serve(store.node.clone());
-        if let Some(panic) = store.node.halted() {
-            halted::enter(&options.startup, locked.node(), panic);
-            let newer = recovery.superseded().await;
-            stop_raft(options, peers, store).await?;
-            return Err(newer.into());
-        }
-        peers.node_info.set_has_log(true);
-        options.startup.enter(Phase::Quorum(Arc::new(StartingNode {
-            store: store.clone(),
-            cluster_view: cluster_view(options, peers, &store),
-            drives: drives.clone(),
-            local_drives: local_drives.clone(),
-            secret_cipher: SecretCipher::new(locked.secret().expose()),
-            clock: env.clock.clone(),
-        })));
-        let new_id = wait_for_new_id(peers, &request, membership);
-        tokio::select! {
-            biased;
-            newer = recovery.superseded() => {
-                stop_raft(options, peers, store).await?;
-                return Err(newer.into());
-            }
-            ready = store.node.ready() => match ready {
-                Ok(()) => return Ok(store),
-                // The first node bootstraps the cluster next. For any other node this is an error.
-                Err(StartError::NotBootstrapped) if membership.stage == MemberStage::Founding => return Ok(store),
-                Err(StartError::Stopped(cause @ (NodeFailure::Diverged { .. } | NodeFailure::Panicked(_)))) => {
-                    stop_raft(options, peers, store).await?;
-                    return Err(cause.into());
-                }
-                Err(error) => return Err(error.into()),
-            },
-            member = new_id => membership = rejoin(options, locked, identity, peers, store, member?).await?,
-        }
-    }
-}
-
-/// Replaces a member that was removed from Raft. No leader compares histories with such a member, so it asks before it deletes its log.
-async fn rejoin(
-    options: &MemberOptions,
-    locked: &LockedDrives,
-    identity: &mut RaftIdentity,
-    peers: &PeerNetwork,
-    store: MetadataStore,
-    member: u64,
-) -> anyhow::Result<RaftMember> {
-    let compared = peers.recovery.unless_superseded(diverged::compare_with_cluster(&store.node, peers)).await;
-    stop_raft(options, peers, store).await?;
-    compared?;
-    tracing::warn!(member, "this node was removed from Raft while it was down; rejoining under a new member id");
-    identity.join(locked, member)
-}
-
 async fn stop_raft(options: &MemberOptions, peers: &PeerNetwork, store: MetadataStore) -> anyhow::Result<()> {
     options.startup.enter(Phase::Opening);
     peers.node_info.set_has_log(false);
     peers.raft_server.close();
     store.stop().await
-}
-
-/// A directory that could not be used at the start, and can be opened now.
-fn returned_drive(env: &Environment, locked: &LockedDrives) -> Option<PathBuf> {
-    locked.missing().into_iter().find(|path| DriveDir::open(env.files.clone(), path).is_ok())
-}
-
-/// The cause is printed after it.
-#[derive(Debug, thiserror::Error)]
-#[error("this node cannot use its log without {}, which is available again: start this node again. Cause", .0.display())]
-struct DriveReturned(PathBuf);
-
-fn unusable_log_advice(dirs: &[PathBuf]) -> String {
-    let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
-    format!(
-        "this node cannot use its log, and no quorum has readmitted it. Check that none of its drives ({}) is missing or \
-         unmounted, and start the voters that are down. If most voters are permanently lost, see `cairn recover --help`",
-        dirs.join(", ")
-    )
 }
 
 /// Waits until enough nodes have recorded their address and enough of them vote, or until the deadline.

@@ -15,14 +15,14 @@ use crate::start::member::{MEMBERSHIP_CHECK_INTERVAL, RETRY_INTERVAL};
 /// quorum; the check is repeated later.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Also returns the id that the cluster has assigned, if it has removed the member.
-pub(crate) async fn resolve_member_id(
+/// Makes sure that `identity` has a member id. If the cluster has removed that member, returns the id that it has assigned instead.
+pub(super) async fn resolve_member_id(
     identity: &mut RaftIdentity,
     locked: &LockedDrives,
     peers: &PeerNetwork,
     registration_request: &RegistrationRequest,
     form: bool,
-) -> anyhow::Result<(RaftMember, Option<u64>)> {
+) -> anyhow::Result<Option<u64>> {
     let membership = match identity.membership() {
         // Formed drives without a membership are those of a former storage-only node, whose cluster exists.
         None if form && !locked.is_formed() && locked.generation() == 0 => {
@@ -50,18 +50,18 @@ pub(crate) async fn resolve_member_id(
                 .await
             {
                 Ok(Ok(member)) if member == known.member => Ok(known),
-                Ok(Ok(member)) => return Ok((known, Some(member))),
+                Ok(Ok(member)) => return Ok(Some(member)),
                 // If all nodes are starting at once, none can respond yet.
                 Ok(Err(RegistrationError::Unavailable(_))) | Err(_) => Ok(known),
                 Ok(Err(error @ RegistrationError::Rejected(_))) => Err(error.into()),
             }
         }
     };
-    Ok((membership?, None))
+    membership.map(|_| None)
 }
 
 /// Retries the registration until a member decides.
-pub(crate) async fn register(peers: &PeerNetwork, registration_request: &RegistrationRequest) -> anyhow::Result<u64> {
+pub(super) async fn register(peers: &PeerNetwork, registration_request: &RegistrationRequest) -> anyhow::Result<u64> {
     peers.recovery.set_without_log();
     let mut last = String::new();
     loop {
@@ -80,7 +80,7 @@ pub(crate) async fn register(peers: &PeerNetwork, registration_request: &Registr
 }
 
 /// Completes with a new member id when the cluster reports that the current one is no longer valid.
-pub(crate) async fn wait_for_new_id(
+pub(super) async fn wait_for_new_id(
     peers: &PeerNetwork,
     registration_request: &RegistrationRequest,
     membership: RaftMember,

@@ -14,6 +14,7 @@ use crate::metadata_store::MetadataStore;
 use crate::peers::PeerNetwork;
 use crate::peers::recovery::InactiveLog;
 use crate::peers::registration::RegistrationRequest;
+use crate::start::failure::StartFailure;
 use crate::start::member_id::register;
 
 /// How long a node with an unusable log tries to obtain a new member id before it inspects its drives again.
@@ -23,13 +24,13 @@ const READMISSION_TIMEOUT: Duration = Duration::from_secs(60);
 const OFFER_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns `None` if no quorum has admitted the node in time. The log is closed again in either case.
-pub(crate) async fn wait(
+pub(super) async fn wait(
     env: &Environment,
     locked: &LockedDrives,
     record: MemberRecord,
     peers: &PeerNetwork,
     request: &RegistrationRequest,
-) -> anyhow::Result<Option<u64>> {
+) -> Result<Option<u64>, StartFailure> {
     let recovery = &peers.recovery;
     let decided = CancellationToken::new();
     let expired = CancellationToken::new();
@@ -44,6 +45,7 @@ pub(crate) async fn wait(
             return;
         }
         let store = MetadataStore::open_alone(env, locked, record).await.unwrap_or_else(|error| {
+            let error = anyhow::Error::from(error);
             tracing::info!(error = format!("{error:#}"), "this node has no log to offer to a recovery");
             None
         });
@@ -60,5 +62,5 @@ pub(crate) async fn wait(
         }
     };
     let (member, ()) = futures::future::join(registering, offering).await;
-    member.transpose()
+    Ok(member.transpose()?.transpose()?)
 }

@@ -31,6 +31,7 @@ use crate::drives::raft_identity::FIRST_VOTER;
 use crate::drives::topology::new_drive;
 use crate::environment::Environment;
 use crate::metadata_store::MetadataStore;
+use crate::start::failure::{StartFailure, StartRefusal};
 
 /// How often a node without a usable root key checks whether another node has set one.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -50,37 +51,42 @@ pub struct RootKeySources {
     pub is_secret_unconfirmed: bool,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the configured cluster secret is not the one with which this cluster was created: correct it. If that secret is lost, start \
-     every node once with --accept-new-secret; objects are kept, but all access keys must be replaced"
-)]
-pub struct WrongSecret;
-
 /// Waits until the metadata is ready, bootstrapping the cluster in `zone` if it is new, and returns the root key in
 /// force.
 pub async fn resolve(
     env: &Environment,
     store: &MetadataStore,
     locked: &LockedDrives,
-    RootKeySources { from_env, saved, is_joining, is_secret_unconfirmed }: RootKeySources,
+    sources: RootKeySources,
     zone: String,
-) -> anyhow::Result<Credentials> {
+) -> Result<Credentials, StartFailure> {
     let secret_cipher = SecretCipher::new(locked.secret().expose());
     match store.node.ready().await {
         Ok(()) => {}
         Err(StartError::NotBootstrapped) => {
-            let key = from_env.clone().or(saved.clone()).unwrap_or_else(|| Credentials::generate(&*env.entropy));
-            store.node.bootstrap(bootstrap_operation(env, locked, (&secret_cipher, &key), zone)?).await?;
+            let key = sources.from_env.clone().or(sources.saved.clone());
+            let key = key.unwrap_or_else(|| Credentials::generate(&*env.entropy));
+            let bootstrap = bootstrap_operation(env, locked, (&secret_cipher, &key), zone)?;
+            store.node.bootstrap(bootstrap).await.map_err(anyhow::Error::from)?;
             store.node.ready().await?;
         }
         Err(error) => return Err(error.into()),
     }
+    choose(env, store, secret_cipher, sources).await?.ok_or(StartFailure::Refused(StartRefusal::WrongSecret))
+}
+
+/// Returns `None` if the cluster secret is unconfirmed and decrypts no root key.
+async fn choose(
+    env: &Environment,
+    store: &MetadataStore,
+    secret_cipher: SecretCipher,
+    RootKeySources { from_env, saved, is_joining, is_secret_unconfirmed }: RootKeySources,
+) -> anyhow::Result<Option<Credentials>> {
     let client = store.node.client(SessionKind::Gateway).await?;
     let view = client.read().await?;
     let known = decryptable_root_keys(&view, &secret_cipher)?;
     if known.is_empty() && is_secret_unconfirmed {
-        return Err(WrongSecret.into());
+        return Ok(None);
     }
     let from_env = match from_env {
         Some(key) if !known.is_empty() && is_disabled(&view, &secret_cipher, &key)? => {
@@ -105,7 +111,7 @@ pub async fn resolve(
         (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
     };
     client.close().await;
-    Ok(credentials)
+    Ok(Some(credentials))
 }
 
 /// Makes `key` the only root key that this cluster secret can decrypt.

@@ -8,9 +8,16 @@ const COMPONENT_TIMEOUT: Duration = Duration::from_secs(18);
 
 /// The components that did not stop. They end with the process. Acknowledged writes are safe, and the next start
 /// recovers whatever was not closed.
+#[derive(Debug)]
+pub(super) struct ShutdownTimeouts(Vec<&'static str>);
+
 #[derive(Debug, thiserror::Error)]
-#[error("shutdown timed out for: {}", .0.join(", "))]
-pub struct ShutdownTimeouts(Vec<&'static str>);
+pub enum StopError {
+    #[error("shutdown timed out for: {}", .0.join(", "))]
+    TimedOut(Vec<&'static str>),
+    #[error(transparent)]
+    Failed(anyhow::Error),
+}
 
 impl ShutdownTimeouts {
     pub fn none() -> Self {
@@ -29,14 +36,14 @@ impl ShutdownTimeouts {
 
     /// The overall result. A timeout takes precedence over other errors: the component may still hold directory locks,
     /// which rules out an in-process restart.
-    pub fn into_result(self, result: anyhow::Result<()>) -> anyhow::Result<()> {
+    pub fn into_result(self, result: anyhow::Result<()>) -> Result<(), StopError> {
         if self.0.is_empty() {
-            return result;
+            return result.map_err(StopError::Failed);
         }
         if let Err(error) = result {
             tracing::warn!(error = format!("{error:#}"), "error during shutdown");
         }
-        Err(self.into())
+        Err(StopError::TimedOut(self.0))
     }
 }
 
@@ -51,14 +58,10 @@ mod tests {
         assert_eq!(timeouts.wait_for("the second", std::future::pending::<()>()).await, None);
         assert_eq!(timeouts.wait_for("the third", async { 3 }).await, Some(3));
         let error = timeouts.into_result(Err(anyhow::anyhow!("the log had failed"))).unwrap_err();
-        assert!(error.is::<ShutdownTimeouts>(), "a timeout takes precedence");
+        assert!(matches!(error, StopError::TimedOut(_)), "a timeout takes precedence");
         assert_eq!(error.to_string(), "shutdown timed out for: the second");
         assert!(ShutdownTimeouts::none().into_result(Ok(())).is_ok());
-        assert!(
-            !ShutdownTimeouts::none()
-                .into_result(Err(anyhow::anyhow!("the log had failed")))
-                .unwrap_err()
-                .is::<ShutdownTimeouts>()
-        );
+        let failed = ShutdownTimeouts::none().into_result(Err(anyhow::anyhow!("the log had failed")));
+        assert!(matches!(failed, Err(StopError::Failed(_))));
     }
 }

@@ -1,9 +1,10 @@
 //! Starts the only node of `cairn dev` or of a standalone server.
 
+mod log;
+
 use std::path::Path;
 use std::sync::Arc;
 
-use cairn_core::Geometry;
 use cairn_gateway::GatewayConfig;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::session::SessionKind;
@@ -14,11 +15,14 @@ use crate::config::credentials::Credentials;
 use crate::drives::dev_layout::Plan;
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
-use crate::drives::topology::{self, PreviousRun, StartPolicy};
+use crate::drives::topology;
 use crate::environment::Environment;
 use crate::metadata_store::MetadataStore;
+use crate::start::decision::{Decision, Fact, decide};
+use crate::start::evidence::{Dirs, Evidence, PreviousRun, Registry, StartPolicy};
+use crate::start::failure::StartFailure;
 use crate::start::root_key::{self, RootKeySources};
-use crate::start::{CoreComponents, DriveAddition, NodeRuntime, failover, halted, log_drives};
+use crate::start::{CoreComponents, DriveAddition, NodeRuntime, halted, log_drives};
 
 impl NodeRuntime {
     /// Starts the single process of `cairn dev` according to `plan`. Missing drives are declared lost.
@@ -45,7 +49,7 @@ impl NodeRuntime {
     ) -> anyhow::Result<Self> {
         let locked = LockedDrives::open_dev(&env, dir, plan, cluster)?;
         let policy = StartPolicy::for_dev(plan.bootstrapped, PreviousRun::default());
-        Self::start_standalone(env, locked, policy, root_key, repair, gateway).await
+        Ok(Self::start_standalone(env, locked, policy, root_key, repair, gateway).await?)
     }
 
     /// Starts a standalone server on locked directories.
@@ -56,10 +60,17 @@ impl NodeRuntime {
         root_key: RootKeySources,
         repair: RepairConfig,
         gateway: GatewayConfig,
-    ) -> anyhow::Result<Self> {
+    ) -> Result<Self, StartFailure> {
         let mut locked = locked.with_witness(&env, None);
-        let store = Box::pin(failover::start_store(&env, &mut locked, &policy, repair.auto_heal)).await?;
-        let starting = Self::start_on_store(env, &locked, store.clone(), policy, root_key, repair, gateway);
+        let mut evidence = Box::new(Evidence {
+            may_fail_over: policy.bootstrapped && locked.witness().is_some(),
+            auto_heal: repair.auto_heal,
+            dirs: Dirs::of(&locked),
+            policy,
+            ..Evidence::default()
+        });
+        let store = log::open(&env, &mut locked, &mut evidence).await?;
+        let starting = Self::start_on_store(env, &locked, store.clone(), &mut evidence, root_key, repair, gateway);
         halted::unless_halted(store, Box::pin(starting)).await
     }
 
@@ -67,36 +78,41 @@ impl NodeRuntime {
         env: Environment,
         locked: &LockedDrives,
         store: MetadataStore,
-        policy: StartPolicy,
+        evidence: &mut Evidence,
         root_key: RootKeySources,
         repair: RepairConfig,
         gateway: GatewayConfig,
-    ) -> anyhow::Result<Self> {
-        // No other node could set a root key. A new cluster does not inherit the key of an earlier one.
+    ) -> Result<Self, StartFailure> {
+        // If there is no saved key, generate one, because no other node could. A new cluster does not inherit the key of an earlier one.
         let saved = root_key
             .saved
             .clone()
-            .filter(|_| policy.bootstrapped)
+            .filter(|_| evidence.policy.bootstrapped)
             .unwrap_or_else(|| Credentials::generate(&*env.entropy));
         let root_key = RootKeySources { saved: Some(saved), ..root_key };
         let credentials = root_key::resolve(&env, &store, locked, root_key, String::new()).await?;
-        let client = store.node.client(SessionKind::Gateway).await?;
-        let dispensable = failover::dispensable_drives(&store, &client, locked).await?;
-        let changes = topology::reconcile_standalone(&client, locked, &policy, &dispensable).await?;
+        let client = store.node.client(SessionKind::Gateway).await.map_err(anyhow::Error::from)?;
+        let registry = Registry::read(&client).await?;
+        let registered = registry.drives.clone();
+        evidence.round.registry = Some(registry);
+        let plan = loop {
+            match decide(evidence) {
+                Decision::Observe(Fact::Stripes(failed)) => evidence.count_stripes(&client, failed).await?,
+                Decision::Refuse(refusal) => return Err(StartFailure::Refused(refusal)),
+                Decision::Serve(plan) => break plan,
+                decision => unreachable!("{decision:?} was decided about a log that is in use"),
+            }
+        };
+        let mut notices = topology::reconcile_standalone(&client, locked, &registered, &plan).await?;
         topology::record_location(&env, &client, locked, None).await;
         locked.mark_formed()?;
         let log_drives = log_drives(&env, locked, &store, &client, None);
-        let mut notices = changes.notices;
         match store.node.read_only() {
             Some(read_only) => notices.push(format!("serving reads only: {read_only}")),
             None => notices.extend(log_drives.reconcile().await.err().map(|error| error.to_string())),
         }
-        // The drives record only how many the server began with.
-        let total =
-            usize::from(locked.total()).max(locked.dirs().len() + locked.unusable().len() + changes.absent.len());
-        let tolerated = if policy.directives.accept_loss { total } else { Geometry::standard_for(total).tolerance() };
-        let tolerated = tolerated.max(changes.tolerated) + changes.unneeded;
-        let local_drives = Arc::new(LocalDrives::open(&env, locked, &changes.absent, tolerated).await?);
+        let opened = LocalDrives::open(&env, locked, &plan.absent, plan.failing_max).await;
+        let local_drives = Arc::new(opened.map_err(anyhow::Error::from)?);
         let drives = local_drives.stores();
         let drive_addition = DriveAddition::Standalone;
         let components = CoreComponents {
@@ -111,6 +127,23 @@ impl NodeRuntime {
             credentials,
             notices,
         };
-        Self::start_services(&env, locked, components, Some(repair), gateway).await
+        Ok(Self::start_services(&env, locked, components, Some(repair), gateway).await?)
+    }
+
+    /// Completes when an operator replaces a drive whose absence keeps the server read-only.
+    pub(crate) async fn missing_given_up(&self) {
+        match self.local_drives.read_only() {
+            Some(mode) => mode.given_up.cancelled().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Notes what the next start of this process needs to know.
+    pub(crate) fn update_previous_run(&self, previous: &mut PreviousRun) {
+        if self.store.node.read_only().is_none() {
+            previous.epoch = Some(self.store.log.stats().epoch.id);
+        }
+        let given_up = self.local_drives.read_only().filter(|mode| mode.given_up.is_cancelled());
+        previous.given_up = given_up.map(|mode| mode.missing.clone()).unwrap_or_default();
     }
 }

@@ -30,7 +30,7 @@ use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::RaftIdentity;
 use crate::drives::registry::{DriveRegistry as _, RegistryError, Selection};
 use crate::drives::replacement::DriveAdder;
-use crate::drives::topology;
+use crate::drives::topology::{self, TopologyError};
 use crate::environment::Environment;
 use crate::memory::MemoryPlan;
 use crate::memory_monitor::MemoryMonitor;
@@ -41,9 +41,10 @@ use crate::peers::certificates::Certificates;
 use crate::peers::move_chunks::{MoveService, SourceDrives};
 use crate::peers::registration::{self, RegistrationError, RegistrationRequest};
 use crate::peers::repair::{DamagedChunk, RELAY_CHUNKS_MAX};
-use crate::start::diverged::{ForgottenStarts, check_start_counter};
+use crate::start::diverged::check_start_counter;
+use crate::start::failure::StartFailure;
 use crate::start::member::{self, MemberOptions, RETRY_INTERVAL};
-use crate::start::shutdown::ShutdownTimeouts;
+use crate::start::shutdown::{ShutdownTimeouts, StopError};
 use crate::terminal;
 
 /// How often the node reads the states of its drives. They only decide when a drive is closed.
@@ -90,10 +91,8 @@ impl StorageNode {
             let (locked, identity, local_drives, peers) = loop {
                 let (locked, mut identity) = member::lock_drives(&env, &options).await?;
                 let (local_drives, peers) = member::open_drives_and_network(&env, &options, &locked, &identity).await?;
-                match check_start_counter(&locked, &mut identity, &peers).await {
-                    Ok(()) => break (locked, identity, local_drives, peers),
-                    Err(error) if error.is::<ForgottenStarts>() => {}
-                    Err(error) => return Err(error),
+                if check_start_counter(&locked, &mut identity, &peers).await? {
+                    break (locked, identity, local_drives, peers);
                 }
                 peers.stop().await;
                 local_drives.close().await?;
@@ -128,7 +127,7 @@ impl StorageNode {
     }
 
     /// Registers the node and its drives, and returns messages for the operator. Without a quorum it keeps waiting.
-    pub async fn register(&self, mut pending: Unregistered) -> anyhow::Result<Vec<String>> {
+    pub async fn register(&self, mut pending: Unregistered) -> Result<Vec<String>, StartFailure> {
         let (was_member, last_error) =
             (pending.identity.membership().is_some(), RefCell::new("no response".to_owned()));
         let explain = async {
@@ -145,11 +144,11 @@ impl StorageNode {
         };
         let retry = async {
             loop {
-                match self.peers.recovery.unless_superseded(self.try_register(&mut pending)).await {
-                    Err(error) if matches!(error.downcast_ref(), Some(RegistryError::Unavailable(_))) => {
+                match self.peers.recovery.unless_superseded(self.try_register(&mut pending)).await? {
+                    Err(TopologyError::Registry(error @ RegistryError::Unavailable(_))) => {
                         last_error.replace(error.to_string());
                     }
-                    decided => return decided,
+                    decided => return decided.map_err(|error| StartFailure::Other(error.into())),
                 }
                 sleep(RETRY_INTERVAL).await;
             }
@@ -170,10 +169,10 @@ impl StorageNode {
         Ok(notices)
     }
 
-    async fn try_register(&self, pending: &mut Unregistered) -> anyhow::Result<Vec<String>> {
+    async fn try_register(&self, pending: &mut Unregistered) -> Result<Vec<String>, TopologyError> {
         let Unregistered { locked, identity, request } = pending;
         self.registry.register(request).await.map_err(|error| match error {
-            RegistryError::Rejected(reason) => anyhow::Error::from(RegistrationError::Rejected(reason)),
+            RegistryError::Rejected(reason) => TopologyError::Other(RegistrationError::Rejected(reason).into()),
             unavailable => unavailable.into(),
         })?;
         identity.leave(locked)?;
@@ -182,7 +181,7 @@ impl StorageNode {
     }
 
     /// Runs after the registration. Returns the error if the node is removed from the cluster, or meets a newer generation.
-    pub async fn maintain(&self) -> anyhow::Error {
+    pub async fn maintain(&self) -> StartFailure {
         let follow = async {
             loop {
                 match self.follow_drive_states().await {
@@ -196,7 +195,7 @@ impl StorageNode {
         tokio::select! {
             biased;
             newer = self.peers.recovery.superseded() => newer.into(),
-            error = follow => error,
+            error = follow => StartFailure::Other(error),
             never = self.report_damage() => match never {},
             never = self.keep_reserves() => match never {},
         }
@@ -312,7 +311,7 @@ impl StorageNode {
         self.local_drives.added().iter().map(|drive| drive.dir().path().to_owned()).collect()
     }
 
-    pub async fn stop(self) -> anyhow::Result<()> {
+    pub async fn stop(self) -> Result<(), StopError> {
         let mut shutdown = ShutdownTimeouts::none();
         self.peers.node_info.set_ready(false);
         self.peers.announce_shutdown().await;

@@ -387,7 +387,7 @@ impl Machine {
         let end = tokio::select! {
             biased;
             () = power.wait_until_off() => ExitReason::PowerCut,
-            Err(error) = serving => failed(error),
+            Err(error) = serving => failed(error.into()),
             () = self.wait_until_switched_off() => ExitReason::Stopped,
         };
         self.storage_node.set(None);
@@ -399,7 +399,7 @@ impl Machine {
         tokio::select! {
             biased;
             () = power.wait_until_off() => ExitReason::PowerCut,
-            stopped = node.stop() => stopped.map_or_else(failed, |()| end),
+            stopped = node.stop() => stopped.map_or_else(|error| failed(error.into()), |()| end),
         }
     }
 

@@ -16,9 +16,9 @@ use cairn_harness::seed;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::drives::discovery::discover;
 use cairn_node::drives::locked::LockedDrives;
-use cairn_node::drives::topology::{MissingDrivePolicy, StartPolicy};
 use cairn_node::environment::Environment;
 use cairn_node::start::NodeRuntime;
+use cairn_node::start::evidence::StartPolicy;
 use cairn_node::start::root_key::RootKeySources;
 use cairn_repair::RepairConfig;
 use serde_json::{Value, json};
@@ -63,13 +63,7 @@ pub(super) async fn start_server(
 ) -> (NodeRuntime, Client) {
     let found = discover(&*env.files, paths, is_new).unwrap();
     let locked = LockedDrives::open_server(&env, &found, &ClusterFile::generate(&*SeededEntropy::new(1))).unwrap();
-    let policy = StartPolicy {
-        bootstrapped: found.bootstrapped,
-        missing_drives: MissingDrivePolicy::Skip,
-        directives: cairn_oplog::RecoveryDirectives::default(),
-        state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
-        previous_run: Default::default(),
-    };
+    let policy = StartPolicy { bootstrapped: found.bootstrapped, ..StartPolicy::default() };
     let (key, gateway) = (RootKeySources::default(), GatewayConfig::default());
     let server = Box::pin(NodeRuntime::start_standalone(env, locked, policy, key, repair, gateway)).await.unwrap();
     let client = Client { gateway: server.gateway().clone(), credentials: server.credentials().clone() };

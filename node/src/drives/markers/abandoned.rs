@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 
 use crate::drives::locked::LockedDrives;
 use crate::environment::Environment;
@@ -37,21 +38,16 @@ fn create(env: &Environment, names: &[String]) {
     }
 }
 
-/// Fails if the server has left `generation` on other drives.
-pub(crate) fn refuse(env: &Environment, locked: &LockedDrives, generation: u64) -> anyhow::Result<()> {
-    let Some(dir) = &env.state_dir else { return Ok(()) };
+/// The marker that shows that the server has left `generation` on other drives.
+pub(crate) fn find(env: &Environment, locked: &LockedDrives, generation: u64) -> anyhow::Result<Option<PathBuf>> {
+    let Some(dir) = &env.state_dir else { return Ok(None) };
     let names: Vec<String> = match env.files.list(dir) {
         Ok(entries) => entries.into_iter().map(|entry| entry.name).collect(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => anyhow::bail!("cannot list {}: {error}", dir.display()),
     };
     let abandoned = Some(abandoned_name(locked, generation)).filter(|name| names.contains(name));
-    let Some(marker) = abandoned.or_else(|| missed_recovery(&names, locked, generation)) else { return Ok(()) };
-    anyhow::bail!(
-        "the server has continued on other drives, after a recovery or --accept-loss. These lack the changes since then, and new \
-         writes to them would be lost when the others return. Attach the others too. To give them up instead, empty them and delete {}",
-        dir.join(marker).display()
-    )
+    Ok(abandoned.or_else(|| missed_recovery(&names, locked, generation)).map(|marker| dir.join(marker)))
 }
 
 /// The pattern for the markers of a later generation that has none of these drives. If it has one, it was made on a copy or never committed.

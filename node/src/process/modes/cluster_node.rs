@@ -35,6 +35,7 @@ use crate::process::main_loop::{self, Components, Mode};
 use crate::process::restart::StopReason;
 use crate::process::service_manager;
 use crate::start::NodeRuntime;
+use crate::start::failure::StartFailure;
 use crate::start::halted;
 use crate::start::member::{MemberOptions, Roles};
 use crate::start::phase::{Phase, Startup};
@@ -84,10 +85,11 @@ pub async fn run(config: NodeConfig, options: NodeOptions) -> anyhow::Result<()>
         found = finding => found?,
     };
     if is_storage_only {
-        main_loop::run(&mut process, &mut storage_only::StorageOnly { cluster }).await
+        main_loop::run(&mut process, &mut storage_only::StorageOnly { cluster }).await?;
     } else {
-        main_loop::run(&mut process, &mut Member { cluster, options }).await
+        main_loop::run(&mut process, &mut Member { cluster, options }).await?;
     }
+    Ok(())
 }
 
 /// The cluster that the node belongs to, and how the node reaches it.
@@ -187,7 +189,10 @@ struct Member {
 }
 
 impl Mode for Member {
-    async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>> {
+    async fn start_and_serve(
+        &mut self,
+        process: &mut Process,
+    ) -> Result<Option<(Components, StopReason)>, StartFailure> {
         process.startup.enter(Phase::Opening);
         process.begin_not_ready()?;
         let Some((runtime, advertised)) = Box::pin(self.join(process)).await? else { return Ok(None) };

@@ -7,7 +7,7 @@ use cairn_admin_api::format::shell::quote;
 use cairn_core::NodeId;
 use cairn_journal::FileSystem;
 use cairn_metadata::NodeFailure;
-use cairn_oplog::{OpLogError, RecoveryRejection};
+use cairn_oplog::RecoveryRejection;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::lifecycle::Day;
 
@@ -15,7 +15,6 @@ use crate::config::cluster_file::ClusterFile;
 use crate::config::node::{DRIVES_MAX, NodeConfig};
 use crate::config::{key_files, master_keys};
 use crate::drives::locked::{LockedDrives, retry_while_locked};
-use crate::drives::topology::{PreviousRun, StartPolicy};
 use crate::drives::{dev_layout, remembered};
 use crate::fault_injection::lost_writes;
 use crate::process::Process;
@@ -24,7 +23,8 @@ use crate::process::main_loop::{self, Components, Mode};
 use crate::process::restart::StopReason;
 use crate::process::temporary::{Parent, Seed};
 use crate::start::NodeRuntime;
-use crate::start::failover::MayBeStale;
+use crate::start::evidence::{PreviousRun, StartPolicy};
+use crate::start::failure::{StartFailure, StartRefusal};
 
 /// The minimum free space per drive: enough for a journal segment, a log segment and the runs.
 const SPACE_PER_DRIVE_MIN: u64 = 128 << 20;
@@ -81,23 +81,23 @@ pub async fn run(mut config: NodeConfig, mut options: DevOptions) -> anyhow::Res
         banner: Banner { drives: format!(", below {}", dir.display()), login_link: true, warnings, json: options.json },
         options,
     };
-    let Err(error) = main_loop::run(&mut process, &mut dev).await else { return Ok(()) };
+    let Err(failure) = main_loop::run(&mut process, &mut dev).await else { return Ok(()) };
     // The drive of a temporary server does not remain for a recovery.
-    let Some(node) = dev.node.filter(|_| !process.config.is_temporary) else { return Err(error) };
+    let Some(node) = dev.node.filter(|_| !process.config.is_temporary) else { return Err(failure.into()) };
     let settings = server_settings(&dir, &dev.plan);
-    let is_stale = matches!(
-        error.downcast_ref(),
-        Some(OpLogError::Rejected {
-            rejection: RecoveryRejection::Stale { .. } | RecoveryRejection::InDoubt { .. },
-            ..
-        })
-    );
-    if is_stale || error.is::<MayBeStale>() {
+    let may_be_stale = match &failure {
+        StartFailure::Store(error) => {
+            matches!(error.rejection(), Some(RecoveryRejection::Stale { .. } | RecoveryRejection::InDoubt { .. }))
+        }
+        other => matches!(other, StartFailure::Refused(StartRefusal::MayBeStale { .. })),
+    };
+    if may_be_stale {
+        let error = anyhow::Error::from(failure);
         anyhow::bail!(
             "{error:#}. To override this, start the drives once with `cairn server {settings}` and follow its advice"
         );
     }
-    super::wait_if_halted(&mut process, node, Some(&settings), error).await
+    super::wait_if_halted(&mut process, node, Some(&settings), failure).await
 }
 
 /// The arguments with which `cairn server` opens the same drives.
@@ -129,6 +129,16 @@ struct Dev {
     banner: Banner,
 }
 
+impl Dev {
+    async fn plan_restart(&mut self, process: &Process) -> anyhow::Result<()> {
+        let Process { config, env, .. } = process;
+        // The user decides whether failed drives are replaced with new directories.
+        self.plan = dev_layout::Plan { to_format: Vec::new(), ..plan_start(process, None)? };
+        anyhow::ensure!(self.plan.bootstrapped, "all drives below {} are missing", config.state.display());
+        retry_while_locked(|| LockedDrives::open_dev(env, &config.state, &self.plan, &self.cluster).map(drop)).await
+    }
+}
+
 impl Mode for Dev {
     /// Only two or four drives can lose the log's write quorum and still have all data. Added drives change the number.
     fn restarts_after(&self, cause: &NodeFailure, added: &[PathBuf]) -> bool {
@@ -136,19 +146,18 @@ impl Mode for Dev {
         matches!(cause, NodeFailure::Log(_)) && (matches!(self.plan.total, 2 | 4) || has_added)
     }
 
-    async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>> {
+    async fn start_and_serve(
+        &mut self,
+        process: &mut Process,
+    ) -> Result<Option<(Components, StopReason)>, StartFailure> {
         if std::mem::replace(&mut self.has_started, true) {
-            let Process { config, env, .. } = &*process;
-            // The user decides whether failed drives are replaced with new directories.
-            self.plan = dev_layout::Plan { to_format: Vec::new(), ..plan_start(process, None)? };
-            anyhow::ensure!(self.plan.bootstrapped, "all drives below {} are missing", config.state.display());
-            retry_while_locked(|| LockedDrives::open_dev(env, &config.state, &self.plan, &self.cluster).map(drop))
-                .await?;
+            self.plan_restart(process).await?;
         }
         let slow = (!self.options.json).then(banner::print_if_slow);
         let runtime = Box::pin(NodeRuntime::start_standalone(
             process.env.clone(),
-            LockedDrives::open_dev(&process.env, &process.config.state, &self.plan, &self.cluster)?,
+            LockedDrives::open_dev(&process.env, &process.config.state, &self.plan, &self.cluster)
+                .map_err(anyhow::Error::from)?,
             StartPolicy::for_dev(self.plan.bootstrapped, self.previous_run.clone()),
             process.root_key_sources(),
             repair_config(self.options.lifecycle_day),

@@ -3,7 +3,7 @@
 use anyhow::Context as _;
 use cairn_admin_api::format::shell::quote;
 use cairn_core::DriveId;
-use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
+use cairn_oplog::{RecoveryDirectives, RecoveryRejection};
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
@@ -12,19 +12,20 @@ use crate::config::node::NodeConfig;
 use crate::config::state_dir::CLUSTER_FILE;
 use crate::config::takeover::{KeyMove, refuse_beside_minio};
 use crate::drives::discovery::{self, Discovery, DiscoveryError, SkippedDir};
-use crate::drives::locked::{LockedDrives, retry_while_locked};
+use crate::drives::locked::{LockError, LockedDrives, retry_while_locked};
 use crate::drives::read_only::id_list;
-use crate::drives::topology::{MissingDrivePolicy, PreviousRun, StartPolicy};
 use crate::drives::user_state;
 use crate::drives::witness::WitnessFile;
-use crate::metadata_store;
+use crate::metadata_store::StoreError;
 use crate::process::Process;
 use crate::process::banner::{self, Banner, NodesFileGuard};
 use crate::process::main_loop::{self, Components, Mode};
 use crate::process::restart::StopReason;
 use crate::process::takeover;
 use crate::start::NodeRuntime;
-use crate::start::root_key::{RootKeySources, WrongSecret};
+use crate::start::evidence::{MissingDrivePolicy, PreviousRun, StartPolicy};
+use crate::start::failure::{StartFailure, StartRefusal};
+use crate::start::root_key::RootKeySources;
 use crate::terminal;
 
 /// The options of `cairn server` that have no key in the configuration file.
@@ -93,8 +94,8 @@ pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<(
         state_machine_version: options.state_machine_version,
         previous_run: PreviousRun::default(),
     };
-    let Err(error) = main_loop::run(&mut process, &mut server).await else { return Ok(()) };
-    super::wait_if_halted(&mut process, node, None, error).await
+    let Err(failure) = main_loop::run(&mut process, &mut server).await else { return Ok(()) };
+    super::wait_if_halted(&mut process, node, None, failure).await
 }
 
 struct Server {
@@ -109,11 +110,15 @@ struct Server {
 }
 
 impl Mode for Server {
-    async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>> {
+    async fn start_and_serve(
+        &mut self,
+        process: &mut Process,
+    ) -> Result<Option<(Components, StopReason)>, StartFailure> {
         let (discovery, locked) = match self.first_drives.take() {
             Some(drives) => drives,
             None => {
-                let discovery = discovery::discover(&*process.env.files, &process.config.drives, false)?;
+                let discovery = discovery::discover(&*process.env.files, &process.config.drives, false)
+                    .map_err(anyhow::Error::from)?;
                 let locked = retry_while_locked(|| lock(process, &discovery, &self.cluster)).await?;
                 (discovery, locked)
             }
@@ -137,12 +142,12 @@ impl Mode for Server {
             NodeRuntime::start_standalone(env.clone(), locked, policy, root_key, repair, gateway.config.clone());
         let started = Box::pin(starting).await;
         drop(slow);
-        if started.as_ref().is_err_and(|error| error.is::<WrongSecret>()) {
+        if matches!(started, Err(StartFailure::Refused(StartRefusal::WrongSecret))) {
             // This process has created the file, which would make the next start refuse the right secret.
             let path = config.cluster_file_path();
             std::fs::remove_file(&path).with_context(|| path.display().to_string())?;
         }
-        let runtime = started.map_err(|error| add_advice(error, &discovery, process))?;
+        let runtime = started.map_err(|failure| add_advice(failure, &discovery, process))?;
         let mut warnings = warnings(&runtime, &discovery);
         if config.cluster_secret.is_some() {
             warnings.push("this is a standalone server; for a cluster, add --peers".to_owned());
@@ -175,7 +180,7 @@ fn discover(process: &Process, form: bool) -> anyhow::Result<Discovery> {
     Ok(discovery)
 }
 
-fn lock(process: &Process, discovery: &Discovery, cluster: &ClusterFile) -> anyhow::Result<LockedDrives> {
+fn lock(process: &Process, discovery: &Discovery, cluster: &ClusterFile) -> Result<LockedDrives, LockError> {
     let Process { config, env, .. } = process;
     LockedDrives::open_server(env, discovery, cluster)?.with_metadata_drives(env, &config.metadata_drive_settings())
 }
@@ -221,31 +226,40 @@ fn keep_history(drives: &[DriveId], discovery: &Discovery, process: &Process) ->
     )
 }
 
-/// Adds remedies to a startup error caused by missing drives.
-fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) -> anyhow::Error {
-    // `wait_if_halted` recognizes this error by its type.
-    if metadata_store::apply_panic(&error).is_some() {
-        return error;
+/// Adds remedies to a failure that missing drives may have caused.
+fn add_advice(failure: StartFailure, discovery: &Discovery, process: &Process) -> StartFailure {
+    let skipped: Vec<String> = discovery.skipped.iter().map(describe).collect();
+    let advice = match &failure {
+        // A server that has halted stays up, and prints a remedy of its own.
+        _ if failure.panic().is_some() => Vec::new(),
+        StartFailure::Store(error) => log_advice(error, skipped, discovery, process),
+        _ => skipped,
+    };
+    if advice.is_empty() {
+        return failure;
     }
-    let missing = error.chain().find_map(|cause| match cause.downcast_ref() {
-        Some(OpLogError::Rejected { rejection: RecoveryRejection::TooManyMissing { missing, .. }, .. }) => {
-            Some(missing)
-        }
-        _ => None,
-    });
-    let mut advice: Vec<String> = discovery.skipped.iter().map(describe).collect();
+    anyhow::anyhow!("{:#}; {}", anyhow::Error::from(failure), advice.join("; ")).into()
+}
+
+const REBUILD_ADVICE: &str = "first reattach any drive that is absent; if the metadata is permanently lost, rebuild it with \
+     `cairn recover --scan`, or with `cairn restore --from URL --key-file FILE` (URL is an external backup, and FILE is its key)";
+
+/// Extends the description of the skipped directories in `advice` by the remedies for a log that did not open.
+fn log_advice(error: &StoreError, mut advice: Vec<String>, discovery: &Discovery, process: &Process) -> Vec<String> {
     let is_attached = |drive: &DriveId| discovery.present.iter().any(|(_, identity)| identity.drive == *drive);
-    // An attached drive counts as missing if its log is damaged. Its chunks are still needed, so it must not be given up.
-    let detached = missing.filter(|missing| !missing.iter().all(is_attached));
-    if let Some(missing) = detached {
-        advice.push(format!(
-            "reattach the drives. With a new state directory, also list those that were added later. If they are permanently lost, \
-             start with --without {} --accept-loss, which discards the changes and objects that depend on them",
-            id_list(missing.iter().filter(|drive| !is_attached(drive)))
-        ));
-    }
-    match error.downcast_ref() {
-        Some(OpLogError::Rejected { rejection: RecoveryRejection::Stale { missing, .. }, .. }) => {
+    match error.rejection() {
+        // An attached drive counts as missing if its log is damaged. Its chunks are still needed, so it must not be given up.
+        Some(RecoveryRejection::TooManyMissing { missing, .. }) => {
+            if !missing.iter().all(is_attached) {
+                advice.push(format!(
+                    "reattach the drives. With a new state directory, also list those that were added later. If they are permanently lost, \
+                     start with --without {} --accept-loss, which discards the changes and objects that depend on them",
+                    id_list(missing.iter().filter(|drive| !is_attached(drive)))
+                ));
+            }
+            advice.extend(missing.iter().any(is_attached).then(|| REBUILD_ADVICE.to_owned()));
+        }
+        Some(RecoveryRejection::Stale { missing, .. }) => {
             let absent = id_list(missing.iter().filter(|drive| !is_attached(drive)));
             let without = if absent.is_empty() { absent } else { format!("--without {absent} ") };
             advice.push(format!(
@@ -253,18 +267,18 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
                  change since these drives were last used"
             ));
         }
-        Some(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { epochs }, .. }) => {
+        Some(RecoveryRejection::DivergentHistories { epochs }) => {
+            advice.insert(0, "each has changes that the other lacks".to_owned());
             advice.extend(epochs.iter().map(|(_, drives)| keep_history(drives, discovery, process)));
-            return anyhow::anyhow!("{error:#}; each has changes that the other lacks; {}", advice.join("; "));
         }
-        Some(OpLogError::Rejected { rejection: RecoveryRejection::InDoubt { drives, .. }, .. }) => {
-            return anyhow::anyhow!(
-                "{error:#}; to discard that write and keep everything since, start once with --accept-loss; to decide later, \
+        Some(RecoveryRejection::InDoubt { drives, .. }) => {
+            return vec![format!(
+                "to discard that write and keep everything since, start once with --accept-loss; to decide later, \
                  unmount the drives that have it; {}, which discards everything since",
                 keep_history(drives, discovery, process)
-            );
+            )];
         }
-        Some(OpLogError::Rejected { rejection: RecoveryRejection::Salvageable { drives }, .. }) => {
+        Some(RecoveryRejection::Salvageable { drives }) => {
             let name = |drive: &DriveId| {
                 let found = discovery.present.iter().find(|(_, identity)| identity.drive == *drive);
                 found.map_or_else(|| format!("metadata drive {drive}"), |(path, _)| path.display().to_string())
@@ -274,33 +288,18 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
                  which copies all intact entries to a new log",
                 drives.iter().map(name).collect::<Vec<_>>().join(", ")
             ));
-            return anyhow::anyhow!("{error:#}; {}", advice.join("; "));
         }
-        _ => {}
+        Some(RecoveryRejection::Shortened { .. }) => {
+            let accept = "continuing would silently drop acknowledged changes. Reattach the current drives, or start with \
+                          --accept-loss, which discards those changes";
+            advice.extend([accept, REBUILD_ADVICE].map(str::to_owned));
+        }
+        Some(RecoveryRejection::Hole { .. }) => {
+            let truncate = "only if no backup is usable, start with --accept-loss --truncate-log and any --without that you have \
+                            given, which discards every change from that group on";
+            advice.extend([REBUILD_ADVICE, truncate].map(str::to_owned));
+        }
+        _ => advice.extend(error.is_unusable().then(|| REBUILD_ADVICE.to_owned())),
     }
-    if metadata_store::is_log_shortened(&error) {
-        advice.push(
-            "continuing would silently drop acknowledged changes. Reattach the current drives, or start with --accept-loss, \
-             which discards those changes"
-                .to_owned(),
-        );
-    }
-    let has_hole = metadata_store::has_log_hole(&error);
-    if has_hole || missing.is_none_or(|missing| missing.iter().any(is_attached)) && metadata_store::is_unusable(&error)
-    {
-        advice.push(
-            "first reattach any drive that is absent; if the metadata is permanently lost, rebuild it with `cairn recover --scan`, \
-             or with `cairn restore --from URL --key-file FILE` \
-             (URL is an external backup, and FILE is its key)"
-                .to_owned(),
-        );
-    }
-    if has_hole {
-        advice.push(
-            "only if no backup is usable, start with --accept-loss --truncate-log and any --without that you have given, which \
-             discards every change from that group on"
-                .to_owned(),
-        );
-    }
-    if advice.is_empty() { error } else { anyhow::anyhow!("{error:#}; {}", advice.join("; ")) }
+    advice
 }

@@ -7,11 +7,11 @@ use crate::config::node::NodeConfig;
 use crate::config::peers_file;
 use crate::config::state_dir::RunningNode;
 use crate::metrics;
-use crate::peers::recovery::NewerGeneration;
 use crate::process::Process;
 use crate::process::main_loop::{Components, Mode};
 use crate::process::restart::StopReason;
 use crate::process::service_manager;
+use crate::start::failure::StartFailure;
 use crate::start::phase::Phase;
 use crate::start::storage_only::{StorageNode, Unregistered};
 
@@ -20,17 +20,20 @@ pub(super) struct StorageOnly {
 }
 
 impl Mode for StorageOnly {
-    async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>> {
+    async fn start_and_serve(
+        &mut self,
+        process: &mut Process,
+    ) -> Result<Option<(Components, StopReason)>, StartFailure> {
         process.startup.enter(Phase::Opening);
         let options = tokio::select! {
             biased;
-            result = process.interrupt.received() => return result.map(|()| None),
+            result = process.interrupt.received() => return Ok(result.map(|()| None)?),
             options = self.cluster.member_options(&process.config, None) => options,
         };
         let advertised = options.advertised;
         let (node, unregistered) = tokio::select! {
             biased;
-            result = process.interrupt.received() => return result.map(|()| None),
+            result = process.interrupt.received() => return Ok(result.map(|()| None)?),
             started = StorageNode::start(process.env.clone(), options) => started?,
         };
         process.end_not_ready().await;
@@ -38,13 +41,10 @@ impl Mode for StorageOnly {
         let reason = tokio::select! {
             result = process.interrupt.received() => StopReason::Exit(result),
             reason = self.cluster.stop_reason(advertised) => reason,
-            Err(error) = Box::pin(self.serve(&process.config, &node, unregistered, running)) => {
-                if error.is::<NewerGeneration>() {
-                    StopReason::Restart(error.to_string())
-                } else {
-                    StopReason::Exit(Err(error))
-                }
-            }
+            Err(failure) = Box::pin(self.serve(&process.config, &node, unregistered, running)) => match failure {
+                StartFailure::Superseded(newer) => StopReason::Restart(newer.to_string()),
+                failure => StopReason::Exit(Err(failure.into())),
+            },
             never = metrics::listener::serve_if_enabled(process.listeners.metrics.as_ref(), node.metrics()) => match never {},
         };
         process.begin_not_ready()?;
@@ -63,7 +63,7 @@ impl StorageOnly {
         node: &StorageNode,
         unregistered: Unregistered,
         running: RunningNode,
-    ) -> anyhow::Result<Infallible> {
+    ) -> Result<Infallible, StartFailure> {
         let announce_ready = || announce(config, running.clone(), None, "stores chunks");
         let maintain_peers_file = || peers_file::maintain(config.state.clone(), node.members());
         // The state directory may not exist before the cluster file is saved.

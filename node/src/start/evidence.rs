@@ -1,0 +1,302 @@
+//! What a start knows about its drives, and how it reads that.
+//!
+//! Some facts exist only once the log is open or a peer has answered, and some cost a scan of all stripes. Such a fact is an `Option`,
+//! which stays `None` until [`decide`](super::decision::decide) asks for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use cairn_core::{DriveId, EpochId, NodeId, WallTime};
+use cairn_metadata::Client;
+use cairn_oplog::{DriveFailure, RecoveryDirectives};
+use cairn_repair::scan::{drive_states, stripes_needing};
+use cairn_state_machine::Row as _;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow};
+use cairn_storage_node::MemberRecord;
+
+use crate::drives::locked::LockedDrives;
+use crate::drives::log_drives::parity;
+use crate::drives::markers::log::LogMarker;
+use crate::drives::remembered;
+use crate::drives::topology::label;
+use crate::environment::Environment;
+use crate::metadata_store::{MetadataStore, StoreError};
+
+/// How a standalone server treats its drives at startup.
+#[derive(Debug, Clone)]
+pub struct StartPolicy {
+    /// Whether the cluster exists. If so, an empty log means that it was lost.
+    pub bootstrapped: bool,
+    pub missing_drives: MissingDrivePolicy,
+    /// The operator's instructions about permanently lost drives.
+    pub directives: RecoveryDirectives,
+    /// The highest supported state machine version. Only upgrade tests lower it.
+    pub state_machine_version: u8,
+    pub previous_run: PreviousRun,
+}
+
+impl Default for StartPolicy {
+    fn default() -> Self {
+        Self {
+            bootstrapped: true,
+            missing_drives: MissingDrivePolicy::Skip,
+            directives: RecoveryDirectives::default(),
+            state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
+            previous_run: PreviousRun::default(),
+        }
+    }
+}
+
+impl StartPolicy {
+    pub fn for_dev(bootstrapped: bool, previous_run: PreviousRun) -> Self {
+        Self { bootstrapped, missing_drives: MissingDrivePolicy::DeclareLost, previous_run, ..Self::default() }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MissingDrivePolicy {
+    DeclareLost,
+    /// Run without them until they return, or repair or an operator declares them lost.
+    Skip,
+}
+
+/// What the process knows from before an in-process restart.
+#[derive(Debug, Clone, Default)]
+pub struct PreviousRun {
+    /// The last epoch of the log in which it wrote. Drives that have it are current.
+    pub epoch: Option<EpochId>,
+    /// The missing drives, if an operator is replacing one of them.
+    pub given_up: BTreeSet<DriveId>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Evidence {
+    pub kind: Kind,
+    /// The newest member record on the drives.
+    pub record: MemberRecord,
+    pub round: Round,
+
+    // Only for a standalone server.
+    pub policy: StartPolicy,
+    pub auto_heal: bool,
+    /// Whether the server has run before and has a state directory, and so a place for a witness.
+    pub may_fail_over: bool,
+    pub dirs: Dirs,
+    /// The drives that this start has decided to drop from the log.
+    pub dropped: BTreeSet<DriveId>,
+    /// Why the witness could not vote for dropping them.
+    pub vote_error: Option<String>,
+    /// The missing drives that no stripe needs, according to an earlier round. This saves a second scan.
+    pub unneeded: BTreeSet<DriveId>,
+
+    // Only for a cluster node.
+    /// A description of the metadata that the node would set aside to join a newer generation, if it has any.
+    pub own_metadata: Option<Option<String>>,
+    /// The id that the cluster has assigned, if it has removed this member.
+    pub new_id: Option<Option<u64>>,
+    /// Whether this start has already locked the drives a second time, because one had returned.
+    pub has_reopened: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Kind {
+    #[default]
+    Standalone,
+    Member,
+    StorageOnly,
+}
+
+/// What was learned since the log was last closed. A start that opens the log again begins with an empty round.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    pub marker: Option<Option<Marker>>,
+    pub log: Option<Result<OpenLog, StoreError>>,
+    /// A directory that was unusable when the drives were locked, if one can be opened now.
+    pub returned_drive: Option<Option<PathBuf>>,
+    /// The drives in use that are missing or unreadable, according to what is left of a damaged log.
+    pub absent: Option<BTreeSet<DriveId>>,
+    /// Whether `log` is the copy that `--accept-loss` has just made.
+    pub is_copy: bool,
+    pub last_change: Option<WallTime>,
+    /// The old path of a missing drive, if it is intact there and the listed drives were moved or copied.
+    pub left_behind: Option<Option<String>>,
+    /// The number of stripes that cannot be read without each set of drives.
+    pub stripes: BTreeMap<BTreeSet<DriveId>, u64>,
+    /// Read once the log is in use, because a new server registers its drives first.
+    pub registry: Option<Registry>,
+}
+
+/// The marker file that keeps a start from simply opening its log.
+#[derive(Debug)]
+pub(super) enum Marker {
+    /// A standalone server has continued on other drives. The path is that of the file.
+    Abandoned(PathBuf),
+    Rejoin,
+    Diverged {
+        index: u64,
+    },
+}
+
+impl Marker {
+    /// An operator writes `Rejoin` in answer to `Diverged`, so it takes precedence.
+    pub fn of_member(locked: &LockedDrives, member: u64) -> anyhow::Result<Option<Self>> {
+        if LogMarker::Rejoin.read(locked, member)?.is_some() {
+            return Ok(Some(Self::Rejoin));
+        }
+        Ok(LogMarker::Diverged.read(locked, member)?.map(|index| Self::Diverged { index }))
+    }
+}
+
+/// The locked directories.
+#[derive(Debug, Default)]
+pub(super) struct Dirs {
+    pub node: Option<NodeId>,
+    /// The usable data drives.
+    pub present: BTreeSet<DriveId>,
+    /// The usable drives of both classes.
+    pub for_log: BTreeSet<DriveId>,
+    /// The data drives that cannot be used, with their ids if those could be read.
+    pub unusable: Vec<Option<DriveId>>,
+    /// The number of drives that the server began with, or that are listed if those are more.
+    pub total: usize,
+}
+
+impl Dirs {
+    pub fn of(locked: &LockedDrives) -> Self {
+        Self {
+            node: Some(locked.node()),
+            present: locked.dirs().iter().map(|dir| dir.identity().drive).collect(),
+            for_log: locked.log_dirs().iter().map(|dir| dir.identity().drive).collect(),
+            unusable: locked.unusable().iter().map(|dir| dir.drive).collect(),
+            total: usize::from(locked.total()),
+        }
+    }
+
+    pub fn is_unusable(&self, drive: DriveId) -> bool {
+        self.unusable.contains(&Some(drive))
+    }
+}
+
+/// How the log was opened. See [`cairn_oplog::StartReport`].
+#[derive(Debug, Default)]
+pub(super) struct OpenLog {
+    pub epoch: Option<EpochId>,
+    pub drive_set: BTreeSet<DriveId>,
+    pub missing: Vec<DriveId>,
+    /// The drives that have failed only because they are out of space.
+    pub full: BTreeSet<DriveId>,
+    pub is_read_only: bool,
+    pub was_forced: bool,
+    pub is_halted: bool,
+    pub is_torn: bool,
+    pub is_witnessed: bool,
+    /// Whether the witness cannot have disappeared and returned with some of the drives. Read only for a read-only log.
+    pub is_witness_independent: bool,
+}
+
+impl OpenLog {
+    pub fn of(store: &MetadataStore, locked: &LockedDrives) -> Self {
+        let report = &store.report;
+        let full_logs = store.failed_at_start.iter().filter(|failure| failure.is_full()).map(|failure| failure.drive);
+        let full_dirs = locked.unusable().iter().filter(|dir| dir.reason.is_full());
+        let witness = locked.witness().filter(|_| report.read_only && report.is_witnessed);
+        Self {
+            epoch: Some(report.epoch.id),
+            drive_set: report.epoch.quorum.drive_set.iter().copied().collect(),
+            missing: report.missing.clone(),
+            full: full_logs.chain(full_dirs.filter_map(|dir| dir.drive)).collect(),
+            is_read_only: report.read_only,
+            was_forced: store.was_forced(),
+            is_halted: store.node.halted().is_some(),
+            is_torn: report.is_torn,
+            is_witnessed: report.is_witnessed,
+            is_witness_independent: witness.is_some_and(|witness| witness.is_independent()),
+        }
+    }
+}
+
+/// What the rows say about the drives.
+#[derive(Debug, Default)]
+pub(super) struct Registry {
+    pub drives: BTreeMap<DriveId, DriveRow>,
+    /// The drives that hold no chunks.
+    pub empty: BTreeSet<DriveId>,
+    /// The number of drives whose loss the STANDARD profile survives.
+    pub tolerance: usize,
+    /// The highest such number among all profiles.
+    pub parity: usize,
+    /// Whether a recovery is not finished yet.
+    pub is_recovering: bool,
+}
+
+impl Registry {
+    pub async fn read(client: &Client) -> anyhow::Result<Self> {
+        let view = client.read().await?;
+        let drives = drive_states(&view)?;
+        let mut empty = BTreeSet::new();
+        for drive in drives.keys() {
+            if DriveLedgerRow::get(&view, drive)?.is_none_or(|ledger| ledger.chunks == 0) {
+                empty.insert(*drive);
+            }
+        }
+        Ok(Self {
+            drives,
+            empty,
+            tolerance: ProfileRow::get(&view, &ProfileId::STANDARD)?.map_or(0, |row| row.geometry.tolerance()),
+            parity: usize::from(parity(&view)?),
+            is_recovering: RecoveryRow::unfinished(&view)?.is_some(),
+        })
+    }
+}
+
+impl Evidence {
+    pub fn of_cluster_node(record: MemberRecord, is_storage_only: bool) -> Self {
+        Self { kind: if is_storage_only { Kind::StorageOnly } else { Kind::Member }, record, ..Self::default() }
+    }
+
+    /// The drives that the log may continue without: those of `--without`, and those that this start has dropped.
+    pub fn declared_lost(&self) -> BTreeSet<DriveId> {
+        &self.policy.directives.declared_lost | &self.dropped
+    }
+
+    /// Call it only after a decision that implies that the log has failed to open.
+    pub fn take_log_error(&mut self) -> StoreError {
+        self.round.log.take().and_then(Result::err).expect("the log has failed to open")
+    }
+
+    /// Takes the drives on which the log has failed out of use.
+    pub fn exclude(&mut self, locked: &mut LockedDrives, failed: &[DriveFailure]) {
+        if failed.iter().any(|failure| !self.unneeded.contains(&failure.drive)) {
+            self.unneeded.clear();
+        }
+        locked.exclude(failed);
+        self.dirs = Dirs::of(locked);
+    }
+
+    pub async fn count_stripes(&mut self, client: &Client, failed: BTreeSet<DriveId>) -> anyhow::Result<()> {
+        let count = stripes_needing(&client.read().await?, &failed, |drive| self.dirs.present.contains(&drive))?;
+        self.round.stripes.insert(failed, count);
+        Ok(())
+    }
+}
+
+/// See [`Round::left_behind`].
+pub(super) async fn find_left_behind(
+    env: &Environment,
+    locked: &LockedDrives,
+    client: &Client,
+    missing: &[DriveId],
+) -> anyhow::Result<Option<String>> {
+    let drives = drive_states(&client.read().await?)?;
+    if locked.dirs().iter().any(|dir| drives.get(&dir.identity().drive).is_some_and(|row| row.label == label(dir))) {
+        return Ok(None);
+    }
+    let is_listed = |drive: DriveId| locked.has(drive) || locked.unusable().iter().any(|dir| dir.drive == Some(drive));
+    let is_intact = |drive: DriveId, row: &DriveRow| {
+        remembered::identity(&*env.files, Path::new(&row.label)).is_some_and(|found| found.drive == drive)
+    };
+    let mut unlisted = drives.into_iter().filter(|(drive, _)| missing.contains(drive) && !is_listed(*drive));
+    Ok(unlisted.find(|(drive, row)| is_intact(*drive, row)).map(|(_, row)| row.label))
+}
