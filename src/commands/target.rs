@@ -283,8 +283,6 @@ async fn current_error(client: &Client, consumer: ConsumerRequest) -> anyhow::Re
     };
     Ok(page.consumers.iter().find_map(|it| {
         let error = output::escape(it.last_error.as_ref()?);
-        let hint =
-            if error.contains("s3:Replicate") { ". At the other site, give the key --access replica" } else { "" };
-        Some(format!("sending fails and is being retried: {}{hint}", error.trim_end_matches('.')))
+        Some(format!("sending fails and is being retried: {}", error.trim_end_matches('.')))
     }))
 }

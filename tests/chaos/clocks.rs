@@ -238,6 +238,42 @@ async fn replica_gets_the_corrected_retention() {
 }
 
 #[tokio::test]
+async fn replica_is_compared_after_a_day_and_left_unchanged() {
+    let machine = Machine::new(-2 * DAY);
+    let server = machine.start();
+    let replica = machine.with_clock(Launch::dev(CAIRN, &machine.home.path().join("replica"))).start();
+    let early = server.s3().with_clock_offset(-2 * DAY);
+    let early_replica = replica.s3().with_clock_offset(-2 * DAY);
+    early.make_bucket("data").await.ok();
+    early_replica.make_bucket("data").await.ok();
+    early_replica.put("data", "extra", "text".into()).await.ok();
+    let key = replica.credentials();
+    let url = format!("{}/data", replica.endpoint().trim_end_matches('/'));
+    let target =
+        serde_json::json!({"name": "copy", "kind": "s3", "url": url, "user": key.access_key, "secret": key.secret_key});
+    early.post_admin("targets", &target).await;
+    let rules = "<ReplicationConfiguration><Role/><Rule><Status>Enabled</Status><Prefix/><Destination>\
+                 <Bucket>arn:aws:s3:::copy</Bucket></Destination></Rule></ReplicationConfiguration>";
+    early.request("PUT", "/data", "replication=", &[], rules.into()).await.ok();
+    let compared = async |s3: &S3, is_daily: bool| loop {
+        let page = s3.request("GET", "/.cairn/v1/consumers", "", &[], Bytes::new()).await.ok();
+        let pass = serde_json::from_slice::<serde_json::Value>(&page).unwrap()["consumers"][0]["comparison"].take();
+        if pass["finished"] == true && pass["requested"] == is_daily {
+            break pass;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+    tokio::time::timeout(Duration::from_secs(120), compared(&early, false)).await.unwrap();
+
+    let (launch, _) = server.stop();
+    machine.set_clock(0);
+    let server = launch.start();
+    let daily = tokio::time::timeout(Duration::from_secs(120), compared(&server.s3(), true)).await.unwrap();
+    assert_eq!(daily["extra"], 1, "{daily}");
+    assert_eq!(replica.s3().get("data", "extra").await.ok(), "text");
+}
+
+#[tokio::test]
 async fn migration_finds_a_late_write_to_a_source_whose_clock_was_behind() {
     let machine = Machine::new(-600);
     let (old, new) = (machine.start(), Launch::dev(CAIRN, &machine.home.path().join("new")).start());

@@ -33,6 +33,10 @@ def test_target_is_added_and_watched(server, tab):
     tab.open_dialog("Details of photos to site-b")
     expect(tab.row(HOSTILE)).to_contain_text("extra")
     tab.audit("transfers-consumer")
+    tab.expect_text("A repair deletes 1 object that only the replica has")
+    tab.submit("Repair these differences", "The repair has started.")
+    server.cairn("replication", "status", "--wait")
+    assert [listed["Key"] for listed in server.s3.list_objects_v2(Bucket="replica")["Contents"]] == ["plain"]
 
     tab.reload()
     tab.open_dialog("Details of site-b")

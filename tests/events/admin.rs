@@ -264,6 +264,13 @@ async fn replica_is_verified_and_repaired_only_by_an_administrator() {
     operator.expect("replication verify photos site-b --repair --wait", 0, "1 repaired");
     operator.expect("replication status --wait", 0, "up to date");
     assert_eq!(far.get("replica", "copies/b").await.ok(), "x");
+    for key in ["copies/a", "copies/invoice"] {
+        far.put("replica", key, "only copy".into()).await.ok();
+    }
+    operator.expect("replication verify photos site-b --repair", 1, "  - overwrite a\n  - delete    invoice\n");
+    assert_eq!(far.get("replica", "copies/invoice").await.ok(), "only copy");
+    operator.expect("replication verify photos site-b --repair --yes --wait", 0, "2 repaired");
+    assert_eq!(far.get("replica", "copies/invoice").await.status(), Some(404));
     assert_output(as_user(&owner, "replication rm photos site-b"), 0, "removed");
     assert_eq!(s3.request("GET", "/photos", "replication=", &[], Bytes::new()).await.status(), Some(404));
     operator.assert_not_revealed(&[&key.secret_key], "/replica/copies");
@@ -274,7 +281,7 @@ async fn refused_replica_is_shown_until_its_key_has_replica_access() {
     let operator = Operator::start();
     let s3 = operator.server.s3();
     operator.expect("bucket add photos", 0, "Created");
-    let key = operator.json("user add site-a --bucket copies/a --access read-write");
+    let key = operator.json("user add site-a --bucket copies/a --access read-only");
     let key: Credentials = serde_json::from_value(key).unwrap();
     let add = format!(
         "target add site-b s3 {}/copies/a --user {} --secret-file -",
@@ -288,7 +295,7 @@ async fn refused_replica_is_shown_until_its_key_has_replica_access() {
     s3.put("photos", "k", "x".into()).await.ok();
     eventually("the refusal is shown", async || {
         let (_, printed) = operator.run_with("target failures site-b photos", "", &[]);
-        (printed.contains("s3:ReplicateObject") && printed.contains("--access replica")).then_some(())
+        printed.contains("s3:PutObject").then_some(())
     })
     .await;
 

@@ -75,6 +75,15 @@ impl Link {
     }
 }
 
+async fn write(bucket: &RemoteBucket, key: &str, text: &'static str) {
+    bucket.put(key, Vec::new(), text.into()).await.unwrap();
+}
+
+async fn read(bucket: &RemoteBucket, key: &str) -> String {
+    let body = bucket.get(ObjectRef::current(key), None).await.unwrap().body;
+    String::from_utf8(body.try_collect::<Vec<_>>().await.unwrap().concat()).unwrap()
+}
+
 /// Objects go from the bucket `data` to the bucket `copy`.
 struct Sites {
     node: Node,
@@ -107,20 +116,20 @@ impl Sites {
         self.node.call("POST", path, body.to_string()).await.expect(path);
     }
 
-    async fn add_target(&self, url: &str) {
+    async fn add_target(&self, name: &str, url: &str) {
         let key = self.node.0.credentials();
-        let target = json!({"name": "far", "kind": "s3", "url": url, "user": key.access_key, "secret": key.secret_key});
+        let target = json!({"name": name, "kind": "s3", "url": url, "user": key.access_key, "secret": key.secret_key});
         self.post("targets", target).await;
     }
 
     async fn replicate(&self) {
-        self.add_target("http://localhost/copy").await;
+        self.add_target("far", "http://localhost/copy").await;
         let rules = crate::replication::everything_to("far");
         self.data.client().send(self.data.request(Method::PUT).query("replication", "").body(rules)).await.unwrap();
     }
 
     async fn migrate(&self) {
-        self.add_target("http://localhost").await;
+        self.add_target("far", "http://localhost").await;
         self.post("migrations", json!({"bucket": "copy", "target": "far", "source_bucket": "data"})).await;
     }
 
@@ -139,6 +148,16 @@ impl Sites {
                 .filter(|it| it.lag_changes == 0 && !it.is_busy())
         })
         .await
+    }
+
+    /// Waits until the consumer of a bucket reports that it has stopped.
+    async fn stopped(&self, bucket: &str) {
+        eventually("replication stops", async || {
+            let page = self.node.call("GET", "consumers", String::new()).await?;
+            let consumers = serde_json::from_slice::<ConsumerPage>(&page).unwrap().consumers;
+            consumers.into_iter().find(|it| it.bucket == bucket)?.last_error.filter(|error| error.contains("one-way"))
+        })
+        .await;
     }
 
     async fn migrated(&self) {
@@ -225,20 +244,87 @@ async fn replica_with_other_bytes_and_the_same_metadata_is_different() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn comparison_by_listings_notices_a_rollback_that_they_do_not_show() {
+async fn repair_destroys_only_what_its_plan_has_found() {
     let sites = Sites::start().await;
-    sites.data.put("key", vec![("x-amz-tagging".into(), "a=b".into())], "text".into()).await.unwrap();
+    sites.fill(1).await;
     sites.replicate().await;
     sites.replicated().await;
-    sites.link.take("");
-    eventually("a periodic check has just passed", async || (sites.link.take("marker").0 > 0).then_some(())).await;
-    sites.copy.delete("key", Vec::new()).await.unwrap();
-    for method in [Method::DELETE, Method::PUT] {
-        sites.copy.client().send(sites.copy.request(method)).await.unwrap();
+    let repair = async |plan: Option<&str>| {
+        let request = json!({"bucket": "data", "target": "far", "repair": true, "plan": plan});
+        sites.node.call("POST", "consumers/verify", request.to_string()).await.is_some()
+    };
+    let result = async || sites.replicated().await.comparison.map(|it| (it.different, it.repaired)).unwrap();
+    for key in ["shown", "rewritten"] {
+        write(&sites.copy, key, "before").await;
     }
-    sites.copy.put("key", Vec::new(), "text".into()).await.unwrap();
-    let pass = sites.verify(false).await;
-    assert_eq!((pass.by_listings, pass.different), (false, 1));
+    let replaced = sites.verify(false).await;
+    let plan = sites.verify(false).await;
+    let spared = ["k0", "later", "rewritten"];
+    for key in spared {
+        write(&sites.copy, key, "after").await;
+    }
+    assert!(!repair(None).await && !repair(Some(&replaced.id)).await);
+    assert!(repair(Some(&plan.id)).await);
+    assert_eq!(result().await, (4, 1));
+
+    // The next worker does not know what the plan has found.
+    let plan = sites.verify(false).await;
+    sites.pause(catalog::REPLICATION).await;
+    assert!(repair(Some(&plan.id)).await);
+    assert!(sites.node.control("resume", catalog::REPLICATION).await);
+    assert_eq!(result().await, (3, 0));
+    for key in spared {
+        assert_eq!(read(&sites.copy, key).await, "after", "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_spares_what_clients_wrote_at_the_replica_after_a_failover() {
+    let sites = Sites::start().await;
+    sites.fill(2).await;
+    sites.replicate().await;
+    sites.replicated().await;
+    sites.pause(catalog::REPLICATION).await;
+    write(&sites.data, "k0", "unsent").await;
+    sites.data.delete("k1", Vec::new()).await.unwrap();
+    // The target reports its dates in whole seconds.
+    sleep(Duration::from_secs(2)).await;
+    for key in ["k0", "k1"] {
+        write(&sites.copy, key, "only copy").await;
+    }
+    assert!(sites.node.control("resume", catalog::REPLICATION).await);
+    assert_eq!(sites.replicated().await.failures, 2);
+    sites.post("consumers/failures/retry", json!({"bucket": "data", "target": "far"})).await;
+    assert_eq!(sites.replicated().await.failures, 2);
+
+    write(&sites.data, "k0", "later").await;
+    assert_eq!(sites.replicated().await.failures, 1);
+    assert_eq!([read(&sites.copy, "k0").await, read(&sites.copy, "k1").await], ["later", "only copy"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn buckets_that_replicate_to_each_other_are_stopped_or_refused() {
+    let sites = Sites::start().await;
+    sites.replicate().await;
+    sites.add_target("back", "http://localhost/data").await;
+    let configure = async |method: Method, body: String| {
+        sites.copy.client().send(sites.copy.request(method).query("replication", "").body(body)).await.map(drop)
+    };
+    let reverse = crate::replication::everything_to("back");
+    // An empty bucket does not show that it has a rule.
+    configure(Method::PUT, reverse.clone()).await.unwrap();
+    write(&sites.data, "key", "first").await;
+    sites.stopped("copy").await;
+    write(&sites.copy, "key", "second").await;
+    write(&sites.data, "key", "third").await;
+    sites.stopped("data").await;
+    assert_eq!([read(&sites.copy, "key").await, read(&sites.data, "key").await], ["second", "third"]);
+
+    configure(Method::DELETE, String::new()).await.unwrap();
+    assert_eq!(sites.replicated().await.last_error, None);
+    assert_eq!(read(&sites.copy, "key").await, "third");
+    let refusal = configure(Method::PUT, reverse).await.unwrap_err();
+    assert!(refusal.status == 400 && refusal.to_string().contains("one-way"), "{refusal}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Replication to MinIO and to a second Cairn.
 
-mod conflicts;
 mod proxy;
+mod restore;
 mod rollbacks;
 
 use std::collections::BTreeMap;
@@ -108,15 +108,14 @@ impl Site {
         Self { server, bucket, home }
     }
 
-    /// A standalone server. Unless it `is_upgraded`, it has the state machine version of release 0.1.0.
-    async fn standalone(is_locked: bool, is_upgraded: bool) -> Self {
+    async fn standalone() -> Self {
         let home = tempfile::tempdir().unwrap();
         let drives = ["1", "2", "3"].map(|name| home.path().join(name));
         drives.iter().for_each(|drive| std::fs::create_dir(drive).unwrap());
         let launch =
             Launch::server(CAIRN, &home.path().join("state"), &drives).args(&["--backup-interval-seconds", "1"]);
-        let server = launch.args(if is_upgraded { &[] } else { &["--state-machine-version", "10"] }).start();
-        let bucket = Bucket::open(server.endpoint(), server.credentials(), "").create(is_locked).await;
+        let server = launch.start();
+        let bucket = Bucket::open(server.endpoint(), server.credentials(), "").create(false).await;
         Self { server, bucket, home }
     }
 
@@ -180,7 +179,7 @@ async fn fill(source: &Bucket) {
 }
 
 /// Existing objects, later changes, a delayed write, and the repair of planted differences.
-async fn replicate_and_verify(site: &Site, replica: &Bucket, (proxy, path): (&Proxy, &str), stale_status: u16) {
+async fn replicate_and_verify(site: &Site, replica: &Bucket, (proxy, path): (&Proxy, &str)) {
     let source = &site.bucket;
     fill(source).await;
     replica.put("unrelated", "kept", &[]).await;
@@ -200,7 +199,7 @@ async fn replicate_and_verify(site: &Site, replica: &Bucket, (proxy, path): (&Pr
     source.set_tag("empty", "changed").await;
     source.delete("a b+c").await;
     site.catch_up(0).await;
-    assert_eq!(proxy.release().await, stale_status);
+    assert_eq!(proxy.release().await, 412);
 
     replica.put("n/7", "m", &[]).await;
     replica.delete("n/99").await;
@@ -208,7 +207,7 @@ async fn replicate_and_verify(site: &Site, replica: &Bucket, (proxy, path): (&Pr
     let planted = ["different large", "different n/7", "missing n/99", "extra unrelated"];
     assert_eq!(site.verify("", 3).await, planted);
     site.catch_up(3).await;
-    assert_eq!(site.verify(" --repair", 0).await, planted);
+    assert_eq!(site.verify(" --repair --yes", 0).await, planted);
     assert_eq!(replica.contents().await, source.contents().await);
 }
 
@@ -217,7 +216,7 @@ async fn minio_becomes_an_equal_replica_and_a_refused_key_blocks_no_other() {
     let Some(minio) = Minio::start() else { return };
     let (site, proxy) = (Site::start(true).await, Proxy::start(&minio.endpoint()).await);
     let replica = Bucket::open(&minio.endpoint(), minio.credentials(), "below/").create(false).await;
-    replicate_and_verify(&site, &replica, (&proxy, "data/below"), 412).await;
+    replicate_and_verify(&site, &replica, (&proxy, "data/below")).await;
 
     let customer_key = [
         ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
@@ -250,35 +249,9 @@ async fn cairn_becomes_an_equal_replica_with_locks_and_encryption() {
     let (site, other) = (Site::start(true).await, Site::start(true).await);
     let proxy = Proxy::start(other.server.endpoint()).await;
     site.bucket.put("a//../encrypted", "text", &[("x-amz-server-side-encryption", "AES256")]).await;
-    replicate_and_verify(&site, &other.bucket, (&proxy, "data"), 409).await;
+    replicate_and_verify(&site, &other.bucket, (&proxy, "data")).await;
     assert_eq!(other.bucket.head("a//../encrypted").await.headers["x-amz-server-side-encryption"], "AES256");
     assert_eq!(other.bucket.head("described").await.retention.unwrap().until.0, 4_102_444_800_000);
-    assert_eq!(other.bucket.status("large").await, "REPLICA");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn two_active_sites_converge_and_send_nothing_back() {
-    let (a, b) = (Site::start(true).await, Site::start(true).await);
-    let (to_a, to_b) = (Proxy::start(a.server.endpoint()).await, Proxy::start(b.server.endpoint()).await);
-    let (url_a, url_b) = (format!("{}/data", to_a.endpoint), format!("{}/data", to_b.endpoint));
-    a.bucket.put("a then b", "older", &[]).await;
-    b.bucket.put("b then a", "older", &[]).await;
-    tokio::join!(a.replicate_to("copy", &url_b, &b.bucket, ""), b.replicate_to("copy", &url_a, &a.bucket, ""));
-    b.bucket.put("a then b", "written later", &[]).await;
-    a.bucket.put("b then a", "written later", &[]).await;
-    let mut generator = Seed::take("two sites").generator();
-    let (mut one, mut other) = (Seed(generator.random()).generator(), Seed(generator.random()).generator());
-    tokio::join!(churn(&a.bucket, &mut one, 60, false), churn(&b.bucket, &mut other, 60, false));
-    // The second round passes the change rows of the replicas, which a loop would send back.
-    tokio::join!(a.catch_up(0), b.catch_up(0));
-    let (of_a, of_b) = tokio::join!(a.catch_up(0), b.catch_up(0));
-    assert_eq!(a.bucket.contents().await, b.bucket.contents().await);
-    assert_eq!([a.bucket.head("a then b").await.size, b.bucket.head("b then a").await.size], [13, 13]);
-
-    a.bucket.put("once", "text", &[]).await;
-    assert_eq!(a.catch_up(0).await["sent"], of_a["sent"].as_u64().unwrap() + 1);
-    assert_eq!(b.catch_up(0).await["sent"], of_b["sent"]);
-    assert_eq!([a.bucket.status("once").await, b.bucket.status("once").await], ["COMPLETED", "REPLICA"]);
 }
 
 /// Overwrites and deletes a few keys at random.
@@ -432,7 +405,7 @@ async fn buckets_are_spread_over_the_nodes_and_move_when_one_stops() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_takeover_reports_a_changed_replica_and_deletes_nothing() {
-    let (site, other) = (Site::standalone(false, true).await, Site::start(false).await);
+    let (site, other) = (Site::standalone().await, Site::start(false).await);
     let outside = tempfile::tempdir().unwrap();
     site.cli(&format!("backup enable {0}/backup --key-file {0}/key", outside.path().display()), 0).await;
     site.bucket.put("deleted", "text", &[]).await;

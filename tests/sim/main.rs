@@ -172,11 +172,6 @@ fn concurrent_abort_does_not_fail_delete_bucket() {
 }
 
 #[test]
-fn wrong_clock_does_not_keep_a_recreated_key_from_its_replica() {
-    with_large_stack(cluster::scenarios::replica_is_overridden_with_wrong_clock);
-}
-
-#[test]
 fn deposed_leader_removes_no_voter() {
     with_large_stack(cluster::scenarios::isolated_leader_plans_a_removal);
 }

@@ -27,7 +27,6 @@ pub enum ObjectError {
         version_id: String,
         /// The marker's modification time, if the caller selected it by its version id.
         named: Option<WallTime>,
-        is_replica: bool,
     },
     #[error("precondition failed")]
     PreconditionFailed,

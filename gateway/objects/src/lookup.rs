@@ -21,7 +21,6 @@ pub struct ObjectVersion {
     pub version: VersionId,
     /// The position of the last write to its row.
     pub revision: VersionId,
-    pub is_replica: bool,
     /// The version id for the response. `None` if the bucket was never versioned and the request named no version.
     pub version_id: Option<String>,
     pub modified: StoredDate,
@@ -74,7 +73,7 @@ pub fn find(
     let is_versioned = bucket_row.versioning != Versioning::Off;
     let row = query::version(view, bucket, &key, version)?;
     let row = row.ok_or(if named { ObjectError::NoSuchVersion } else { ObjectError::NoSuchKey })?;
-    let (revision, is_replica) = (row.revision(), row.is_replica());
+    let revision = row.revision();
     // A bucket that was never versioned reports no version ids, and has no delete markers.
     let version_id = (is_versioned || named).then(|| row.id());
     let ObjectRow { version, modified, kind, .. } = row;
@@ -82,12 +81,11 @@ pub fn find(
         return Err(ObjectError::DeleteMarker {
             version_id: version_id.unwrap_or_default(),
             named: named.then_some(modified.displayed()),
-            is_replica,
         });
     };
     if let Some(lock) = &mut attributes.lock {
         *lock = lock.corrected(modified, ClockRow::read(view)?.corrected(modified, version.index));
     }
     let view = view.clone();
-    Ok(ObjectVersion { view, bucket, key, version, revision, is_replica, version_id, modified, attributes, content })
+    Ok(ObjectVersion { view, bucket, key, version, revision, version_id, modified, attributes, content })
 }

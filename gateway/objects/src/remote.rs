@@ -110,4 +110,7 @@ pub trait MigrationSource: Debug + Send + Sync {
 
     /// Copies a key ahead of the job, if the source has it. The copy continues if the future is dropped.
     fn import(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> RemoteResult<'_, ()>;
+
+    /// Whether a target is known to replicate its objects below `prefix` itself. The gateway has no other way to reach a target.
+    fn is_replication_source<'a>(&'a self, target: &'a str, prefix: &'a str) -> RemoteResult<'a, bool>;
 }

@@ -22,7 +22,7 @@ use cairn_state_machine::rows::lifecycle::CATALOG_PREFIX;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use cairn_state_machine::rows::migration::{self, MigrationRow};
 use cairn_state_machine::rows::object::Attributes;
-use cairn_state_machine::rows::replication::Stamp;
+use cairn_state_machine::rows::replication::{SOURCE_ENTRY, Stamp};
 use cairn_state_machine::{Rejection, Row};
 use s3s::dto::CopySource;
 use s3s::s3_error;
@@ -290,6 +290,7 @@ impl Decision {
         if spec.requirement.action == requirements::PUT.action {
             decision.authorize_new_object(&request_context)?;
         }
+        decision.refuse_two_way_replication(&request_context)?;
         opened?;
         decision.source = source?;
         if let Some(as_of) = decision.view().as_of() {
@@ -373,10 +374,34 @@ impl Decision {
         // The first record of a catalog exempts its files from lifecycle rules, which not every writer may do. A replica needs a
         // permission of its own.
         if self.target.key.as_deref().is_some_and(|key| key.starts_with(CATALOG_PREFIX))
-            && !headers.contains_key(Stamp::HEADER)
             && !query::has_catalog(&self.view, self.bucket())?
+            && !self.is_permitted_replica(request_context)?
         {
             self.principal.authorize_bucket(history::COMMIT, &self.target.row, request_context)?;
+        }
+        Ok(())
+    }
+
+    fn is_permitted_replica(&self, request_context: &RequestContext<'_>) -> Result<bool, GatewayError> {
+        if !request_context.headers.contains_key(format!("x-amz-meta-{SOURCE_ENTRY}")) {
+            return Ok(false);
+        }
+        let object = self.target.object_ref();
+        Ok(self.bucket_access()?.evaluate(&requirements::REPLICATE_OBJECT, object, None, request_context)?.allowed)
+    }
+
+    /// A source of release 0.2.0 does not stop when this bucket replicates to it. It would return what it has received, and so
+    /// overwrite later writes. With this error code it keeps its changes, and shows the message in its status.
+    fn refuse_two_way_replication(&self, request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
+        if request_context.headers.contains_key(Stamp::HEADER)
+            && let Some(key) = self.target.key.as_deref()
+            && let Some(BucketConfig::Replication(replication)) = self.config(ConfigKind::Replication)?
+            && replication.rules.iter().any(|rule| rule.enabled && key.starts_with(rule.filter.prefix()))
+        {
+            let reason = "This bucket has a replication rule of its own. Replication is one-way, and a replica cannot be a \
+                          source: remove one of the two rules with `cairn replication rm`.";
+            request_notes::denial(&reason);
+            return Err(s3_error!(OperationAborted, "{reason}").into());
         }
         Ok(())
     }

@@ -2,11 +2,9 @@
 //! the route, the authorization, the request and its body.
 
 use cairn_core::units::MIB;
-use cairn_state_machine::rows::replica_marker::MarkerToken;
 
 use super::requirements::RequiredGrant::Owner;
-use super::requirements::{LIST, REPLICATE_OBJECT, bucket};
-use super::spec::ExistingObject::Ignored;
+use super::requirements::{LIST, bucket};
 use super::spec::{ALL_CONDITIONS, BodyKind, Route, requires};
 use crate::http::body::document::DocumentLimits;
 
@@ -39,22 +37,5 @@ table! {
         |route, Read(decision), request, _| {
             Box::pin(listen::listen(&route.feed, route.context.region.as_deref(), decision, request)).await
         }
-    }
-    GetReplicaMarker: requires(REPLICATE_OBJECT)
-        .route(Route::Get)
-        .subresource(MarkerToken::PARAMETER)
-        .logged_as("REPLICA_MARKER")
-        .existing_object(Ignored)
-    => {
-        |route, Read(decision), _, _| replica_marker::get(&route.context, &decision)
-    }
-    PutReplicaMarker: requires(REPLICATE_OBJECT)
-        .route(Route::Post)
-        .subresource(MarkerToken::PARAMETER)
-        .logged_as("REPLICA_MARKER")
-        .parameters(&["expected"])
-        .existing_object(Ignored)
-    => {
-        |route, Write(write), request, _| Box::pin(replica_marker::put(&route.context, write, request.uri)).await
     }
 }

@@ -76,7 +76,7 @@ pub const PUT_LEGAL_HOLD: Requirement = object("s3:PutObjectLegalHold", Owner);
 /// Required to delete an object under governance retention, or to shorten that retention.
 pub const BYPASS_GOVERNANCE: Requirement = object("s3:BypassGovernanceRetention", Owner);
 
-/// Required in addition for a replica, which is exempt from replication and carries its own time.
+/// Required in addition for a write or delete with the stamp of release 0.2.0.
 pub const REPLICATE_OBJECT: Requirement = object("s3:ReplicateObject", Owner);
 pub const REPLICATE_DELETE: Requirement = object("s3:ReplicateDelete", Owner);
 
@@ -87,8 +87,12 @@ pub fn for_operation(operation: &str) -> Option<Requirement> {
 /// The requirement for an S3 action, ignoring case.
 pub fn for_action(action: &str) -> Option<Requirement> {
     let action = cairn_iam::policy::s3_action(action)?;
-    let candidates =
-        super::all().map(|spec| spec.requirement).chain([BYPASS_GOVERNANCE, HEAD_BUCKET, REPLICATE_DELETE]);
+    let candidates = super::all().map(|spec| spec.requirement).chain([
+        BYPASS_GOVERNANCE,
+        HEAD_BUCKET,
+        REPLICATE_OBJECT,
+        REPLICATE_DELETE,
+    ]);
     candidates
         .flat_map(|it| [it, Requirement { action: it.version_action, ..it }])
         .find(|it| it.action == action)

@@ -253,7 +253,9 @@ table! {
         .body(CONFIGURATION)
     => {
         fn put_bucket_replication(PutBucketReplicationInput) -> PutBucketReplicationOutput;
-        |_, Write(write), request| empty(bucket::replication::put(write, request.input.replication_configuration).await)
+        |context, Write(write), request| {
+            empty(bucket::replication::put(context, write, request.input.replication_configuration).await)
+        }
     }
     DeleteBucketReplication: requires(bucket("s3:PutReplicationConfiguration", Owner)).setting(Replication) => {
         fn delete_bucket_replication(DeleteBucketReplicationInput) -> DeleteBucketReplicationOutput;

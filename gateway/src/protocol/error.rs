@@ -222,7 +222,7 @@ fn object_error(error: ObjectError) -> S3Error {
     match error {
         ObjectError::NoSuchBucket => s3_error!(NoSuchBucket),
         ObjectError::NoSuchKey => s3_error!(NoSuchKey),
-        ObjectError::DeleteMarker { version_id, named, is_replica } => marker_error(&version_id, named, is_replica),
+        ObjectError::DeleteMarker { version_id, named } => marker_error(&version_id, named),
         ObjectError::NoSuchVersion => s3_error!(NoSuchVersion),
         ObjectError::PreconditionFailed => s3_error!(PreconditionFailed),
         ObjectError::ConditionalConflict => s3_error!(
@@ -418,13 +418,10 @@ fn with_remedy(limit: &Rejection, help: &str) -> String {
 
 /// The error for reading a delete marker: NoSuchKey if it is the current version, and MethodNotAllowed if it was
 /// requested by version id.
-fn marker_error(version_id: &str, named: Option<WallTime>, is_replica: bool) -> S3Error {
+fn marker_error(version_id: &str, named: Option<WallTime>) -> S3Error {
     let version_id = HeaderValue::try_from(version_id).expect("a version id is a valid header value");
     let marker = [("x-amz-delete-marker", HeaderValue::from_static("true")), ("x-amz-version-id", version_id)];
     let mut headers = with_headers(marker);
-    if is_replica {
-        headers.insert("x-amz-replication-status", HeaderValue::from_static("REPLICA"));
-    }
     let mut error = match named {
         None => s3_error!(NoSuchKey),
         Some(modified) => {

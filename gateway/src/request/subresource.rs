@@ -21,7 +21,7 @@ use crate::protocol::error::GatewayError;
 use crate::request::admission::{self, Admission};
 use crate::s3::atomic;
 use crate::s3::bucket::changes::ChangeFeed;
-use crate::s3::bucket::{listen, replica_marker};
+use crate::s3::bucket::listen;
 
 #[derive(Debug)]
 pub struct Subresources {
@@ -75,11 +75,7 @@ impl Subresources {
         let host_bucket = self.admission.authenticator.hosts.bucket_name(&headers, &uri);
         let path = url_encoding::decode(uri.path()).ok_or_else(|| s3_error!(InvalidURI))?;
         let operation = spec.name;
-        // Replica markers are named like objects.
-        let is_marker = spec.requirement.object;
         let path = match parse_virtual_hosted_style(host_bucket.as_deref(), &path) {
-            Ok(path @ S3Path::Object { .. }) if is_marker => path,
-            Ok(_) if is_marker => return Err(s3_error!(InvalidRequest, "{operation} needs the name of a marker.")),
             Ok(path @ S3Path::Bucket { .. }) => path,
             Ok(_) => return Err(s3_error!(InvalidRequest, "{operation} must be sent to a bucket.")),
             Err(_) => return Err(s3_error!(InvalidBucketName)),

@@ -17,7 +17,6 @@ pub mod ownership;
 pub mod policy;
 pub mod public_access;
 pub mod removal;
-pub mod replica_marker;
 pub mod replication;
 pub mod tagging;
 pub mod unsupported;

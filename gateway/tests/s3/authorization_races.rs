@@ -102,8 +102,6 @@ PutObject | PUT | /{b}/k | | small
 PutObject | PUT | /{b}/k | | {large}
 CopyObject | PUT | /{b}/k | x-amz-copy-source: /{b}/source |
 RenameObject | PUT | /{b}/k?renameObject= | x-amz-rename-source: source |
-GetReplicaMarker | GET | /{b}/k?cairn-replica-marker= | |
-PutReplicaMarker | POST | /{b}/k?cairn-replica-marker=1-2 | |
 Commit | POST | /{b}?cairn-commit= | | {"members": [{"op": "put", "key": "k", "text": "small"}]}
 DeleteObject | DELETE | /{b}/k | |
 DeleteObjects | POST | /{b}?delete= | | <Delete><Object><Key>k</Key></Object></Delete>

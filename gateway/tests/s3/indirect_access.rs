@@ -163,6 +163,10 @@ async fn condition_that_names_an_etag_needs_read_permission() {
 struct ImportLog(Mutex<Vec<String>>);
 
 impl MigrationSource for ImportLog {
+    fn is_replication_source<'a>(&'a self, _: &'a str, _: &'a str) -> RemoteResult<'a, bool> {
+        Box::pin(async { Ok(false) })
+    }
+
     fn extend_versions<'a>(
         &'a self,
         _: &'a View,

@@ -135,6 +135,12 @@ async fn only_a_catalog_exempts_keys_from_expiration_and_not_every_writer_can_st
     writer.put(record, "{}").await.assert_error(403, "AccessDenied");
     let copy = writer.request("PUT", record).header("x-amz-copy-source", "bucket/.iceberg/file");
     copy.send().await.assert_error(403, "AccessDenied");
+    for (actions, status) in [(&["s3:PutObject"][..], 403), (&["s3:PutObject", "s3:ReplicateObject"][..], 200)] {
+        let source = server.user_allowed(actions, "*").await;
+        let replica = source.request("PUT", record).header("x-amz-meta-cairn-source", "a/b/c").body("{}");
+        assert_eq!(replica.send().await.status, status, "{actions:?}");
+    }
+    server.http.delete(record).await.ok();
     server.user_allowed(&["s3:PutObject", "cairn:Commit"], "*").await.put(record, "{}").await.ok();
     assert!(!expires(".iceberg/file").await && !expires(".iceberg/catalog/other").await && expires("file").await);
 }

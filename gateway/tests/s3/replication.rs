@@ -1,4 +1,4 @@
-//! The replication configuration, and writes that are marked as replicas. `tests/events` has the transfers.
+//! The replication configuration, and writes that release 0.2.0 marks as replicas. `tests/events` has the transfers.
 
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::TargetChange;
@@ -50,12 +50,23 @@ async fn configuration_is_validated_and_selects_the_pending_objects() {
     }
     assert_eq!(status("/bucket/in/k").await.unwrap(), "PENDING");
     assert_eq!([status("/bucket/in/other").await, status("/bucket/out").await], [None, None]);
+
+    // A source of release 0.2.0 may not change the keys that this bucket replicates.
+    let receive = async |method: &str, target: &str| {
+        http.request(method, target).header("content-length", "0").header("x-cairn-replica", &stamp(5)).send().await
+    };
+    for method in ["PUT", "DELETE"] {
+        receive(method, "/bucket/in/other").await.assert_error(409, "OperationAborted");
+    }
+    receive("PUT", "/bucket/out").await.ok();
+
     assert_eq!(http.delete("/bucket?replication=").await.status, 204);
+    receive("PUT", "/bucket/in/other").await.ok();
     assert_eq!(status("/bucket/in/k").await, None);
 }
 
 #[tokio::test]
-async fn replica_needs_its_own_permission_and_a_signed_stamp_that_is_not_older() {
+async fn replica_needs_its_own_permission_and_a_signed_stamp() {
     let server = Server::start().await;
     let http = &server.http;
     http.put("/bucket", "").await.ok();
@@ -75,10 +86,10 @@ async fn replica_needs_its_own_permission_and_a_signed_stamp_that_is_not_older()
         send(method, "/bucket/k", &stamp(5)).await.assert_error(403, "AccessDenied");
     }
     allow(r#""s3:PutObject", "s3:DeleteObject*", "s3:ReplicateObject", "s3:ReplicateDelete""#).await;
-    send("PUT", "/bucket/k", &stamp(5)).await.ok();
-    assert_eq!(http.get("/bucket/k").await.header("x-amz-replication-status"), "REPLICA");
+    for time in [5, 4] {
+        send("PUT", "/bucket/k", &stamp(time)).await.ok();
+    }
     for method in ["PUT", "DELETE"] {
-        send(method, "/bucket/k", &stamp(4)).await.assert_error(409, "ReplicaSuperseded");
         send(method, "/bucket/k", &stamp(u64::MAX)).await.assert_error(400, "InvalidArgument");
         send(method, "/bucket/k", "soon").await.assert_error(400, "InvalidArgument");
         let unsigned = http.request(method, "/bucket/k").header("content-length", "0").signed().0;

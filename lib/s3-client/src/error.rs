@@ -46,9 +46,8 @@ pub struct S3Error {
     pub status: u16,
     /// The S3 error code, or empty. A response to HEAD usually has none.
     pub code: String,
-    pub is_delete_marker: bool,
-    /// Whether that marker is a replica from another site.
-    pub is_replica: bool,
+    /// The request needs Object Lock, which the bucket does not have.
+    pub lacks_object_lock: bool,
     /// The response exceeded its bound.
     pub is_too_large: bool,
     message: String,
@@ -60,8 +59,7 @@ impl S3Error {
             kind,
             status: 0,
             code: String::new(),
-            is_delete_marker: false,
-            is_replica: false,
+            lacks_object_lock: false,
             is_too_large: false,
             message: message.to_string(),
         }
@@ -110,7 +108,9 @@ impl S3Error {
             text if text.is_empty() => format!("{} {code}", response.status()).trim_end().to_owned() + advice,
             text => format!("{status} {code}: {text}{advice}"),
         };
-        let is_replica = is_delete_marker && header("x-amz-replication-status") == Some("REPLICA");
-        Self { kind, status, code, is_delete_marker, is_replica, is_too_large: false, message }
+        // S3 has no code of its own for this. The wording of AWS is part of its protocol, and other servers repeat it.
+        let lacks_object_lock =
+            kind == Permanent && message.replace(' ', "").contains("missingObjectLockConfiguration");
+        Self { kind, status, code, lacks_object_lock, is_too_large: false, message }
     }
 }

@@ -145,7 +145,7 @@ impl Rollback {
         Ok(Some(Self { before, recovery: row.map(|it| (it.generation, it.began)), recovered }))
     }
 
-    /// Also counts an unexpected marker at the consumer's replica.
+    /// Also counts a rollback or a clone that release 0.2.0 has noticed at the consumer's replica.
     pub fn of_replica<S: RowSource + ?Sized>(rows: &S, consumer: &ConsumerRow) -> Result<Option<Self>, RowError> {
         let last = Self::last(rows)?;
         let Some(mismatch) = consumer.mismatch() else { return Ok(last) };
@@ -194,34 +194,29 @@ pub enum ReplicationStatus {
     Completed,
     Pending,
     Failed,
-    Replica,
 }
 
-/// The status of a version. Of the noncurrent ones, which are not replicated, only a replica has one.
+/// The status of a version. A noncurrent one is not replicated, and has none.
 pub fn replication_status<S: RowSource + ?Sized>(
     rows: &S,
     (bucket, key): (BucketId, &ObjectKey),
     version: &ObjectRow,
 ) -> Result<Option<ReplicationStatus>, RowError> {
-    if version.is_replica() {
-        return Ok(Some(ReplicationStatus::Replica));
-    }
     // Every read comes here, and a lookup is cheaper than a scan.
     if HistoryRow::get(rows, &bucket)?.is_none_or(|history| history.consumed.is_none()) {
         return Ok(None);
     }
     let (mut status, revision) = (None, version.revision());
-    let changed = version.stamp().last_position();
     for ((_, target), consumer) in consumers(rows, Some(bucket))? {
         if consumer.replication_rule(key.as_str(), Some(version)).is_none() {
             continue;
         }
         let awaits_comparison = consumer.running_comparison().is_some_and(|pass| {
-            pass.repair && (pass.repeat || changed < pass.id && pass.after.as_deref() < Some(key.as_str()))
+            pass.repair && (pass.repeat || revision < pass.id && pass.after.as_deref() < Some(key.as_str()))
         });
         let has_failed =
             consumer.failures > 0 && FailureRow::get(rows, &FailureRow::id(bucket, &target, key))?.is_some();
-        status = status.max(Some(if changed > consumer.cursor {
+        status = status.max(Some(if revision > consumer.cursor {
             ReplicationStatus::Pending
         } else if has_failed {
             ReplicationStatus::Failed

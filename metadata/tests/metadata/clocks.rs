@@ -7,7 +7,7 @@ use cairn_core::{BucketId, BucketName, LogIndex, ObjectKey, VersionId, WallTime}
 use cairn_metadata::query::{Moment, MomentError};
 use cairn_metadata::{Client, ClockError, ClockOffsets, ClockPlan, Confirmation, Gap, query};
 use cairn_state_machine::operation::{Atomic, Conditions, HistoryChange, NewContent, VersionChoice};
-use cairn_state_machine::rows::clock::{ClockRow, STAMP_AHEAD_MS_MAX};
+use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::commit_token::{CommitToken, CommitTokenRow};
 use cairn_state_machine::rows::history::{HistoryRow, HistorySettings};
 use cairn_state_machine::rows::lock::{BucketLock, DefaultRetention, Period, Retention, RetentionMode, VersionLock};
@@ -458,28 +458,6 @@ fn commit_token_outlasts_a_step() {
             }
         });
     }
-}
-
-#[test]
-fn stamps_after_a_set_back_are_acceptable_and_keep_growing() {
-    run(1, YEAR, async |site| {
-        let stamp = async |site: &Site<'_>| {
-            let newest = query::newest(&site.client.read().await.unwrap(), site.bucket, &key()).unwrap().unwrap();
-            let stamp = newest.corrected_stamp(&site.clock().await);
-            assert!(stamp.time.0 <= site.now().0 + STAMP_AHEAD_MS_MAX, "a replica would refuse {stamp:?}");
-            stamp
-        };
-        site.put().await;
-        let tags = Some(vec![("a".into(), "b".into())]);
-        site.one(Operation::SetObjectTags { bucket: site.bucket, key: key(), version: VersionChoice::Newest, tags })
-            .await;
-        site.set_all(0);
-        site.confirm(None).await.unwrap();
-        let before = stamp(site).await;
-        wait(SECOND).await;
-        site.put_on_time().await;
-        assert!(stamp(site).await > before);
-    });
 }
 
 #[test]

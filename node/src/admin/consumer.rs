@@ -9,7 +9,9 @@ use cairn_admin_api::api::consumer::{
 use cairn_core::Clock;
 use cairn_metadata::query::{self, ConsumerId};
 use cairn_metadata::{Client, View};
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::ConsumerChange;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::ConsumerRow;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 
@@ -83,14 +85,38 @@ pub(super) async fn retry(deps: Deps, request: ConsumerRequest) -> Result<Consum
 
 pub(super) async fn verify(
     deps: Deps,
-    VerifyReplicaRequest { bucket, target, repair, deep }: VerifyReplicaRequest,
+    VerifyReplicaRequest { bucket, target, repair, plan, deep }: VerifyReplicaRequest,
 ) -> Result<Consumer> {
+    let request = ConsumerRequest { bucket, target };
+    if repair {
+        check_plan(&deps.0.read().await?, &request, plan)?;
+    }
     let start = if deep == Some(true) {
         ConsumerChange::Compare { repair }
     } else {
         ConsumerChange::CompareListings { repair }
     };
-    change(deps, ConsumerRequest { bucket, target }, start).await
+    change(deps, request, start).await
+}
+
+fn check_plan(view: &View, request: &ConsumerRequest, plan: Option<String>) -> Result<()> {
+    let (_, row) = find(view, request)?;
+    require_finalized(view)?;
+    let Some(plan) = plan else {
+        return Err(invalid("a repair needs the id of a verification as its `plan`; use the `cairn` of this release"));
+    };
+    if !row.comparison.is_some_and(|pass| pass.id.to_string() == plan && pass.finished.is_some() && !pass.repair) {
+        return Err(conflict("the plan is not the replica's last finished verification; verify it again"));
+    }
+    Ok(())
+}
+
+/// A worker of release 0.2.0 knows no plans, and would discard everything that differs.
+fn require_finalized(view: &View) -> Result<()> {
+    if ClusterRow::version(view)? < RELEASE_0_3_VERSION {
+        return Err(conflict("repairing a whole replica is available after `cairn upgrade finalize`"));
+    }
+    Ok(())
 }
 
 /// Starts a deep verification of every replica, which changes nothing there. A pass that repairs is left alone, whether it is running
@@ -121,7 +147,10 @@ async fn change((client, clock): Deps, request: ConsumerRequest, change: Consume
     let (id, before) = find(&view, &request)?;
     let is_repairing =
         query::needs_comparison(&view, id.0, &before)? || before.running_comparison().is_some_and(|it| it.repair);
-    let was_rolled_back = query::Rollback::of_replica(&view, &before)?.is_some();
+    // Only a comparison can find the failures that are not listed.
+    if change == ConsumerChange::RetryFailures && before.is_replication() && before.unlisted_failures > 0 {
+        require_finalized(&view)?;
+    }
     drop(view);
     if change != ConsumerChange::Clear && !before.is_replication() {
         return Err(invalid(format_args!("{} receives notifications, which cannot be retried or compared", id.1)));
@@ -130,13 +159,6 @@ async fn change((client, clock): Deps, request: ConsumerRequest, change: Consume
         return Err(conflict(format_args!(
             "a comparison is already repairing this replica; `cairn replication status {} --wait` waits for it",
             request.bucket
-        )));
-    }
-    if change == ConsumerChange::RetryFailures && before.unlisted_failures > 0 && was_rolled_back {
-        return Err(conflict(format_args!(
-            "retrying unlisted failures repairs the whole replica, which may have the only copy of what this cluster lost in \
-             a rollback. Copy back what you need, and run `cairn replication verify {} {} --repair`",
-            request.bucket, request.target
         )));
     }
     commit(&client, vec![Operation::Consumer(id.0, id.1.clone(), change)]).await?;

@@ -72,6 +72,7 @@ fn comparison(row: Comparison, after_rollback: bool) -> api::Comparison {
         ReplicaDifference { key, kind }
     };
     api::Comparison {
+        id: row.id.to_string(),
         started_ms: row.started.0,
         requested: row.cause == ComparisonCause::Verify,
         after_rollback,
@@ -80,6 +81,8 @@ fn comparison(row: Comparison, after_rollback: bool) -> api::Comparison {
         finished: row.finished.is_some(),
         compared: row.compared,
         different: row.missing + row.extra + row.different,
+        missing: row.missing,
+        extra: row.extra,
         repaired: row.repaired,
         differences: row.differences.into_iter().map(difference).collect(),
     }

@@ -48,10 +48,14 @@ impl Transfer for Consumers {
         if self.is_spread() && !claim(deps, bucket, &assignment.target_name).await? {
             return Ok(());
         }
+        let id = (bucket, assignment.target_name.clone());
         match (self, &assignment.target) {
             (Self::Notification, Ok(target)) => Box::pin(crate::notify::run(deps, target, bucket)).await,
-            (Self::Replication, Ok(target)) => Box::pin(crate::replicate::run(deps, target, bucket)).await,
-            (_, Err(error)) => report_unusable(&deps.client, (bucket, assignment.target_name.clone()), error).await,
+            (Self::Replication, Ok(target)) => match Box::pin(crate::replicate::run(deps, target, bucket)).await {
+                Err(WorkerError::Target(error)) => report_unusable(&deps.client, id, &error).await,
+                result => result,
+            },
+            (_, Err(error)) => report_unusable(&deps.client, id, error).await,
         }
     }
 }
@@ -74,7 +78,7 @@ async fn claim(deps: &Deps, bucket: BucketId, name: &str) -> Result<bool, Worker
     Ok(true)
 }
 
-/// Shows in a consumer's row why its target cannot be opened, and returns that error.
+/// Shows in a consumer's row why its target cannot be used, and returns that error.
 async fn report_unusable(client: &Client, id: (BucketId, String), error: &TargetError) -> Result<(), WorkerError> {
     let row = ConsumerRow::get(&client.read().await?, &id)?;
     let reason = error.to_string();

@@ -32,6 +32,7 @@ pub use self::error::WorkerError;
 pub use self::owners::NodeRoles;
 pub use self::properties::Properties;
 pub use self::publish::WebhookSink;
+pub use self::replicate::is_replication_source;
 pub use self::supervisor::{Assignment, Supervisor, Transfer, Work};
 pub use self::target::{Target, TargetError, TargetSettings, Targets};
 

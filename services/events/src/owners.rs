@@ -6,8 +6,6 @@ use std::ops::ControlFlow;
 
 use cairn_core::{BucketId, NodeId};
 use cairn_metadata::View;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::rows::target::TargetRow;
 use cairn_state_machine::{Row, RowError, Table};
@@ -51,8 +49,4 @@ impl Owners {
         let owner = self.nodes.iter().max_by_key(|node| *work.clone().update(&node.to_bytes()).finalize().as_bytes());
         owner.is_some_and(|owner| Some(*owner) == self.local)
     }
-}
-
-pub(crate) fn is_upgraded(rows: &View) -> Result<bool, RowError> {
-    Ok(ClusterRow::get(rows, &())?.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION))
 }

@@ -1,16 +1,17 @@
-//! Replication of one bucket to an S3 target (ADR 0094). A change only marks its key; the key's current state is sent.
+//! Replication of one bucket to an S3 target (ADRs 0094 and 0141). A change only marks its key; the key's current state is sent.
 //!
 //! ```text
 //! change rows ------+
-//! comparison -------+-> one task per key: HEAD the replica, read the key, send or delete -> report -> consumer row
+//! comparison -------+-> one task per key: observe -> decide -> write -> report -> consumer row
 //! failures to retry +
 //! ```
 
 mod compare;
-mod crossing;
+mod decide;
 mod error;
 mod key;
-mod marker;
+mod observe;
+mod plan;
 mod report;
 mod resume;
 mod state;
@@ -24,17 +25,19 @@ use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::share::Share;
 use cairn_core::{BucketId, ObjectKey, VersionId};
 use cairn_metadata::query::{self, Pending};
-use cairn_s3_client::RemoteBucket;
+use cairn_s3_client::{ListQuery, ObjectRef, RemoteBucket};
 use cairn_state_machine::rows::change::{ChangeRow, Event};
 use cairn_state_machine::rows::consumer::{ConsumerRow, ReplicaUpload};
-use cairn_state_machine::rows::object::ObjectRow;
-use cairn_state_machine::rows::replication::Stamp;
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::target::TargetRow;
 use cairn_state_machine::{Rejection, Row, RowSource};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
-use self::key::{Cause, Repair};
-use self::marker::Marker;
+use self::decide::Trigger;
+use self::observe::Cause;
+use self::plan::Plan;
 use self::report::Reporter;
 use crate::Deps;
 use crate::error::{TargetError, WorkerError};
@@ -53,6 +56,9 @@ const AHEAD_KEYS_MAX: usize = 1024;
 /// How often the worker looks for a comparison or a retry to start.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How often it looks whether the daily comparison is due. If the dates of the log are wrong, no more comparisons than that start.
+const DAILY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
 struct Worker<'a> {
     deps: &'a Deps,
     target: &'a Target,
@@ -62,7 +68,7 @@ struct Worker<'a> {
     /// The position of the rules that the worker has started with.
     configured: VersionId,
     reporter: Reporter,
-    marker: Marker,
+    plan: Plan,
     window: Arc<Window>,
     /// As in the consumer's row.
     uploads: tokio::sync::Mutex<Vec<ReplicaUpload>>,
@@ -70,46 +76,42 @@ struct Worker<'a> {
     key_released: Notify,
 }
 
-/// Runs until it is dropped, or until the rules change.
+/// Runs until it is dropped, or until the rules change. It fails with [`WorkerError::Target`] if the target must not be used.
 pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Result<(), WorkerError> {
     let (id, view) = ((bucket, target.name.clone()), deps.client.read().await?);
     let Some(row) = ConsumerRow::get(&view, &id)? else { return Ok(()) };
     let pending = query::pending(&view, (bucket, &target.name, &row), row.cursor, 1)?;
     drop(view);
     let client = target.s3()?;
-    let name = client.url().bucket.as_deref();
-    let refusal = match (name, &pending) {
-        (None, _) => Some(format!(
+    let Some(name) = client.url().bucket.as_deref() else {
+        return Err(TargetError::invalid(format!(
             "the target's URL names no bucket; correct it with `cairn target add {} s3 URL --replace` and its credentials \
              (URL is that of the replica's bucket)",
             target.name
-        )),
-        (_, Pending::Revoked) => Some("the target no longer admits this bucket".to_owned()),
-        _ => None,
+        ))
+        .into());
     };
+    if pending == Pending::Revoked {
+        return Err(TargetError::invalid("the target no longer admits this bucket").into());
+    }
     let share = Share::of_account(row.account.0);
     let worker = Worker {
         deps,
         target,
         share,
-        remote: client.bucket(name.unwrap_or_default()),
+        remote: client.bucket(name),
         id,
         configured: row.configured,
         reporter: Reporter::new(row.cursor, row.error.map(|error| error.reason)),
-        marker: Marker::new(row.marker.unwrap_or_default().witnesses),
+        plan: Plan::default(),
         window: Window::new(FIXED_PLACES, Some(client.clone()), deps.window_pool.clone(), share),
         uploads: row.uploads.unwrap_or_default().into(),
         busy_keys: Mutex::default(),
         key_released: Notify::new(),
     };
-    if let Some(reason) = refusal {
-        worker.report(|progress| progress.error = Some(reason.clone())).await?;
-        return Err(TargetError::invalid(reason).into());
-    }
     let result = tokio::select! {
         biased;
         result = worker.report_periodically() => result,
-        result = worker.watch_marker() => result,
         result = worker.follow_changes(row.cursor) => result,
         result = worker.serve_requests() => result,
     };
@@ -117,6 +119,24 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
         Err(WorkerError::Rejected(Rejection::Conflict | Rejection::LeaseHeld)) => Ok(()),
         result => result,
     }
+}
+
+/// Whether a target is a Cairn bucket that replicates its first object below `prefix` itself.
+pub async fn is_replication_source(deps: &Deps, name: &str, prefix: &str) -> Result<bool, WorkerError> {
+    let view = deps.client.read_stale();
+    // A drill contacts no target.
+    let is_drill = RecoveryRow::is_drill(&view)?;
+    let Some(row) = TargetRow::get(&view, &name.to_owned())?.filter(|_| !is_drill) else { return Ok(false) };
+    drop(view);
+    let target = deps.targets.open(name, &row)?;
+    let client = target.s3()?;
+    let Some(remote) = client.url().bucket.as_deref().map(|bucket| client.bucket(bucket)) else { return Ok(false) };
+    let query = ListQuery { prefix, max_keys: Some(1), ..ListQuery::default() };
+    let Some(first) = remote.list(query).await.map_err(TargetError::unavailable)?.objects.pop() else {
+        return Ok(false);
+    };
+    let head = remote.head(ObjectRef::current(&first.key)).await.map_err(TargetError::unavailable)?;
+    Ok(state::is_replicated_by_target(&head))
 }
 
 /// The next unit of the feed, and the cursor after it.
@@ -175,31 +195,16 @@ impl Worker<'_> {
         let view = self.deps.client.read_stale();
         let mut pending = self.pending(&view, after, PAGE_CHANGES)?;
         if let Pending::Changes { changes, .. } = &mut pending {
-            for (position, mut change) in std::mem::take(changes) {
-                let newest = query::newest(&view, self.id.0, &change.key)?;
-                let is_received = newest.as_ref().is_some_and(ObjectRow::is_replica);
+            for (position, change) in std::mem::take(changes) {
                 let is_relevant = match change.event {
-                    // Without versioning, this cancels the key's earlier changes.
-                    Event::Delete if change.replica.is_some() => !is_received,
-                    // Any other received change needs a step only if it may resolve a failure.
-                    _ if change.replica.is_some() => {
-                        change.replica = None;
-                        let is_busy = self.busy_keys().contains(&change.key);
-                        is_received
-                            && (is_busy || self.is_listed_as_crossed(&change.key)?)
-                            && changes.iter().all(|(_, kept)| kept.key != change.key)
-                    }
-                    // A change beneath a replica must not take the place of an earlier one, which may have crossed that replica.
-                    _ if is_received && newest.as_ref().is_some_and(|row| row.revision() <= position) => false,
-                    // ACLs are not replicated, but a site that kept a raised stamp to itself would refuse the other's changes.
-                    Event::Acl => newest.is_some_and(|row| row.stamp().last_position() == position),
-                    // Removing a delete marker that hid nothing must not delete what another site has written since.
+                    // Before version 12, this marks a change that another site has sent. It must not return there.
+                    _ if change.replica.is_some() => false,
+                    // Removing a delete marker that hid nothing must not delete what the target has received since.
                     Event::Delete if change.subject.size.is_none() => change.current().is_some(),
-                    // A change beneath a marker must not take the place of the one that sends the marker.
+                    // Nor must a change of a version beneath a delete marker.
                     Event::Delete | Event::Tags | Event::TagsRemoved | Event::Retention | Event::LegalHold => {
-                        is_received
-                            || !newest
-                                .is_some_and(|row| row.object().is_none() && row.stamp().last_position() < position)
+                        query::newest(&view, self.id.0, &change.key)?
+                            .is_none_or(|row| row.object().is_some() || row.revision() >= position)
                     }
                     _ => true,
                 };
@@ -209,15 +214,21 @@ impl Worker<'_> {
         Ok(pending)
     }
 
-    /// Retries failures and runs comparisons, when the row or a rollback asks for them.
+    /// Retries failures and runs comparisons, when the row, a rollback or the time of the last comparison calls for them.
     async fn serve_requests(&self) -> Result<(), WorkerError> {
+        let mut next_daily_check = Instant::now();
         loop {
             let row = self.row(&self.deps.client.read_stale())?;
             if query::needs_comparison(&self.deps.client.read_stale(), self.id.0, &row)? {
-                Box::pin(self.replace_comparison()).await?;
+                let row = self.row(&self.deps.client.read().await?)?;
+                Box::pin(self.replace_obsolete_comparison(&row)).await?;
                 continue;
             }
             if row.retry.is_none() && row.running_comparison().is_none() {
+                if Instant::now() >= next_daily_check {
+                    next_daily_check = Instant::now() + DAILY_CHECK_INTERVAL;
+                    Box::pin(self.start_daily_comparison()).await?;
+                }
                 self.deps.client.idle().sleep(POLL_INTERVAL).await;
                 continue;
             }
@@ -225,9 +236,10 @@ impl Worker<'_> {
             let row = self.row(&self.deps.client.read().await?)?;
             if let Some(retry) = row.retry {
                 let failures = query::failures(&self.deps.client.read_stale(), self.id.0, &self.id.1)?;
-                let retries = failures
-                    .into_iter()
-                    .map(|failure| async move { self.replicate(&failure.key, Cause::Change(failure.stamp())).await });
+                let retries = failures.into_iter().map(|failure| async move {
+                    let cause = Cause { trigger: Trigger::Retry, position: failure.position, time: failure.time };
+                    self.replicate(&failure.key, cause).await
+                });
                 futures::future::try_join_all(retries).await?;
                 self.report(|progress| progress.retried = Some(retry)).await?;
             } else if let Some(pass) = row.running_comparison() {
@@ -268,14 +280,17 @@ impl Drop for KeyGuard<'_> {
 
 /// The cursor may pass a change that is left out, because a later one of its key remains in the feed.
 fn steps_of(changes: Vec<(VersionId, ChangeRow)>, next: VersionId) -> Vec<Step> {
-    let last: BTreeMap<_, _> = changes.iter().map(|(position, it)| ((&it.key, it.imported), position)).collect();
-    let own = changes.iter().filter(|(position, it)| last[&(&it.key, it.imported)] == position && it.replica.is_none());
+    let last: BTreeMap<_, _> = changes.iter().map(|(position, it)| ((&it.key, only_fills(it)), position)).collect();
+    let kept = changes.iter().filter(|(position, it)| last[&(&it.key, only_fills(it))] == position);
     let step = |&(position, ref change): &(VersionId, ChangeRow)| {
-        let stamp = Stamp::new(change.stamp_time.unwrap_or(change.time.displayed()), position);
-        // The target may be the source of the migration, and have the object already.
-        let cause =
-            if change.imported.is_some() { Cause::Comparison(stamp, Repair::Objects) } else { Cause::Change(stamp) };
-        Step::Key(change.key.clone(), cause, position)
+        let trigger = if only_fills(change) { Trigger::Fill } else { Trigger::Change };
+        Step::Key(change.key.clone(), Cause { trigger, position, time: change.time.displayed() }, position)
     };
-    own.map(step).chain([Step::Skip(next)]).collect()
+    kept.map(step).chain([Step::Skip(next)]).collect()
+}
+
+/// Whether the replica probably has the key's state already. The target of an import may be the source of the migration. An ACL is
+/// not replicated, but its change can make a rule select an existing object.
+fn only_fills(change: &ChangeRow) -> bool {
+    change.imported.is_some() || change.event == Event::Acl
 }

@@ -205,6 +205,10 @@ impl ReadThrough {
 }
 
 impl MigrationSource for ReadThrough {
+    fn is_replication_source<'a>(&'a self, target: &'a str, prefix: &'a str) -> RemoteResult<'a, bool> {
+        Box::pin(async move { cairn_events::is_replication_source(&self.deps, target, prefix).await.map_err(failed) })
+    }
+
     fn head<'a>(
         &'a self,
         bucket: BucketId,

@@ -87,7 +87,7 @@ pub enum ReplicationCommand {
         /// Only keys that begin with this
         #[arg(long, default_value = "", hide_default_value = true)]
         prefix: String,
-        /// Also replicate deletes. A comparison with repair then deletes the keys that only the replica has
+        /// Also replicate deletes. A verification then also reports the keys that only the replica has
         #[arg(long)]
         deletes: bool,
     },
@@ -112,6 +112,9 @@ pub enum ReplicationCommand {
     /// The comparison runs on the server, and continues if this command is interrupted. For keys that are known to be delivered, it
     /// compares only the sizes and ETags in the two listings. After a rollback, a failed key or a remaining difference it is always deep.
     ///
+    /// With --repair, it first waits for a comparison, lists what would be deleted or overwritten, and asks. The repair spares
+    /// objects that have been written at the replica since.
+    ///
     /// Exit code: 0 on success, 3 if differences remain after --wait, 1 on failure.
     #[command(
         after_help = "Examples:\n  cairn replication verify photos site-b --wait\n  cairn replication verify photos site-b --deep --repair"
@@ -128,6 +131,9 @@ pub enum ReplicationCommand {
         /// Show the progress, and then the differences
         #[arg(long)]
         wait: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -169,9 +175,15 @@ pub async fn replication(command: ReplicationCommand) -> anyhow::Result<ExitCode
         ReplicationCommand::Status { bucket, options } => {
             status::run(ListConsumersRequest { bucket, ..Default::default() }, Some(kind), options).await
         }
-        ReplicationCommand::Verify { rule: RuleArgs { bucket, target, connection }, deep, repair, wait } => {
-            let deep = deep.then_some(true);
-            status::verify(VerifyReplicaRequest { bucket, target, repair, deep }, wait, &connection).await
+        ReplicationCommand::Verify { rule: RuleArgs { bucket, target, connection }, deep, repair, wait, yes } => {
+            let client = connection.client()?;
+            let mut request =
+                VerifyReplicaRequest { bucket, target, repair: false, plan: None, deep: deep.then_some(true) };
+            if repair {
+                request.plan = Some(status::confirm_plan(&client, &request, yes, connection.json).await?);
+                request.repair = true;
+            }
+            status::verify(&client, &request, wait, connection.json).await
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use cairn_admin_api::api::consumer::{
-    Consumer, ConsumerKind, ConsumerPage, ListConsumersRequest, VerifyReplicaRequest,
+    Consumer, ConsumerKind, ConsumerPage, ListConsumersRequest, ReplicaDifferenceKind, VerifyReplicaRequest,
 };
 use cairn_admin_api::client::Client;
 use cairn_admin_api::endpoints;
@@ -94,22 +94,62 @@ fn render(consumers: &[Consumer]) -> String {
     text.into()
 }
 
-pub async fn verify(
-    request: VerifyReplicaRequest,
-    wait: bool,
-    connection: &ConnectionArgs,
-) -> anyhow::Result<ExitCode> {
-    let (client, mut progress) = (connection.client()?, Progress::new());
-    let mut current = client.call(endpoints::VERIFY_REPLICA, &request).await?;
-    let poll = ListConsumersRequest { bucket: Some(request.bucket), target: Some(request.target), after: None };
+/// Starts a comparison, and with `wait` follows it to its end.
+async fn compare(client: &Client, request: &VerifyReplicaRequest, wait: bool) -> anyhow::Result<Consumer> {
+    let mut progress = Progress::new();
+    let mut current = client.call(endpoints::VERIFY_REPLICA, request).await?;
+    let poll = ListConsumersRequest {
+        bucket: Some(request.bucket.clone()),
+        target: Some(request.target.clone()),
+        after: None,
+    };
     while let Some(running) = current.comparison.as_ref().filter(|it| wait && !it.finished) {
         let error = current.last_error.as_ref().map(|error| format!("; retrying after: {}", escape(error)));
         progress.message(&(consumer::comparison(running) + &error.unwrap_or_default()));
         tokio::time::sleep(POLL_INTERVAL).await;
         current =
-            list(&client, poll.clone(), None).await?.consumers.pop().context("the replication rule was removed")?;
+            list(client, poll.clone(), None).await?.consumers.pop().context("the replication rule was removed")?;
     }
-    drop(progress);
+    Ok(current)
+}
+
+/// Verifies the replica, and asks before a repair may delete or overwrite anything there. Returns the id of the plan.
+pub async fn confirm_plan(
+    client: &Client,
+    request: &VerifyReplicaRequest,
+    yes: bool,
+    json: bool,
+) -> anyhow::Result<String> {
+    let plan = compare(client, request, true).await?.comparison.filter(|it| it.is_plan());
+    let plan = plan.context("another comparison has replaced this one; repeat the command")?;
+    let at_risk = plan.different.saturating_sub(plan.missing);
+    if at_risk == 0 {
+        return Ok(plan.id);
+    }
+    let listed = plan.differences.iter().filter_map(|it| match it.kind {
+        ReplicaDifferenceKind::Missing => None,
+        ReplicaDifferenceKind::Extra => Some(format!("delete    {}", escape(&it.key))),
+        ReplicaDifferenceKind::Different => Some(format!("overwrite {}", escape(&it.key))),
+    });
+    let listed = Vec::from_iter(listed);
+    let unlisted = at_risk.saturating_sub(listed.len() as u64);
+    let mut text = Text::default();
+    text.line(consumer::plan(&plan));
+    text.list(listed);
+    text.list((unlisted > 0).then(|| format!("and {unlisted} more")));
+    text.line("The replica may have the only copy of these. Unless its bucket has versioning, they are lost for good.");
+    output::print_interim(json, &String::from(text));
+    output::confirm(yes, &format!("Repair the replica at {}?", request.target))?;
+    Ok(plan.id)
+}
+
+pub async fn verify(
+    client: &Client,
+    request: &VerifyReplicaRequest,
+    wait: bool,
+    json: bool,
+) -> anyhow::Result<ExitCode> {
+    let current = compare(client, request, wait).await?;
     let (comparison, mut text) =
         (current.comparison.as_ref().context("the comparison was cancelled")?, Text::default());
     if comparison.finished {
@@ -117,12 +157,15 @@ pub async fn verify(
         text.list(comparison.differences.iter().map(|it| format!("{:<9} {}", it.kind, escape(&it.key))));
         let unlisted = comparison.different.saturating_sub(comparison.differences.len() as u64);
         text.list((unlisted > 0).then(|| format!("and {unlisted} more")));
+        if comparison.repair && comparison.repaired < comparison.different {
+            text.line("the repair has left keys that failed, or that its plan did not cover; repeat the command");
+        }
         if comparison.by_listings {
             text.line("listings show sizes and ETags; --deep also compares the metadata, tags and lock of every key");
         }
     } else {
         text.line("the comparison is running; `cairn replication status` shows its progress");
     }
-    output::print(connection.json, &current, text.into())?;
+    output::print(json, &current, text.into())?;
     Ok(output::exit_code(!comparison.finished || comparison.repaired >= comparison.different))
 }

@@ -1,12 +1,10 @@
-//! Rollbacks and clones that leave no trace at the source, and that only the replica marker or a witness reveals.
+//! Rollbacks and clones that leave no trace at the source, and that only a comparison reveals.
 
 use std::path::Path;
 use std::process::Command;
 
-use serde_json::{Value, json};
-
-use super::{Bucket, Launch, Method, Minio, Proxy, Site};
-use crate::{CAIRN, eventually, long};
+use super::{Bucket, Launch, Proxy, Site};
+use crate::CAIRN;
 
 impl Site {
     fn start_in(home: tempfile::TempDir) -> Self {
@@ -21,31 +19,12 @@ impl Site {
         assert!(Command::new("cp").args(["-a", "--sparse=always"]).arg(from).arg(to).status().unwrap().success());
         self.home
     }
-
-    /// Waits for a comparison that no command has started.
-    async fn notice(&self, code: i32) -> Value {
-        eventually("the source notices", async || {
-            let (text, _) = self.server.cli_async(&["replication", "status", "--json"]).await;
-            (serde_json::from_str::<Value>(&text).unwrap()[0]["gaps"] != 0).then_some(())
-        })
-        .await;
-        self.catch_up(code).await
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rolled_back_replica_is_filled_again_while_writes_continue() {
-    roll_back_the_replica(true).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn witness_reveals_the_rollback_of_a_replica_without_markers() {
-    roll_back_the_replica(false).await;
-}
-
-async fn roll_back_the_replica(is_upgraded: bool) {
+async fn rolled_back_replica_receives_new_writes_and_is_repaired() {
     let site = Site::start(false).await;
-    let replica = Site::standalone(true, is_upgraded).await;
+    let replica = Site::standalone().await;
     let proxy = Proxy::start(replica.server.endpoint()).await;
     site.bucket.put("overwritten", "old", &[]).await;
     site.bucket.put("deleted", "old", &[]).await;
@@ -57,51 +36,21 @@ async fn roll_back_the_replica(is_upgraded: bool) {
     site.bucket.put("overwritten", "new", &[]).await;
     site.bucket.put("created", "new", &[]).await;
     site.bucket.delete("deleted").await;
-    assert_eq!(site.catch_up(0).await["gaps"], 0, "a restart is no rollback");
+    site.catch_up(0).await;
 
     let replica = Site::start_in(snapshot);
     proxy.redirect(replica.server.endpoint());
     site.bucket.put("later", "new", &[]).await;
-    assert_eq!(site.notice(3).await["comparison"]["differences"], json!([{"key": "deleted", "kind": "extra"}]));
-    let mut contents = replica.bucket.contents().await;
-    assert!(contents.remove("deleted").is_some());
-    assert_eq!(contents, site.bucket.contents().await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn idle_source_fills_a_recreated_minio_bucket() {
-    let Some(minio) = long().then(Minio::start).flatten() else { return };
-    let site = Site::start(false).await;
-    let replica = Bucket::open(&minio.endpoint(), minio.credentials(), "").create(false).await;
-    site.bucket.put("key", "text", &[]).await;
-    site.replicate_to("copy", &format!("{}/data", minio.endpoint()), &replica, "").await;
     site.catch_up(0).await;
-    let delete = replica.s3.request(Method::DELETE).headers([("x-minio-force-delete", "true".to_owned())]);
-    replica.s3.client().send(delete).await.unwrap();
-    let replica = replica.create(false).await;
-    site.notice(0).await;
-    assert_eq!(replica.contents().await, site.bucket.contents().await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn idle_source_fills_a_recreated_cairn_bucket() {
-    let site = Site::start(false).await;
-    let replica = Site::start(false).await;
-    site.bucket.put("key", "text", &[]).await;
-    let url = format!("{}/data", replica.server.endpoint().trim_end_matches('/'));
-    site.replicate_to("copy", &url, &replica.bucket, "").await;
-    site.catch_up(0).await;
-    replica.bucket.delete("key").await;
-    replica.bucket.s3.client().send(replica.bucket.s3.request(Method::DELETE)).await.unwrap();
-    let bucket = replica.bucket.create(false).await;
-    site.notice(0).await;
-    assert_eq!(bucket.contents().await, site.bucket.contents().await);
+    let differences = ["missing created", "extra deleted", "different overwritten"];
+    assert_eq!(site.verify(" --repair --yes", 0).await, differences);
+    assert_eq!(replica.bucket.contents().await, site.bucket.contents().await);
 }
 
 /// To the copy that did not write, this is the same as a rollback of all its drives.
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_by_another_copy_of_the_source_are_reported_and_kept() {
-    let site = Site::standalone(false, true).await;
+    let site = Site::standalone().await;
     let replica = Site::start(false).await;
     for key in ["deleted", "overwritten", "untouched"] {
         site.bucket.put(key, "old", &[]).await;
@@ -118,41 +67,22 @@ async fn changes_by_another_copy_of_the_source_are_reported_and_kept() {
     clone.catch_up(0).await;
 
     let site = Site::start_in(home);
-    assert_eq!(site.notice(3).await["comparison"]["different"], 3);
-    assert_eq!([site.bucket.status("deleted").await, site.bucket.status("untouched").await], ["FAILED", "COMPLETED"]);
-    site.bucket.delete("overwritten").await;
-    site.catch_up(3).await;
-    assert_eq!(replica.bucket.contents().await, clone.bucket.contents().await);
+    assert_eq!(site.verify("", 3).await, ["extra created", "missing deleted", "different overwritten"]);
+    let of_clone = clone.bucket.contents().await;
+    assert_eq!(replica.bucket.contents().await, of_clone);
     clone.server.kill();
-    site.verify(" --repair", 0).await;
+
+    // A new rule starts a comparison that sends.
+    site.cli("replication add data copy --prefix unused/", 0).await;
+    site.catch_up(3).await;
+    assert_eq!([site.bucket.status("overwritten").await, site.bucket.status("deleted").await], ["FAILED", "COMPLETED"]);
+    let mut kept = replica.bucket.contents().await;
+    assert!(kept.remove("deleted").is_some());
+    assert_eq!(kept, of_clone);
+
+    site.verify(" --repair --yes", 0).await;
     site.catch_up(0).await;
     assert_eq!(replica.bucket.contents().await, site.bucket.contents().await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn repair_that_a_rollback_brings_back_discards_nothing() {
-    let site = Site::standalone(false, true).await;
-    let replica = Site::start(false).await;
-    let proxy = Proxy::start(replica.server.endpoint()).await;
-    site.bucket.put("overwritten", "old", &[]).await;
-    site.replicate_to("copy", &format!("{}/data", proxy.endpoint), &replica.bucket, "").await;
-    site.catch_up(0).await;
-    // The repair cannot end while the replica is unreachable.
-    proxy.redirect("127.0.0.1:1");
-    site.cli("replication verify data copy --repair", 0).await;
-    let snapshot = tempfile::tempdir().unwrap();
-    let home = site.stop_and_copy(snapshot.path());
-    proxy.redirect(replica.server.endpoint());
-    let site = Site::start_in(home);
-    site.catch_up(0).await;
-    site.bucket.put("overwritten", "new", &[]).await;
-    site.bucket.put("created", "new", &[]).await;
-    site.catch_up(0).await;
-    let lost = site.bucket.contents().await;
-    site.server.kill();
-
-    Site::start_in(snapshot).notice(3).await;
-    assert_eq!(replica.bucket.contents().await, lost);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,25 +96,4 @@ async fn replica_is_not_up_to_date_while_its_checks_are_paused() {
     assert!(site.catch_up(3).await["last_error"].as_str().unwrap().contains("cairn jobs resume replication"));
     site.cli("jobs resume replication", 0).await;
     site.catch_up(0).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn refused_marker_is_reported_and_stops_no_object() {
-    let site = Site::start(false).await;
-    let replica = Site::start(false).await;
-    let user = serde_json::from_value(replica.cli("user add sender --policy AmazonS3FullAccess", 0).await).unwrap();
-    let deny = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:ReplicateObject", "Resource": "arn:aws:s3:::data/cairn-*"});
-    let policy = json!({"Version": "2012-10-17", "Statement": [deny]}).to_string();
-    site.bucket.put("key", "text", &[]).await;
-    let url = format!("{}/data", replica.server.endpoint().trim_end_matches('/'));
-    site.replicate_to("copy", &url, &Bucket::open(replica.server.endpoint(), user, ""), "").await;
-    site.catch_up(0).await;
-    replica.server.s3().request("PUT", "/data", "policy=", &[], policy.into()).await.ok();
-    site.bucket.put("meanwhile", "text", &[]).await;
-    assert!(site.catch_up(3).await["last_error"].as_str().unwrap().contains("would go unnoticed"));
-    assert_eq!(replica.bucket.contents().await, site.bucket.contents().await);
-
-    replica.server.s3().request("DELETE", "/data", "policy=", &[], "".into()).await.ok();
-    site.bucket.put("later", "text", &[]).await;
-    assert_eq!(site.catch_up(0).await["gaps"], 0);
 }

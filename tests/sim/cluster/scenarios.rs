@@ -14,7 +14,6 @@ use cairn_journal::files::faulty::{FaultPlan, SilentFault};
 use tokio::time::{Instant, sleep};
 
 use super::machine::{DRIVE, Machine, ip};
-use super::model::remote::replication_setup;
 use super::model::wire::Call;
 use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, run, run_on};
 
@@ -90,49 +89,6 @@ pub fn retry_through_wrong_clock() {
             let rename = MixRequest { method, path, query, headers: &headers, body: Bytes::new(), key: None };
             let (status, _, body) = machine.wait_until_running().await.s3.request(rename).await;
             assert_eq!(status, 200, "after a jump of {jump} ms: {body:?}");
-        }
-    };
-    run_scenario(5, scenario);
-}
-
-/// Replication deletes a replica despite its newer stamp, while the clock of one node after the other is ahead. The delete marker
-/// must not keep the next object with that key from being replicated.
-pub fn replica_is_overridden_with_wrong_clock() {
-    let scenario = async |world: &World| {
-        world.form().await;
-        let running = world.machines[0].wait_until_running().await;
-        let s3 = &running.s3;
-        for call in replication_setup(BUCKET) {
-            while call.send(s3).await.0 != 200 {
-                sleep(POLL_INTERVAL).await;
-            }
-        }
-        for machine in &world.machines {
-            sleep(Duration::from_secs(10)).await;
-            machine.clock.jump(600_000);
-            let path = &format!("/{BUCKET}-replica/{}", machine.number);
-            let until_status = async |wanted| {
-                while s3.send("HEAD", path, "", Bytes::new()).await.0 != wanted {
-                    sleep(POLL_INTERVAL).await;
-                }
-            };
-            let stamp = format!("{}-{:020}", running.log.applied_time().0 + 20_000, 0);
-            let headers = [("x-cairn-replica", stamp.as_str())];
-            let put = MixRequest { method: "PUT", path, query: "", headers: &headers, body: Bytes::new(), key: None };
-            assert_eq!(s3.request(put).await.0, 200);
-            let repair = format!(r#"{{"bucket": "{BUCKET}", "target": "{BUCKET}-replica", "repair": true}}"#);
-            assert_eq!(s3.send("POST", "/.cairn/v1/consumers/verify", "", repair.into()).await.0, 202);
-            let reported = async {
-                let consumers = async || s3.send("GET", "/.cairn/v1/consumers", "", Bytes::new()).await.1;
-                while !String::from_utf8_lossy(&consumers().await).contains("dated ahead") {
-                    sleep(POLL_INTERVAL).await;
-                }
-            };
-            world.within(SERVE_TIMEOUT, "the status says why the key waits", reported).await;
-            world.within(REPAIR_TIMEOUT, "the extra key is deleted", until_status(404)).await;
-            assert_eq!(s3.send("PUT", &format!("/{BUCKET}/{}", machine.number), "", Bytes::new()).await.0, 200);
-            world.within(SERVE_TIMEOUT, "the new object is replicated", until_status(200)).await;
-            machine.clock.jump(-600_000);
         }
     };
     run_scenario(5, scenario);

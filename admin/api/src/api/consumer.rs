@@ -95,9 +95,12 @@ impl Consumer {
 /// A comparison of a bucket's listing with that of its replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Comparison {
+    /// Identifies it as the `plan` of a repair.
+    #[serde(default)]
+    pub id: String,
     /// When it was started, in milliseconds since the Unix epoch.
     pub started_ms: u64,
-    /// Whether an administrator requested it. The others leave the keys that only the replica has on purpose.
+    /// Whether an administrator requested it, or it is the daily one. The others leave the keys that only the replica has on purpose.
     pub requested: bool,
     /// Whether the metadata was once recovered or rolled back, so that the replica may have the only copy of what differs.
     #[serde(default)]
@@ -113,10 +116,23 @@ pub struct Comparison {
     pub compared: u64,
     /// The keys that differed.
     pub different: u64,
+    /// Those of them that only the bucket has.
+    #[serde(default)]
+    pub missing: u64,
+    /// Those of them that only the replica has.
+    #[serde(default)]
+    pub extra: u64,
     /// The differences that it has repaired.
     pub repaired: u64,
-    /// The first of the keys that differed.
+    /// Up to 100 of the keys that differed. Those that the replica has are preferred to missing ones.
     pub differences: Vec<ReplicaDifference>,
+}
+
+impl Comparison {
+    /// Whether a repair can name it as its plan.
+    pub fn is_plan(&self) -> bool {
+        self.finished && !self.repair
+    }
 }
 
 /// A key that differs between a bucket and its replica.
@@ -163,6 +179,10 @@ pub struct VerifyReplicaRequest {
     /// Whether to repair the differences, instead of only reporting them.
     #[serde(default)]
     pub repair: bool,
+    /// Required with `repair`: the `id` of the last comparison, which must have finished and repaired nothing. The repair
+    /// overwrites and deletes only objects that this comparison has found, and that have not changed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
     /// Whether to request every key, which also finds metadata, tags and locks that others have changed at the replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deep: Option<bool>,

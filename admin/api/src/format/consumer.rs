@@ -43,6 +43,17 @@ pub fn comparison(Comparison { by_listings, repair, compared, different, repaire
     format!("{} compared, {}{repaired} ({kind})", counted(compared, "key"), counted(different, "difference"))
 }
 
+/// What a repair would do with the differences that a verification has found.
+pub fn plan(Comparison { different, missing, extra, .. }: &Comparison) -> String {
+    let overwritten = different.saturating_sub(missing + extra);
+    format!(
+        "A repair deletes {} that only the replica has, overwrites {}, and sends {}.",
+        counted(*extra, "object"),
+        counted(overwritten, "different object"),
+        counted(*missing, "missing object")
+    )
+}
+
 /// What needs the attention of an operator.
 pub fn problems(consumer: &Consumer) -> Vec<String> {
     let command = format!("cairn target failures {} {}", consumer.target, consumer.bucket);
@@ -50,7 +61,7 @@ pub fn problems(consumer: &Consumer) -> Vec<String> {
     let gap = consumer.has_gap.then(|| match consumer.kind {
         ConsumerKind::Notification => format!("events were lost; acknowledge the gap with `{command} --clear`"),
         ConsumerKind::Replication if after_rollback => {
-            "a site was rolled back or cloned, dates were corrected, or changes have expired; a comparison follows, once any \
+            "a site was rolled back, dates were corrected, or changes have expired; a comparison follows, once any \
              recovery is finished"
                 .to_owned()
         }
@@ -60,13 +71,10 @@ pub fn problems(consumer: &Consumer) -> Vec<String> {
     let failures = (failures > 0).then(|| format!("{} could not be sent; see `{command}`", counted(failures, "key")));
     let differences = (consumer.differences() > 0).then(|| {
         let command = format!("cairn replication verify {} {}", consumer.bucket, consumer.target);
-        let caution = if after_rollback {
-            ". A site was rolled back or cloned, so first copy back what only the replica has"
-        } else {
-            ""
-        };
+        let caution = if after_rollback { "A site was rolled back, so first" } else { "First" };
         format!(
-            "the last verification left {}; repeat `{command}`, with --repair to remove them{caution}",
+            "the last verification left {}; `{command} --wait` lists them. {caution} copy back what only the replica has, \
+             and then add --repair",
             counted(consumer.differences(), "difference")
         )
     });

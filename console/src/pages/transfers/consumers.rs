@@ -76,6 +76,7 @@ fn forms(cx: &Context<'_>, it: &Consumer) -> Markup {
     let form = |route, label, command| Form::new(url!(route, bucket = it.bucket, target = it.target), label, command);
     let failures = |flag| Command::new("cairn target failures").arg(&it.target).arg(&it.bucket).words(flag);
     let verify = Command::new("cairn replication verify").arg(&it.bucket).arg(&it.target);
+    let repair = Command::new("cairn replication verify").arg(&it.bucket).arg(&it.target).words("--repair");
     let verify = verify.when("deep", "true", |it| it.words("--deep"));
     let (is_replication, has_failures) = (it.kind == ConsumerKind::Replication, it.failures + it.failures_unlisted > 0);
     html! {
@@ -88,11 +89,15 @@ fn forms(cx: &Context<'_>, it: &Consumer) -> Markup {
             }))
         }
         @if is_replication && cx.may("cairn:VerifyReplica") {
-            (form("consumer-verify", "Compare with the replica", verify.when("repair", "true", |it| it.words("--repair")))
-                .fields(html! {
-                    (Field::checkbox("deep", "Deep: also compare the metadata, tags and lock of every key", false))
-                    (Field::checkbox("repair", "Repair the differences", false))
+            (form("consumer-verify", "Compare with the replica", verify).fields(html! {
+                (Field::checkbox("deep", "Deep: also compare the metadata, tags and lock of every key", false))
+            }))
+            @if let Some(plan) = it.comparison.as_ref().filter(|it| it.is_plan() && it.different > 0) {
+                @let action = url!("consumer-verify", bucket = it.bucket, target = it.target, plan = plan.id);
+                (Form::new(action, "Repair these differences", repair).dangerous().fields(html! {
+                    p { (consumer::plan(plan)) " The replica may have the only copy of what is deleted or overwritten." }
                 }))
+            }
         }
     }
 }
@@ -109,8 +114,9 @@ pub async fn retry(cx: &Context<'_>) -> Result<Reply> {
 
 pub async fn verify(cx: &Context<'_>) -> Result<Reply> {
     let ConsumerRequest { bucket, target } = request(cx)?;
-    let request =
-        VerifyReplicaRequest { bucket, target, repair: cx.flag("repair"), deep: cx.flag("deep").then_some(true) };
+    let plan = cx.optional("plan").map(str::to_owned);
+    let repair = plan.is_some();
+    let request = VerifyReplicaRequest { bucket, target, repair, plan, deep: cx.flag("deep").then_some(true) };
     cx.admin(endpoints::VERIFY_REPLICA, &request).await?;
-    Ok(Reply::done("The comparison has started."))
+    Ok(Reply::done(if repair { "The repair has started." } else { "The comparison has started." }))
 }

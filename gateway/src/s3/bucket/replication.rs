@@ -1,9 +1,15 @@
 //! The replication configuration of a bucket. The events daemon executes the rules (ADR 0094).
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_state_machine::Row as _;
+use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
+use cairn_state_machine::rows::consumer::{CONSUMERS_MAX, ConsumerRow};
 use cairn_state_machine::rows::lifecycle::FilterForm;
 use cairn_state_machine::rows::replication::{REPLICATION_RULES_MAX, Replication, ReplicationRule};
-use cairn_state_machine::rows::target::validate_target_name;
+use cairn_state_machine::rows::target::{TargetRow, validate_target_name};
 use s3s::dto::{
     DeleteMarkerReplication, Destination, ExistingObjectReplication, GetBucketReplicationOutput,
     LifecycleRuleAndOperator, LifecycleRuleFilter, ReplicaModifications, ReplicationConfiguration,
@@ -15,7 +21,11 @@ use s3s::{S3Result, s3_error};
 use super::lifecycle;
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
+use crate::context::Context;
 use crate::protocol::error::GatewayError;
+
+/// A target that is down must not prevent a new rule.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn get(decision: &Decision) -> Result<GetBucketReplicationOutput, GatewayError> {
     let Some(BucketConfig::Replication(Replication { role, rules })) = decision.config(ConfigKind::Replication)? else {
@@ -26,7 +36,11 @@ pub fn get(decision: &Decision) -> Result<GetBucketReplicationOutput, GatewayErr
     Ok(GetBucketReplicationOutput { replication_configuration: Some(configuration) })
 }
 
-pub async fn put(mut authorized: AuthorizedWrite, sent: ReplicationConfiguration) -> Result<(), GatewayError> {
+pub async fn put(
+    context: &Context,
+    mut authorized: AuthorizedWrite,
+    sent: ReplicationConfiguration,
+) -> Result<(), GatewayError> {
     if sent.rules.is_empty() || sent.rules.len() > REPLICATION_RULES_MAX {
         return Err(s3_error!(MalformedXML).into());
     }
@@ -35,7 +49,47 @@ pub async fn put(mut authorized: AuthorizedWrite, sent: ReplicationConfiguration
     if sent.role.len() + rules.iter().map(ReplicationRule::weight).sum::<usize>() > CONFIG_BYTES_MAX - 128 {
         return Err(s3_error!(InvalidRequest, "The replication configuration exceeds 64 KiB.").into());
     }
+    let targets = new_targets(authorized.peek().await?, &rules)?;
+    refuse_sources(context, targets).await?;
     authorized.put_config(BucketConfig::Replication(Replication { role: sent.role, rules })).await
+}
+
+/// The targets that admit the bucket and do not receive it yet, each with the prefix of one of its rules.
+fn new_targets<'r>(decision: &Decision, rules: &'r [ReplicationRule]) -> Result<Vec<(&'r str, &'r str)>, GatewayError> {
+    let (view, id) = (decision.view(), decision.bucket());
+    let Some(bucket) = BucketRow::get(view, &id)? else { return Ok(Vec::new()) };
+    let enabled = rules.iter().filter(|rule| rule.enabled);
+    let named: BTreeMap<_, _> = enabled.map(|rule| (&rule.target, rule.filter.prefix())).collect();
+    let mut targets = Vec::new();
+    for (name, prefix) in named.into_iter().take(CONSUMERS_MAX) {
+        if TargetRow::get(view, name)?.is_some_and(|target| target.admits_bucket(&bucket))
+            && ConsumerRow::get(view, &(id, name.clone()))?.is_none()
+        {
+            targets.push((name.as_str(), prefix));
+        }
+    }
+    Ok(targets)
+}
+
+/// Refuses a target that is known to be replicated itself. If that shows only later, the worker stops (ADR 0141).
+async fn refuse_sources(context: &Context, targets: Vec<(&str, &str)>) -> Result<(), GatewayError> {
+    let Some(remote) = context.sources.0.get() else { return Ok(()) };
+    let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;
+    for (name, prefix) in targets {
+        match tokio::time::timeout_at(deadline, remote.is_replication_source(name, prefix)).await {
+            Ok(Ok(false)) => {}
+            Ok(Ok(true)) => {
+                return Err(s3_error!(
+                    InvalidRequest,
+                    "The bucket of the target {name} has a replication rule of its own. Replication is one-way, and a \
+                     replica cannot be a source: remove that rule first."
+                )
+                .into());
+            }
+            unknown => tracing::debug!(target = name, ?unknown, "cannot tell whether a new replica is a source"),
+        }
+    }
+    Ok(())
 }
 
 fn parse_status(status: &str) -> S3Result<bool> {

@@ -1,4 +1,4 @@
-//! Writes that another Cairn sends as replicas, and the replication status of an object (ADR 0094).
+//! The stamps that a source of release 0.2.0 sends, and the replication status of an object (ADR 0141).
 
 use cairn_metadata::query::{self, ReplicationStatus};
 use cairn_objects::ObjectVersion;
@@ -15,6 +15,8 @@ use crate::http::headers::text;
 use crate::protocol::error::GatewayError;
 
 /// The stamp of a replica write or delete; `None` for an ordinary one. Authentication has checked that it is signed.
+///
+/// Until the upgrade is finalized, a node of release 0.2.0 may receive the next replica of the key, and compare it with this stamp.
 pub fn stamp(headers: &HeaderMap, context: &Context) -> Result<Option<Stamp>, GatewayError> {
     let Some(sent) = text(headers, Stamp::HEADER) else { return Ok(None) };
     let invalid = |name| s3_error!(InvalidArgument, "The header {name} is malformed, or its time is in the future.");
@@ -28,10 +30,7 @@ pub fn stamp(headers: &HeaderMap, context: &Context) -> Result<Option<Stamp>, Ga
 
 /// The value of `x-amz-replication-status`.
 pub fn status(found: &ObjectVersion) -> Result<Option<&'static str>, RowError> {
-    let ObjectVersion { view, bucket, key, version, is_replica, .. } = found;
-    if *is_replica {
-        return Ok(Some("REPLICA"));
-    }
+    let ObjectVersion { view, bucket, key, version, .. } = found;
     // Every read comes here, so the version's row is read again only in a bucket with consumers.
     if found.at().is_some() || HistoryRow::get(view, bucket)?.is_none_or(|history| history.consumed.is_none()) {
         return Ok(None);
@@ -41,6 +40,5 @@ pub fn status(found: &ObjectVersion) -> Result<Option<&'static str>, RowError> {
         ReplicationStatus::Completed => "COMPLETED",
         ReplicationStatus::Pending => "PENDING",
         ReplicationStatus::Failed => "FAILED",
-        ReplicationStatus::Replica => "REPLICA",
     }))
 }

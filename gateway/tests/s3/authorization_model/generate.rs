@@ -25,7 +25,7 @@ pub const OTHERS: &str = "GetObject HeadObject GetObjectAttributes GetObjectTagg
     GetObjectLegalHold PostObject CopyObject RenameObject DeleteObjects Commit CreateMultipartUpload UploadPart UploadPartCopy
     ListParts CompleteMultipartUpload AbortMultipartUpload HeadBucket ListObjects ListObjectsV2 ListObjectVersions
     ListMultipartUploads GetChanges GetBucketAcl Configuration AssumeRole GetSessionToken AssumeRoleWithWebIdentity
-    AdminCluster AdminIdentity AdminHistory GetReplicaMarker PutReplicaMarker";
+    AdminCluster AdminIdentity AdminHistory";
 
 const ACTIONS: &str =
     "* s3:* s3:* cairn:* iam:* sts:* s3:Get* s3:Put* s3:List* s3:Delete* s3:*Object s3:*Version* s3:*Tagging
@@ -239,7 +239,6 @@ impl Generator {
         }
         match operation {
             "AssumeRoleWithWebIdentity" => return Some(self.login(world, request)),
-            "GetReplicaMarker" | "PutReplicaMarker" => {}
             "AdminCluster" => return self.cluster_request(request),
             "AdminHistory" => return self.history_request(request),
             "AdminIdentity" => return self.admin_identity_request(world, request),

@@ -384,7 +384,6 @@ impl World {
                 also(true, &action) | (also(true, "s3:HeadBucket") & !listing.denied)
             }
             "GetObjectAttributes" => all([&action, "s3:GetObject"], |it| self.permits_existing(&need(it, place))),
-            "GetReplicaMarker" | "PutReplicaMarker" => also(true, &action),
             "GetChanges" => also(true, &action) & also(true, "s3:ListBucket"),
             _ if place.key.is_none() => also(true, &action) & also(place.past, "cairn:ReadHistory"),
             _ if writes || request.upload.is_some() || *operation == "DeleteObject" => also(true, &action),
@@ -547,7 +546,6 @@ pub fn action(request: &Request) -> String {
         }
         "UploadPart" | "UploadPartCopy" => "PutObject",
         "DeleteObjects" => "DeleteObject",
-        "GetReplicaMarker" | "PutReplicaMarker" => "ReplicateObject",
         "ListParts" => "ListMultipartUploadParts",
         "HeadBucket" | "ListObjects" | "ListObjectsV2" => "ListBucket",
         "ListObjectVersions" => "ListBucketVersions",

@@ -16,7 +16,6 @@ use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::history::{PastRow, bucket_prefix};
 use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityKind, ManagedPolicy, PolicyVersion, Role};
-use cairn_state_machine::rows::job::{JobRow, JobState};
 use cairn_state_machine::rows::upload::{PartRow, UploadRetirementRow};
 use cairn_state_machine::{Operation, Outcome, Row as _, RowSource as _, Table};
 use futures::{StreamExt as _, stream};
@@ -297,18 +296,8 @@ impl Run {
         }
     }
 
-    /// The keys of the replica markers that a running rewind removes when it ends, which can be at any time.
-    fn markers_under_rewind(&self) -> Vec<Vec<u8>> {
-        let view = self.server.metadata.read_stale();
-        let buckets = BUCKETS.into_iter().map(|name| self.server.id_of(name));
-        buckets
-            .filter(|bucket| JobRow::get(&view, bucket).unwrap().is_some_and(|job| job.state == JobState::Running))
-            .map(|bucket| BucketConfigRow::key(&(bucket, ConfigKind::ReplicaMarkers)).to_vec())
-            .collect()
-    }
-
     /// The rows that a denied request must not change.
-    fn rows(&self, except: &[Vec<u8>]) -> Vec<(Vec<u8>, Bytes)> {
+    fn rows(&self) -> Vec<(Vec<u8>, Bytes)> {
         use Table::{Bucket, BucketConfig, Entity, Link, Object, OlderVersion, Part, Upload};
         let (view, mut rows) = (self.server.metadata.read_stale(), Vec::new());
         for table in [Bucket, BucketConfig, Object, OlderVersion, Upload, Part, Entity, Link].map(|table| table as u8) {
@@ -322,7 +311,6 @@ impl Run {
         let is_aborted =
             |key: &[u8]| UploadRetirementRow::get(&view, &PartRow::parse_key(key).unwrap().0).unwrap().is_some();
         rows.retain(|(key, _)| key[0] != Part as u8 || !is_aborted(key));
-        rows.retain(|(key, _)| !except.contains(key));
         rows
     }
 
@@ -443,8 +431,7 @@ impl Run {
     /// Sends one request while nothing else happens, and checks its outcome and its effect.
     pub async fn step(&mut self, request: &Request, findings: &mut Findings) -> TestResponse {
         let before = self.world.clone();
-        let markers = self.markers_under_rewind();
-        let rows = self.rows(&markers);
+        let rows = self.rows();
         self.source.requested.lock().unwrap().clear();
         let response = self.send(request, async {}).await;
         self.check(std::slice::from_ref(&before), request, &response, findings);
@@ -452,7 +439,7 @@ impl Run {
         served.iter().for_each(|(part, _)| self.world.apply(part));
         // An object may have to be imported before its tags deny the request.
         let may_change_rows = !served.is_empty() || !self.source.requested.lock().unwrap().is_empty();
-        if !self.is_in_state(&self.world) || (!may_change_rows && rows != self.rows(&markers)) {
+        if !self.is_in_state(&self.world) || (!may_change_rows && rows != self.rows()) {
             let place = &request.place;
             let [expected, found] = [&self.world.buckets[place.bucket].stored, &self.observe(place.bucket).0]
                 .map(|stored| format!("{:?}", place.find(&stored.objects)));

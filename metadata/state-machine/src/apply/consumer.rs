@@ -15,6 +15,7 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{bucket, clock, history, session, target};
 use crate::arithmetic::{Arithmetic, total};
+use crate::batch::RELEASE_0_3_VERSION;
 use crate::operation::{ComparisonStep, ConsumerChange, ConsumerProgress, PROGRESS_KEYS_MAX};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -22,7 +23,7 @@ use crate::rows::change::ChangeRow;
 use crate::rows::config::{BucketConfig, ConfigKind};
 use crate::rows::consumer::{
     BUCKET_FAILURES_MAX, CONSUMERS_MAX, Comparison, ComparisonCause, ConsumerError, ConsumerRow, DIFFERENCES_BYTES_MAX,
-    DIFFERENCES_MAX, DifferenceKind, FAILURES_MAX, FailureRow, REASON_BYTES_MAX, ReplicaUpload, Rules,
+    DIFFERENCES_MAX, Difference, DifferenceKind, FAILURES_MAX, FailureRow, REASON_BYTES_MAX, ReplicaUpload, Rules,
 };
 use crate::rows::history::{HistoryRow, bucket_prefix};
 use crate::rows::quarantine::QuarantineRow;
@@ -178,7 +179,10 @@ pub(crate) fn change(
         ConsumerChange::RetryFailures => {
             row.retry = Some(context.version());
             if row.unlisted_failures > 0 {
-                require_repair(&mut row, context, ComparisonCause::Verify, None);
+                // A verification that repairs may discard what others wrote. From version 12, only a confirmed plan starts one.
+                let is_gap = context.machine_version >= RELEASE_0_3_VERSION;
+                let cause = if is_gap { ComparisonCause::Gap } else { ComparisonCause::Verify };
+                require_repair(&mut row, context, cause, None);
             }
         }
         ConsumerChange::Compare { .. } | ConsumerChange::CompareListings { .. }
@@ -190,8 +194,8 @@ pub(crate) fn change(
             start_comparison(&mut row, context, ComparisonCause::Verify, *repair, None)
         }
         ConsumerChange::CompareListings { repair } => {
-            // The error may be that the target refuses the check for a rollback.
-            let trust = trust(rows, (id, &row), row.cursor)?.filter(|_| row.error.is_none());
+            // A target that has failed may have lost what it had received.
+            let trust = trust(rows, context, (id, &row), row.cursor)?.filter(|_| row.error.is_none());
             start_comparison(&mut row, context, ComparisonCause::Verify, *repair, trust);
         }
         ConsumerChange::Claim => row.worker = context.session,
@@ -266,7 +270,7 @@ fn advance(
         record_step(rows, context, (id, row), step)?;
     }
     if progress.gap {
-        let trust = trust(rows, (id, row), progress.from)?;
+        let trust = trust(rows, context, (id, row), progress.from)?;
         record_gap(row, context, trust);
     }
     Ok(())
@@ -315,7 +319,7 @@ fn record_failures(
             }
             row.failures.increase(1)?;
         }
-        let stamp_time = (failure.time > context.time).then_some(failure.time);
+        let stamp_time = (context.has_stamps() && failure.time > context.time).then_some(failure.time);
         rows.put(
             &at,
             FailureRow { time: context.time, stamp_time, reason: truncate(&failure.reason), ..failure.clone() },
@@ -352,16 +356,18 @@ struct Trust {
 }
 
 /// Listings show no metadata, tags or locks. They suffice only if a deep pass has left the replica equal, every later change up to
-/// `delivered_through` has arrived, and neither site has been rolled back or replaced since (invariant 27).
+/// `delivered_through` has arrived, and neither site is known to have been rolled back or replaced since (invariant 27).
 fn trust(
     rows: &mut Transaction<'_>,
+    context: &Context<'_>,
     (id, row): (&Id, &ConsumerRow),
     delivered_through: VersionId,
 ) -> Result<Option<Trust>, Stop> {
     let last = row.comparison.as_ref().filter(|pass| pass.finished.is_some() || pass.delivered_through.is_some());
     let Some(baseline) = last.and_then(|pass| pass.baseline) else { return Ok(None) };
     let reveals_rollback = |marker: &ReplicaMarker| marker.current.is_some() || !marker.witnesses.is_empty();
-    let is_valid = row.marker.as_ref().is_some_and(reveals_rollback)
+    let is_valid = (context.machine_version >= RELEASE_0_3_VERSION
+        || row.marker.as_ref().is_some_and(reveals_rollback))
         && row.mismatch().is_none()
         && rows.get::<QuarantineRow>(&())?.is_none_or(|it| it.rollback_before <= baseline)
         && rows.require::<TargetRow>(&id.1)?.changed <= baseline
@@ -395,6 +401,11 @@ fn require_repair(row: &mut ConsumerRow, context: &Context<'_>, cause: Compariso
     }
 }
 
+fn has_room(listed: &[Difference], next: &Difference) -> bool {
+    let bytes = listed.iter().chain([next]).map(|difference| difference.key.len()).sum::<usize>();
+    listed.len() < DIFFERENCES_MAX && bytes <= DIFFERENCES_BYTES_MAX
+}
+
 fn record_step(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -407,7 +418,6 @@ fn record_step(
     let Some(pass) = row.comparison.as_mut().filter(|it| it.id == step.id && it.finished.is_none()) else {
         return Ok(());
     };
-    let mut bytes = pass.differences.iter().map(|difference| difference.key.len()).sum::<usize>();
     for difference in &step.differences {
         match difference.kind {
             DifferenceKind::Missing => pass.missing.accumulate(1),
@@ -417,10 +427,14 @@ fn record_step(
         pass.repaired.accumulate(u64::from(difference.repaired));
         // Every pass finds an extra key again, but the other differences may not show in a listing.
         pass.baseline = pass.baseline.filter(|_| difference.repaired || difference.kind == DifferenceKind::Extra);
-        let has_room =
-            pass.differences.len() < DIFFERENCES_MAX && bytes + difference.key.len() <= DIFFERENCES_BYTES_MAX;
-        if has_room && (!difference.repaired || pass.cause == ComparisonCause::Verify) {
-            bytes += difference.key.len();
+        // The list is also the plan of a repair, so the keys that it would overwrite or delete take the place of missing ones.
+        if context.machine_version >= RELEASE_0_3_VERSION
+            && difference.kind != DifferenceKind::Missing
+            && !has_room(&pass.differences, difference)
+        {
+            pass.differences.retain(|listed| listed.kind != DifferenceKind::Missing);
+        }
+        if has_room(&pass.differences, difference) && (!difference.repaired || pass.cause == ComparisonCause::Verify) {
             pass.differences.push(difference.clone());
         }
     }
@@ -431,7 +445,7 @@ fn record_step(
         None if pass.repeat => {
             // This pass has repaired everything that changed before its start.
             pass.finished = Some(context.time);
-            let trust = trust(rows, (id, row), step.id)?;
+            let trust = trust(rows, context, (id, row), step.id)?;
             start_comparison(row, context, ComparisonCause::Gap, true, trust);
         }
         None => {

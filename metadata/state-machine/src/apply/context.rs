@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::{BucketId, LogIndex, SessionId, StripeId, StripeShape, VersionId, WallTime};
 
 use crate::apply::transaction::{Stop, malformed};
-use crate::batch::{Batch, Proposal};
+use crate::batch::{Batch, Proposal, RELEASE_0_3_VERSION};
 use crate::operation::{Import, Operation};
 use crate::outcome::Rejection;
 use crate::rows::bucket::bucket_id_at;
@@ -68,6 +68,11 @@ impl<'a> Context<'a> {
             rejected_manifests: BTreeSet::new(),
             stripes_valid: None,
         }
+    }
+
+    /// Whether the entry writes and compares the stamps of two-way replication, which end with version 12 (ADR 0141).
+    pub(crate) fn has_stamps(&self) -> bool {
+        self.machine_version < RELEASE_0_3_VERSION
     }
 
     fn ordinal(&self) -> u16 {

@@ -16,7 +16,7 @@ use crate::rows::identity::EntityId;
 use crate::rows::notification::NotificationRule;
 use crate::rows::object::ObjectRow;
 use crate::rows::replica_marker::{Mismatch, ReplicaMarker};
-use crate::rows::replication::{ReplicationRule, Stamp};
+use crate::rows::replication::ReplicationRule;
 
 /// The most targets of one bucket. One operation reads and writes all their rows.
 pub const CONSUMERS_MAX: usize = 8;
@@ -88,7 +88,7 @@ pub enum ComparisonCause {
     Configured,
     #[n(1)]
     Gap,
-    /// An administrator asked for it.
+    /// An administrator asked for it, or it is the daily one.
     #[n(2)]
     Verify,
 }
@@ -202,6 +202,7 @@ pub struct ConsumerRow {
     /// The running or last comparison. A notification consumer has none.
     #[n(16)]
     pub comparison: Option<Comparison>,
+    /// Only workers of release 0.2.0 maintain it.
     #[n(17)]
     pub marker: Option<ReplicaMarker>,
     /// The only session that may report progress; it may have ended. `None` stands for the holder of the events lease.
@@ -231,14 +232,12 @@ impl ConsumerRow {
     }
 
     /// The rule by which the state of a key is sent, given its newest version: the matching one with the highest priority.
-    /// There is none for a replica, nor for a deleted key or an existing object if that rule excludes them.
+    /// There is none for a deleted key or an existing object if that rule excludes them.
     pub fn replication_rule(&self, key: &str, newest: Option<&ObjectRow>) -> Option<&ReplicationRule> {
         let Rules::Replication(rules) = &self.rules else { return None };
         let object = newest.and_then(ObjectRow::object).map(|(attributes, _)| attributes);
         let rule = rules.iter().rev().filter(|rule| rule.matches(key, object)).max_by_key(|rule| rule.priority)?;
-        let is_excluded = |row: &ObjectRow| {
-            row.is_replica() || rule.existing == Some(false) && row.stamp().last_position() < self.created
-        };
+        let is_excluded = |row: &ObjectRow| rule.existing == Some(false) && row.revision() < self.created;
         (!newest.is_some_and(is_excluded) && (object.is_some() || rule.replicates_deletes())).then_some(rule)
     }
 }
@@ -272,7 +271,7 @@ pub struct FailureRow {
     /// The position of the change, or the revision of the version.
     #[n(1)]
     pub position: VersionId,
-    /// Replication reports the time in the stamp of the change. The state machine replaces it with its own.
+    /// The state machine replaces the reported time with its own.
     #[n(2)]
     pub time: WallTime,
     #[n(3)]
@@ -285,11 +284,6 @@ pub struct FailureRow {
 impl FailureRow {
     pub fn new(key: ObjectKey, position: VersionId, reason: String) -> Self {
         Self { key, position, time: WallTime(0), reason, stamp_time: None }
-    }
-
-    /// The stamp with which a delete that left no row is retried.
-    pub fn stamp(&self) -> Stamp {
-        Stamp::new(self.stamp_time.unwrap_or(self.time), self.position)
     }
 
     /// The row key has a digest of the object key, so that removing all failures fits in one operation.

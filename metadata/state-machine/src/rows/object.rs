@@ -285,7 +285,7 @@ impl ObjectRow {
         matches!(self.origin, Some(Origin::Replica(_)))
     }
 
-    /// What replication sends with the version, and compares a received replica with. A change is sent if it raises this.
+    /// What an entry of version 11 compares a received replica with.
     pub fn stamp(&self) -> Stamp {
         match self.origin {
             Some(Origin::Replica(stamp) | Origin::Local(stamp)) => stamp,

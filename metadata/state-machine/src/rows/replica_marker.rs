@@ -1,4 +1,5 @@
-//! Replica markers: tokens that a source and its Cairn target both store, and that change with the replica (ADR 0102).
+//! Replica markers: tokens that a source of release 0.2.0 and its Cairn target both store (ADR 0102). This release proposes none
+//! (ADR 0141). It applies the entries that have them, and respects a [`Mismatch`] that was found before the upgrade.
 
 use std::fmt;
 
@@ -24,18 +25,6 @@ pub struct MarkerToken {
     pub random: u64,
 }
 
-impl MarkerToken {
-    /// The subresource that reads and writes a marker.
-    pub const PARAMETER: &str = "cairn-replica-marker";
-    /// The header of its responses: the token, or `none`.
-    pub const HEADER: &str = "x-cairn-replica-marker";
-
-    pub fn parse(text: &str) -> Option<Self> {
-        let (sequence, random) = text.split_once('-')?;
-        Some(Self { sequence: sequence.parse().ok()?, random: random.parse().ok()? })
-    }
-}
-
 impl fmt::Display for MarkerToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.sequence, self.random)
@@ -50,12 +39,6 @@ pub struct StoredMarker {
     pub name: [u8; 16],
     #[n(1)]
     pub token: MarkerToken,
-}
-
-impl StoredMarker {
-    pub fn digest(name: &ObjectKey) -> [u8; 16] {
-        *blake3::hash(name.as_str().as_bytes()).as_bytes().first_chunk().expect("a hash has 32 bytes")
-    }
 }
 
 /// An object that a target without markers has received, and must still have in this or a later revision.

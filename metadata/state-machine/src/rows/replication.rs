@@ -1,10 +1,13 @@
-//! A bucket's replication configuration, and the stamps by which two sites agree on the last writer of a key (invariant 27).
+//! A bucket's replication configuration, and the stamps by which two sites agreed on the last writer of a key until version 12.
 
 use cairn_core::{VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::rows::lifecycle::{FilterForm, LifecycleFilter};
 use crate::rows::object::Attributes;
+
+/// The metadata entry in which a replica names the cluster and the version that it was made from.
+pub const SOURCE_ENTRY: &str = "cairn-source";
 
 /// The S3 limit.
 pub const REPLICATION_RULES_MAX: usize = 1000;
@@ -97,7 +100,7 @@ pub struct Amendment {
 }
 
 impl Amendment {
-    /// Accompanies [`Stamp::HEADER`], in the same format. Release 0.1.0 ignores it, but would refuse a name with `x-cairn-`.
+    /// Accompanies [`Stamp::HEADER`], in the same format.
     pub const HEADER: &str = "cairn-replica-amended";
 
     pub fn parse(text: &str) -> Option<Self> {
@@ -106,27 +109,16 @@ impl Amendment {
 }
 
 impl Stamp {
-    /// The HTTP header that marks a write or delete as a replica. Its value is `MILLISECONDS-POSITION`.
+    /// The HTTP header by which release 0.2.0 marks a write or delete as a replica. Its value is `MILLISECONDS-POSITION`.
     pub const HEADER: &str = "x-cairn-replica";
 
     pub const fn new(time: WallTime, position: VersionId) -> Self {
         Self { time, position, amended: None }
     }
 
-    /// The position of the change that set the stamp.
-    pub fn last_position(self) -> VersionId {
-        self.amended.map_or(self.position, |amended| amended.position)
-    }
-
     pub fn parse(text: &str) -> Option<Self> {
         let (time, position) = text.split_once('-')?;
         Some(Self::new(WallTime(time.parse().ok()?), position.parse().ok()?))
-    }
-
-    pub fn headers(self) -> Vec<(String, String)> {
-        let mut headers = vec![(Self::HEADER.to_owned(), format!("{}-{}", self.time.0, self.position))];
-        headers.extend(self.amended.map(|it| (Amendment::HEADER.to_owned(), format!("{}-{}", it.clock, it.position))));
-        headers
     }
 }
 

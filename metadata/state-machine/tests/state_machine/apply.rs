@@ -68,11 +68,19 @@ pub(super) struct Harness {
     pub(super) index: LogIndex,
     pub(super) numbers: BTreeMap<SessionId, u64>,
     pub(super) counter: u64,
+    /// The version of the entries.
+    pub(super) machine_version: u8,
 }
 
 impl Harness {
     pub(super) fn empty() -> Self {
-        Self { rows: MapRows::default(), index: LogIndex(0), numbers: BTreeMap::new(), counter: 0 }
+        Self {
+            rows: MapRows::default(),
+            index: LogIndex(0),
+            numbers: BTreeMap::new(),
+            counter: 0,
+            machine_version: STATE_MACHINE_VERSION,
+        }
     }
 
     /// A cluster with six drives, two sessions and one bucket. The tests use 2+1 stripes.
@@ -98,8 +106,7 @@ impl Harness {
     /// The entry is also applied to rows near their limits.
     pub(super) fn entry(&mut self, proposals: Vec<Proposal>) -> Vec<Vec<Outcome>> {
         self.index.0 += 1;
-        let batch =
-            Batch { machine_version: STATE_MACHINE_VERSION, time: self.time(), proposals, confirmed_time: None };
+        let batch = Batch { machine_version: self.machine_version, time: self.time(), proposals, confirmed_time: None };
         assert_eq!(Batch::decode(&batch.encode()).unwrap(), batch);
         let applied = apply(&self.rows, self.index, &batch).unwrap();
         assert_eq!(applied, cold_rows::apply_cold(&self.rows, self.index, &batch).0, "apply must be deterministic");
@@ -121,7 +128,7 @@ impl Harness {
         let proposal = Proposal { request: Some(self.request(session)), operations: vec![operation], authors: None };
         self.index.0 += 1;
         let batch = Batch {
-            machine_version: STATE_MACHINE_VERSION,
+            machine_version: self.machine_version,
             time: self.time(),
             proposals: vec![proposal],
             confirmed_time: None,

@@ -6,19 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::{ObjectKey, VersionId};
 use cairn_metadata::query::{self, ListEntry, ListRequest, ListStart};
 use cairn_s3_client::{ErrorKind, ListQuery, Listed, S3Error};
-use cairn_state_machine::Row;
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::{ComparisonStep, ConsumerChange, PROGRESS_KEYS_MAX};
-use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::{Comparison, ComparisonCause, ConsumerRow, Difference, Rules};
 use cairn_state_machine::rows::object::ObjectRow;
-use cairn_state_machine::rows::replication::Stamp;
 
 use super::Worker;
-use super::key::{Cause, Repair};
-use super::marker::{CHECK_INTERVAL, FOREIGN_WRITES_DELAY, MarkerError};
+use super::decide::Trigger;
+use super::observe::Cause;
 use crate::backoff::Backoff;
 use crate::error::WorkerError;
-use crate::owners::is_upgraded;
 
 /// The most keys from each side. S3 lists no more at a time.
 const PAGE_KEYS: usize = 1000;
@@ -26,51 +24,42 @@ const PAGE_KEYS: usize = 1000;
 /// The most consecutive pages of a remote listing that may have no key.
 const EMPTY_PAGES_MAX: usize = 10_000;
 
+/// The time from the end of one comparison to the start of the next.
+const DAY_MS: u64 = 86_400_000;
+
 /// Keys, and the last key that they cover unless the listing has ended.
 type Page<T> = (BTreeMap<String, T>, Option<String>);
 
 impl Worker<'_> {
-    /// Replaces the last comparison, which a rollback or a correction of the time has made obsolete even if it is still running.
-    pub(super) async fn replace_comparison(&self) -> Result<(), WorkerError> {
-        // Once the comparison has started, the token of the lost history would be taken for that of a clone.
-        self.wait_for_marker_check().await?;
+    /// Replaces the comparison in `row`, even if it is still running, if a rollback or a correction of the time has made it obsolete.
+    pub(super) async fn replace_obsolete_comparison(&self, row: &ConsumerRow) -> Result<(), WorkerError> {
         let view = self.deps.client.read().await?;
-        let row = self.row(&view)?;
-        let is_needed = query::needs_comparison(&view, self.id.0, &row)?;
-        let was_rolled_back = query::predates_rollback(&view, &row)?;
-        let is_upgraded = is_upgraded(&view)?;
+        let is_needed = query::needs_comparison(&view, self.id.0, row)?;
+        let was_rolled_back = query::predates_rollback(&view, row)?;
         drop(view);
-        let Some(obsolete) = row.comparison.clone().filter(|_| is_needed) else { return Ok(()) };
+        let Some(obsolete) = row.comparison.as_ref().filter(|_| is_needed) else { return Ok(()) };
         if !was_rolled_back {
             return self.propose(ConsumerChange::CompareLocks).await;
         }
         let end = Some(ComparisonStep { id: obsolete.id, after: None, compared: 0, differences: Vec::new() });
-        if is_upgraded {
-            return self
-                .report(|progress| {
-                    progress.comparison = end;
-                    progress.gap = true;
-                })
-                .await;
-        }
-        // Release 0.1.0 could take over a recorded pass, and would delete. So the pass runs in memory, and a verification follows.
-        let mut pass = Comparison { cause: ComparisonCause::Gap, repair: true, after: None, ..obsolete };
-        while let Some(after) = self.compare_page(&row, &pass).await?.pop().and_then(|step| step.after) {
-            pass.after = Some(after);
-        }
-        self.report(|progress| progress.comparison = end).await?;
-        self.propose(ConsumerChange::Compare { repair: false }).await
+        self.report(|progress| {
+            progress.comparison = end;
+            progress.gap = true;
+        })
+        .await
     }
 
-    async fn wait_for_marker_check(&self) -> Result<(), WorkerError> {
-        while let Err(error) = self.check_marker().await {
-            match error {
-                MarkerError::Worker(error) => return Err(error),
-                MarkerError::Target(_) => self.reporter.failed(error.to_string()),
-            }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+    /// Starts a verification, if the last comparison ended a day ago. Nothing else reveals what others have done to the replica.
+    pub(super) async fn start_daily_comparison(&self) -> Result<(), WorkerError> {
+        let row = self.row(&self.deps.client.read().await?)?;
+        let now = self.deps.client.estimated_time();
+        // After the date has been set back, the last comparison seems to be in the future.
+        if row.comparison.as_ref().and_then(|pass| pass.finished).is_none_or(|it| it.0.abs_diff(now.0) < DAY_MS) {
+            return Ok(());
         }
-        Ok(())
+        self.propose(ConsumerChange::CompareListings { repair: false }).await?;
+        // A rollback or a correction just before that proposal needs a comparison that sends, which the new row no longer shows.
+        self.replace_obsolete_comparison(&row).await
     }
 
     /// Returns the steps to report, in order.
@@ -80,9 +69,17 @@ impl Worker<'_> {
         pass: &Comparison,
     ) -> Result<Vec<ComparisonStep>, WorkerError> {
         let (prefix, after) = (common_prefix(row), pass.after.as_deref());
-        let mismatch = row.mismatch();
-        if after.is_none() && mismatch.is_some_and(|it| it.is_foreign) {
-            tokio::time::sleep(FOREIGN_WRITES_DELAY).await;
+        let trigger = match pass.cause {
+            _ if !pass.repair => Trigger::Report,
+            ComparisonCause::Verify => Trigger::Repair,
+            ComparisonCause::Configured if row.last_gap.is_none() => Trigger::Fill,
+            // A change of the rules replaces the comparison that a gap has started.
+            ComparisonCause::Configured | ComparisonCause::Gap => Trigger::Gap,
+        };
+        // Before version 12, a repair can start without a confirmation, so it must find no plan.
+        let is_unconfirmed = ClusterRow::version(&self.deps.client.read_stale())? < RELEASE_0_3_VERSION;
+        if is_unconfirmed || (after.is_none() && trigger != Trigger::Repair) {
+            self.plan.clear();
         }
         let (remote, remote_end) = self.list_remote(prefix, after).await;
         let (local, local_end) = self.list_local(prefix, after)?;
@@ -90,22 +87,7 @@ impl Worker<'_> {
         let mut keys: BTreeSet<_> = local.keys().chain(remote.keys()).cloned().collect();
         keys.retain(|key| end.as_ref().is_none_or(|end| key <= end));
         let equal = self.equal_in_listings(local, remote, pass.delivered_through).await;
-        let bucket = BucketRow::get(&self.deps.client.read_stale(), &self.id.0)?;
-        let repair = match pass.cause {
-            _ if !pass.repair => Repair::Nothing,
-            _ if bucket.is_none() => Repair::Objects,
-            // After a mismatch, only a repair that an administrator has asked for since may delete.
-            cause if mismatch.is_some_and(|it| cause != ComparisonCause::Verify || pass.id.index <= it.index) => {
-                Repair::Objects
-            }
-            // The target may be the source of the migration, so what others wrote there must stay.
-            ComparisonCause::Verify if bucket.is_some_and(|bucket| bucket.migration.is_some()) => Repair::Gap,
-            ComparisonCause::Verify => Repair::All,
-            // A change of the rules replaces the comparison that a gap has started.
-            ComparisonCause::Configured if row.last_gap.is_none() => Repair::Objects,
-            ComparisonCause::Configured | ComparisonCause::Gap => Repair::Gap,
-        };
-        let cause = Cause::Comparison(Stamp::new(pass.started, pass.id), repair);
+        let cause = Cause { trigger, position: pass.id, time: pass.started };
         // A key that Cairn cannot hold was not replicated from here.
         let tasks = keys.difference(&equal).filter_map(|key| ObjectKey::new(key).ok()).map(|key| async move {
             let finding = self.replicate(&key, cause).await?;
@@ -116,10 +98,6 @@ impl Worker<'_> {
             }))
         });
         let findings = futures::future::try_join_all(tasks).await?;
-        // A rollback of the replica that has undone only attributes must be found before the pass reports its result.
-        if end.is_none() && pass.delivered_through.is_some() {
-            self.wait_for_marker_check().await?;
-        }
         Ok(steps(pass.id, &keys, findings.into_iter().flatten().collect(), end))
     }
 

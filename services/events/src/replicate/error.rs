@@ -12,19 +12,17 @@ pub(super) enum AttemptError {
     /// The cause may be this key or the target, for example a denied request.
     Suspect(String),
     Permanent(String),
-    /// The key or its replica changed during the attempt.
+    /// The request had a lock, and the replica's bucket has no Object Lock.
+    NoObjectLock(String),
+    /// The version was removed during the attempt.
     Raced,
-    /// The key has no row that could reject an object which the target may be sending here.
-    InTransit,
-    /// A Cairn target has a newer state of the key.
-    Superseded,
     Worker(WorkerError),
 }
 
 impl From<S3Error> for AttemptError {
     fn from(error: S3Error) -> Self {
         match (error.kind, error.status) {
-            _ if error.code == "ReplicaSuperseded" => Self::Superseded,
+            _ if error.lacks_object_lock => Self::NoObjectLock(error.to_string()),
             // A deposed worker may have replaced a part.
             _ if error.code == "InvalidPart" => Self::Suspect(error.to_string()),
             (ErrorKind::Configuration, _) => Self::Unavailable(error.to_string()),

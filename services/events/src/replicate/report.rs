@@ -13,15 +13,12 @@ use cairn_state_machine::{Operation, Outcome, Row};
 use tokio::time::Instant;
 
 use super::Worker;
-use super::marker::MarkerError;
-use crate::error::{TargetError, WorkerError};
+use crate::error::WorkerError;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One error replaces another at most this often, so that a target that stays down causes few proposals.
 const ERROR_INTERVAL: Duration = Duration::from_secs(30);
-
-const UNCONFIRMED: &str = "the target failed just after it had received changes; they are checked again";
 
 pub(super) struct Reporter {
     state: Mutex<State>,
@@ -33,22 +30,14 @@ struct State {
     cursor: VersionId,
     error: Option<String>,
     error_set: Option<Instant>,
-    /// Unlike `error`, it also applies while the worker is idle.
-    marker_error: Option<String>,
     /// The writes and deletes since the worker started.
     delivered_total: u64,
-    /// How often the replica marker was unreachable.
-    interruptions: u64,
     unreported: Unreported,
-    /// The failures in the latest report, which the local rows may not have yet.
-    reported: Vec<FailureRow>,
     is_dirty: bool,
 }
 
 #[derive(Default)]
 struct Unreported {
-    /// If keys were completed that the replica marker does not cover yet: the number of interruptions before the first.
-    unmarked_since: Option<u64>,
     gap: bool,
     delivered: u64,
     bytes: u64,
@@ -62,11 +51,8 @@ impl Reporter {
             cursor,
             error,
             error_set: None,
-            marker_error: None,
             delivered_total: 0,
-            interruptions: 0,
             unreported: Unreported::default(),
-            reported: Vec::new(),
             is_dirty: true,
         };
         Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
@@ -102,12 +88,6 @@ impl Reporter {
         self.change(|state| drop(state.unreported.failures.insert(key.clone(), failure)));
     }
 
-    pub(super) fn recent_failure(&self, key: &ObjectKey) -> Option<FailureRow> {
-        let state = self.state();
-        let reported = || state.reported.iter().find(|failure| failure.key == *key).cloned();
-        state.unreported.failures.get(key).cloned().unwrap_or_else(reported)
-    }
-
     pub(super) fn failed(&self, mut reason: String) {
         reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
         self.change(|state| {
@@ -115,24 +95,6 @@ impl Reporter {
                 (state.error, state.error_set) = (Some(reason), Some(Instant::now()));
             }
         });
-    }
-
-    pub(super) fn require_renewal(&self) {
-        self.change(|state| {
-            state.unreported.unmarked_since.get_or_insert(state.interruptions);
-        });
-    }
-
-    pub(super) fn target_was_interrupted(&self) {
-        self.state().interruptions += 1;
-    }
-
-    pub(super) fn set_marker_error(&self, reason: Option<String>) {
-        let mut state = self.state();
-        if state.marker_error.is_some() != reason.is_some() {
-            state.marker_error = reason.map(|it| it[..it.floor_char_boundary(REASON_BYTES_MAX)].to_owned());
-            state.is_dirty = true;
-        }
     }
 
     pub(super) fn clear_error(&self) {
@@ -153,29 +115,11 @@ impl Worker<'_> {
     /// Reports everything that has been completed, with what `complete` adds. Proposes nothing if the row would not change.
     pub(super) async fn report(&self, complete: impl FnOnce(&mut ConsumerProgress)) -> Result<(), WorkerError> {
         let _turn = self.reporter.turn.lock().await;
-        let (cursor, Unreported { unmarked_since, gap, delivered, bytes, failures }) = {
+        let (cursor, Unreported { gap, delivered, bytes, failures }) = {
             let mut state = self.reporter.state();
             state.is_dirty = false;
-            state.reported = state.unreported.failures.values().flatten().cloned().collect();
             (state.cursor, take(&mut state.unreported))
         };
-        if let Some(interruptions) = unmarked_since {
-            if let Err(MarkerError::Worker(error)) = self.renew_marker().await {
-                return Err(error);
-            }
-            // The target may have returned to a state that has the last token, but lacks these keys. The next worker repeats them.
-            if self.reporter.state().interruptions != interruptions {
-                let row = self.row(&self.deps.client.read().await?)?;
-                let progress = ConsumerProgress {
-                    delivered,
-                    bytes,
-                    error: Some(UNCONFIRMED.to_owned()),
-                    ..ConsumerProgress::new(&row)
-                };
-                self.propose(ConsumerChange::Advance(Box::new(progress))).await?;
-                return Err(TargetError::unavailable(UNCONFIRMED).into());
-            }
-        }
         let view = self.deps.client.read().await?;
         let row = self.row(&view)?;
         let is_comparing = row.running_comparison().is_some() || query::needs_comparison(&view, self.id.0, &row)?;
@@ -184,7 +128,7 @@ impl Worker<'_> {
         let error = {
             let mut state = self.reporter.state();
             state.error.take_if(|_| is_idle);
-            state.error.clone().or_else(|| state.marker_error.clone())
+            state.error.clone()
         };
         let unchanged =
             ConsumerProgress { error: row.error.as_ref().map(|it| it.reason.clone()), ..ConsumerProgress::new(&row) };

@@ -13,7 +13,6 @@ use cairn_state_machine::rows::consumer::{ConsumerRow, ReplicaUpload, UPLOAD_ID_
 use super::Worker;
 use super::error::AttemptError;
 use crate::error::WorkerError;
-use crate::owners::is_upgraded;
 
 /// Dropping it aborts the upload, unless that is complete or can be resumed.
 pub(super) struct OpenUpload<'w> {
@@ -85,8 +84,7 @@ impl Worker<'_> {
         let upload = self.remote.create_upload(key.as_str(), headers).await?;
         let id = upload.id().to_owned();
         let mut open = OpenUpload { worker: self, upload, parts: BTreeMap::new(), state: State::Unrecorded };
-        let is_upgraded = is_upgraded(&self.deps.client.read_stale()).map_err(WorkerError::from)?;
-        if let Some(fingerprint) = fingerprint.filter(|_| is_upgraded && id.len() <= UPLOAD_ID_BYTES_MAX)
+        if let Some(fingerprint) = fingerprint.filter(|_| id.len() <= UPLOAD_ID_BYTES_MAX)
             && self.record_upload(ReplicaUpload { key: key.clone(), id, fingerprint }).await?
         {
             open.state = State::Recorded;

@@ -8,25 +8,22 @@ use cairn_s3_client::ObjectHead;
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::lock::Retention;
 use cairn_state_machine::rows::object::{Attributes, ContentHeaders, ObjectRow};
-use cairn_state_machine::rows::replication::ReplicationRule;
+use cairn_state_machine::rows::replication::{ReplicationRule, SOURCE_ENTRY};
 
 use crate::properties::Properties;
-
-/// The metadata entry that holds a replica's [`Source`].
-const SOURCE_ENTRY: &str = "cairn-source";
 
 /// The S3 limit on user metadata, counting names and values.
 const METADATA_BYTES_MAX: usize = 2 * 1024;
 
-/// Identifies what a replica was made from, because its ETag depends on the part size and the encryption. It has no digest,
+/// The value of [`SOURCE_ENTRY`]. It identifies what a replica was made from, because its ETag depends on the part size and the encryption. It has no digest,
 /// which would disclose something about encrypted content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Source {
     cluster: String,
     version: VersionId,
-    /// The position of the last change that is replicated.
+    /// The position of the version's last change.
     pub revision: VersionId,
-    /// Distinguishes versions to which two copies of a cluster gave the same id. Release 0.1.0 does not send it.
+    /// Distinguishes versions to which two copies of a cluster gave the same id. Replicas that release 0.1.0 sent lack it.
     modified: Option<WallTime>,
 }
 
@@ -35,7 +32,7 @@ impl Source {
         Self {
             cluster: cluster.to_string(),
             version: row.version,
-            revision: row.stamp().last_position(),
+            revision: row.revision(),
             modified: Some(row.modified.displayed()),
         }
     }
@@ -58,13 +55,13 @@ impl Source {
     }
 
     pub(super) fn has_state_of(&self, row: &ObjectRow) -> bool {
-        self.has_content_of(row) && self.revision == row.stamp().last_position()
+        self.has_content_of(row) && self.revision == row.revision()
     }
 
     /// Whether the replica has content that a rollback has lost, and that no later write has replaced. A delete or a change of
     /// attributes does not count as one, because it was meant for the older `object` that the rollback brought back.
     pub(super) fn is_only_copy(&self, rollback: Rollback, object: Option<&ObjectRow>) -> bool {
-        let is_amended_predecessor = |row: &ObjectRow| row.stamp().amended.is_some() && row.version < self.version;
+        let is_amended_predecessor = |row: &ObjectRow| row.revision() != row.version && row.version < self.version;
         let is_lost = rollback.has_undone(self.version)
             || (rollback.may_have_undone(self.version) && object.is_some_and(is_amended_predecessor));
         is_lost && object.is_none_or(|row| rollback.is_after(row.version))
@@ -138,30 +135,14 @@ pub(super) fn has_md5_etag(remote: &ObjectHead) -> bool {
         && !remote.headers.contains_key("x-amz-server-side-encryption")
 }
 
-/// Whether the target's own replication has yet to send this object, possibly to this site.
-pub(super) fn is_being_replicated(remote: &ObjectHead) -> bool {
-    remote.headers.get("x-amz-replication-status").is_some_and(|status| status == "PENDING" || status == "FAILED")
+/// Whether the target is a Cairn whose own rules select this object. Other servers cannot replicate to a Cairn, so they may pass
+/// their replicas on. A proxy can replace the `Server` header, so a Cairn is recognized by a header of its own.
+pub(super) fn is_replicated_by_target(remote: &ObjectHead) -> bool {
+    remote.headers.contains_key("x-cairn-revision")
+        && remote.headers.get("x-amz-replication-status").is_some_and(|status| status != "REPLICA")
 }
 
-/// Whether another Cairn is about to send a change of this object that its own client has made.
-pub(super) fn is_in_transit(remote: &ObjectHead) -> bool {
-    has_cairn_status(remote, "PENDING")
-}
-
-pub(super) fn is_cairn_replica(remote: &ObjectHead) -> bool {
-    has_cairn_status(remote, "REPLICA")
-}
-
-/// Whether another Cairn has finished sending this object to its own targets.
-pub(super) fn is_delivered(remote: &ObjectHead) -> bool {
-    has_cairn_status(remote, "COMPLETED")
-}
-
-pub(super) fn has_source(remote: &ObjectHead) -> bool {
-    remote.metadata.iter().any(|(name, _)| name == SOURCE_ENTRY)
-}
-
-fn has_cairn_status(remote: &ObjectHead, status: &str) -> bool {
-    let has = |name: &str, value: &str| remote.headers.get(name).is_some_and(|found| found == value);
-    has("server", "Cairn") && has("x-amz-replication-status", status)
+/// Whether an object was received as a replica, or is a copy of one.
+pub(super) fn was_received(row: &ObjectRow) -> bool {
+    row.object().is_some_and(|(attributes, _)| attributes.metadata.iter().any(|(name, _)| name == SOURCE_ENTRY))
 }

@@ -8,11 +8,10 @@ use cairn_core::share::FairPermit;
 use cairn_core::units::{MIB, PARTS_MAX};
 use cairn_metadata::query;
 use cairn_objects::{ObjectError, ReadSource};
-use cairn_s3_client::{ErrorKind, S3Error, is_etag_of};
+use cairn_s3_client::{ErrorKind, ObjectHead, S3Error, is_etag_of};
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::lock::VersionLock;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
-use cairn_state_machine::rows::replication::Stamp;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::Worker;
@@ -35,23 +34,26 @@ const RESUMABLE_BYTES_MIN: u64 = PARTS_IN_FLIGHT as u64 * PART_BYTES + 1;
 /// A part is retried for about half a minute, so that a short outage does not restart a large upload.
 const PART_ATTEMPTS_MAX: u32 = 9;
 
-type Version<'a> = (&'a ObjectKey, &'a ObjectRow, &'a Attributes);
+pub(super) type Version<'a> = (&'a ObjectKey, &'a ObjectRow, &'a Attributes);
 
-/// What the request that replaces or deletes a replica carries.
-pub(super) struct Commit {
-    pub stamp: Stamp,
-    pub condition: Option<(String, String)>,
-}
+/// The header by which a write or delete requires the replica to be as it was observed.
+pub(super) struct Condition((String, String));
 
-impl Commit {
+impl Condition {
+    pub(super) fn of(remote: Option<&ObjectHead>) -> Self {
+        Self(match remote {
+            Some(remote) => ("if-match".to_owned(), format!("\"{}\"", remote.etag)),
+            None => ("if-none-match".to_owned(), "*".to_owned()),
+        })
+    }
+
     /// Repeats the request without its condition if the server does not implement that.
     pub(super) async fn send<F: Future<Output = Result<(), S3Error>>>(
         &self,
         request: impl Fn(Vec<(String, String)>) -> F,
     ) -> Result<(), S3Error> {
-        let stamp = self.stamp.headers();
-        match request(self.condition.iter().cloned().chain(stamp.clone()).collect()).await {
-            Err(error) if error.status == 501 && self.condition.is_some() => request(stamp).await,
+        match request(vec![self.0.clone()]).await {
+            Err(error) if error.status == 501 => request(Vec::new()).await,
             result => result,
         }
     }
@@ -63,7 +65,7 @@ impl Worker<'_> {
         &self,
         version: Version<'_>,
         mut properties: Properties,
-        commit: &Commit,
+        condition: &Condition,
     ) -> Result<u64, AttemptError> {
         let attributes = version.2;
         if attributes.encryption.as_ref().is_some_and(|encryption| encryption.master.is_none()) {
@@ -75,14 +77,11 @@ impl Worker<'_> {
                 headers.push(("x-amz-server-side-encryption".to_owned(), "AES256".to_owned()));
             }
             let result = match attributes.size {
-                ..=PART_BYTES => self.put_whole(version, headers, commit).await,
-                _ => self.put_parts(version, headers, commit).await,
+                ..=PART_BYTES => self.put_whole(version, headers, condition).await,
+                _ => self.put_parts(version, headers, condition).await,
             };
             match result {
-                // A bucket without Object Lock refuses these headers.
-                Err(AttemptError::Permanent(reason))
-                    if properties.lock != VersionLock::default() && is_lock_missing(&reason) =>
-                {
+                Err(AttemptError::NoObjectLock(_)) if properties.lock != VersionLock::default() => {
                     properties.lock = VersionLock::default();
                 }
                 result => return result.map(|()| attributes.size),
@@ -94,19 +93,19 @@ impl Worker<'_> {
         &self,
         version @ (key, _, attributes): Version<'_>,
         headers: Vec<(String, String)>,
-        commit: &Commit,
+        condition: &Condition,
     ) -> Result<(), AttemptError> {
         let _memory = self.reserve(attributes.size).await;
         let body = self.read(version, 0..attributes.size).await?;
         let put = |more| self.remote.put(key.as_str(), [headers.clone(), more].concat(), body.clone());
-        Ok(commit.send(put).await?)
+        Ok(condition.send(put).await?)
     }
 
     async fn put_parts(
         &self,
         version @ (key, row, attributes): Version<'_>,
         headers: Vec<(String, String)>,
-        commit: &Commit,
+        condition: &Condition,
     ) -> Result<(), AttemptError> {
         let (size, part_bytes) = (attributes.size, attributes.size.div_ceil(PARTS_MAX.into()).max(PART_BYTES));
         let source = Source::new(self.deps.cluster, row);
@@ -116,8 +115,7 @@ impl Worker<'_> {
             self.put_part(version, &open, index as usize + 1, index * part_bytes..size.min((index + 1) * part_bytes))
         });
         let etags: Vec<_> = stream::iter(parts).buffered(PARTS_IN_FLIGHT).boxed().try_collect().await?;
-        self.announce_write().await?;
-        commit.send(|headers| open.upload.complete(&etags, headers)).await?;
+        condition.send(|headers| open.upload.complete(&etags, headers)).await?;
         Ok(open.completed(key).await?)
     }
 
@@ -186,9 +184,4 @@ fn fingerprint(source: &Source, part_bytes: u64, headers: &[(String, String)]) -
     let encoded =
         serde_json::to_vec(&(source.to_string(), part_bytes, headers)).expect("these are strings and a number");
     blake3::hash(&encoded).into()
-}
-
-/// AWS, MinIO and Cairn share no error code for this, but the wording.
-pub(super) fn is_lock_missing(reason: &str) -> bool {
-    reason.replace(' ', "").contains("missingObjectLockConfiguration")
 }

@@ -127,7 +127,7 @@ impl ObjectFeatures {
                 (Rewrap, master == Some(REWRAP_KEY)),
                 (Multipart, attributes.etag.parts.is_some()),
                 (Tiers, is_class(attributes.profile, COLD)),
-                (Replication, row.is_replica()),
+                (Replication, attributes.metadata.iter().any(|(name, _)| name == "cairn-source")),
                 (Quota, BucketRow::get(&view, &bucket)?.is_some_and(|row| row.quota.is_some())),
                 (Expiration, tag >= Some(EXPIRES_IF_NONCURRENT) && has_config(ConfigKind::Lifecycle)?),
                 (Notifications, has_config(ConfigKind::Notification)?),

@@ -1,7 +1,9 @@
 //! Replication and migration, with the simulated cluster as its own remote site.
 //!
 //! A migrated bucket starts from the model's state of its source. A replica must end with the current objects of its source.
+//! An operator repairs it only after a recovery, or where a late request may have undone a newer one.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,7 +14,6 @@ use cairn_metadata::query;
 use cairn_s3_client::S3Transport;
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::bucket::BucketLedgerRow;
-use cairn_state_machine::rows::clock::ClockRow;
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
@@ -40,12 +41,14 @@ type Exchange = (Call, oneshot::Sender<Response>);
 pub struct RemoteSite {
     sender: mpsc::UnboundedSender<Exchange>,
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Exchange>>>,
+    /// The paths of the writes and deletes that may have taken effect after their sender had stopped waiting.
+    late_writes: Mutex<BTreeSet<String>>,
 }
 
 impl RemoteSite {
     pub fn new() -> Arc<Self> {
         let (sender, receiver) = mpsc::unbounded();
-        Arc::new(Self { sender, receiver: Mutex::new(Some(receiver)) })
+        Arc::new(Self { sender, receiver: Mutex::new(Some(receiver)), late_writes: Mutex::default() })
     }
 
     /// Runs until it is dropped.
@@ -62,6 +65,12 @@ impl RemoteSite {
                 sleep(Duration::from_millis(u64::from(delay) * if is_late { 16 } else { 1 } / 4)).await;
                 let Some(running) = machine.running() else { return };
                 let response = send(&running, &call, Deadline::Time(Duration::from_secs(5))).await;
+                let status = response.as_ref().map_or(599, |it| it.0);
+                let is_abandoned = responder.as_ref().is_none_or(oneshot::Sender::is_canceled);
+                let is_write = call.method != "GET" && call.method != "HEAD";
+                if is_write && (status >= 500 || (is_abandoned && status < 300)) {
+                    self.late_writes.lock().unwrap().insert(call.path.clone());
+                }
                 coverage::operation("ReplicateOrMigrate", describe(response.as_ref()));
                 world.note(&format!(
                     "remote: {} {}?{} -> {:?}",
@@ -111,7 +120,6 @@ fn add_target(name: &str, path: &str) -> Call {
     )
 }
 
-/// The replica is versioned, because a late write could otherwise restore a deleted key (ADR 0094).
 pub fn replication_setup(bucket: &str) -> [Call; 4] {
     let (replica, versioning) = (format!("{bucket}-replica"), Request::Configure("versioning", Some("Enabled".into())));
     let rules = format!(
@@ -261,10 +269,6 @@ impl ModelClient<'_> {
                     .until_success(&admin("GET", &format!("consumers/failures?{query}"), &Value::Null))
                     .await
                     .to_string();
-                // Replication requires clocks that are within an hour of each other.
-                if failures.contains("its time is in the future") {
-                    break;
-                }
                 if failures.contains("reason") {
                     self.call(&admin(
                         "POST",
@@ -274,24 +278,16 @@ impl ModelClient<'_> {
                     .await;
                 }
                 let status = self.until_success(&admin("GET", &format!("consumers?{query}"), &Value::Null)).await;
+                let consumer = &status["consumers"][0];
+                let comparison = &consumer["comparison"];
                 // After a recovery, what only the replica has stays there until the operator discards it.
-                let comparison = &status["consumers"][0]["comparison"];
                 let is_extra = |difference: &Value| difference["kind"] == "extra";
-                if self.generator.has(Kind::Recovery)
+                let is_recovered = self.generator.has(Kind::Recovery)
                     && comparison["after_rollback"] == true
-                    && comparison["finished"] == true
-                    && comparison["differences"].as_array().is_some_and(|all| all.iter().any(is_extra))
-                {
-                    let repair = json!({"bucket": bucket, "target": replica, "repair": true});
-                    self.call(&admin("POST", "consumers/verify", &repair)).await;
-                }
-                // If the clocks of both sites were ahead, a key waits until the time has caught up with its replica.
-                let clock =
-                    ClockRow::read(&self.world.machines[0].wait_until_running().await.log.read_stale()).unwrap();
-                if clock.corrections.iter().any(|it| it.date < it.previous)
-                    && status.to_string().contains("dated ahead")
-                {
-                    break;
+                    && comparison["differences"].as_array().is_some_and(|all| all.iter().any(is_extra));
+                let is_late = consumer["lag_changes"] == 0 && self.differs_by_late_writes(&replica, &wanted, &found);
+                if comparison["finished"] == true && (is_recovered || is_late) {
+                    self.verify_or_repair(&bucket, comparison).await;
                 }
                 assert!(
                     started.elapsed() < REPAIR_TIMEOUT,
@@ -302,7 +298,24 @@ impl ModelClient<'_> {
         }
     }
 
-    /// What replication preserves of each key.
+    /// A late request passes its condition if the key is absent again, or has the same ETag again (ADR 0141).
+    fn differs_by_late_writes(&self, replica: &str, wanted: &[String], found: &[String]) -> bool {
+        let late_writes = self.world.remote_site.late_writes.lock().unwrap();
+        let mut keys = KEYS.into_iter().zip(wanted.chunks(2).zip(found.chunks(2)));
+        keys.all(|(key, (wanted, found))| wanted == found || late_writes.contains(&format!("/{replica}/{key}")))
+    }
+
+    /// Confirms the last comparison if it is a plan with differences, and otherwise starts one.
+    async fn verify_or_repair(&mut self, bucket: &str, last: &Value) {
+        let mut request = json!({"bucket": bucket, "target": format!("{bucket}-replica"), "deep": true});
+        if last["repair"] == false && last["different"] != 0 {
+            request["repair"] = true.into();
+            request["plan"] = last["id"].clone();
+        }
+        self.call(&admin("POST", "consumers/verify", &request)).await;
+    }
+
+    /// What replication preserves of each key, in two entries for each.
     async fn current_objects(&self, bucket: &str) -> Vec<String> {
         let (running, mut objects) = (self.world.machines[0].wait_until_running().await, Vec::new());
         for read in KEYS.into_iter().flat_map(|key| [Request::Get((key, None), None), Request::GetTag((key, None))]) {

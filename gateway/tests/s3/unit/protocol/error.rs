@@ -16,21 +16,9 @@ fn errors_map_to_s3_codes_and_statuses() {
     for (failure, code, status) in [
         (GatewayError::Object(ObjectError::NoSuchBucket), "NoSuchBucket", 404),
         (GatewayError::Object(ObjectError::NoSuchKey), "NoSuchKey", 404),
+        (GatewayError::Object(ObjectError::DeleteMarker { version_id: "null".into(), named: None }), "NoSuchKey", 404),
         (
-            GatewayError::Object(ObjectError::DeleteMarker {
-                version_id: "null".into(),
-                named: None,
-                is_replica: false,
-            }),
-            "NoSuchKey",
-            404,
-        ),
-        (
-            GatewayError::Object(ObjectError::DeleteMarker {
-                version_id: "null".into(),
-                named: Some(WallTime(0)),
-                is_replica: false,
-            }),
+            GatewayError::Object(ObjectError::DeleteMarker { version_id: "null".into(), named: Some(WallTime(0)) }),
             "MethodNotAllowed",
             405,
         ),

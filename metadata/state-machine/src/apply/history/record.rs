@@ -115,7 +115,7 @@ impl<'k> Recorder<'k> {
     ) -> Result<(), Stop> {
         let Some(mut history) = self.history else { return Ok(()) };
         let newest = rows.get_at::<ObjectRow>(newest_key)?;
-        let own = newest.as_deref().filter(|row| !row.is_replica());
+        let own = newest.as_deref().filter(|row| context.has_stamps() && !row.is_replica());
         let stamp_time = match own.filter(|row| row.stamp().time > context.time) {
             Some(row) => Some(row.corrected_stamp(&*clock::read(rows)?).time),
             None => self.stamp_time,

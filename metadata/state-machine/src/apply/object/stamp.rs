@@ -1,4 +1,5 @@
-//! The stamps that changes give to a version (invariant 27).
+//! The stamps that entries of version 11 give to a version. Their effects must not change, because logs are replayed and a node of
+//! release 0.2.0 may apply the same entries. Later entries give none (ADR 0141).
 
 use cairn_core::WallTime;
 
@@ -14,6 +15,9 @@ use crate::rows::replication::{Amendment, Origin, Stamp};
 impl ObjectUpdate<'_> {
     /// The origin of a version that is added on top of its key.
     pub(super) fn added_now(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Option<Origin>, Stop> {
+        if !context.has_stamps() {
+            return Ok(None);
+        }
         let is_ahead = |origin: &Origin| *origin != Origin::Changed(context.time);
         let origin = self.recorder.replica.map(Origin::Replica).or(self.changed_now(rows, context)?.filter(is_ahead));
         Ok(match (origin, imported(context)) {
@@ -30,9 +34,12 @@ impl ObjectUpdate<'_> {
         removed: &ObjectRow,
         next: &ObjectRow,
     ) -> Result<Option<Origin>, Stop> {
+        if !context.has_stamps() {
+            return Ok(None);
+        }
         // A key that stays deleted is not sent again, so its stamp must not rise.
         if removed.object().is_none() && next.object().is_none() {
-            return Ok(unchanged(removed));
+            return Ok(unchanged(context, removed));
         }
         self.changed_now(rows, context)
     }
@@ -52,6 +59,9 @@ impl ObjectUpdate<'_> {
     /// Must be called when the key's last row is removed. Another site may have that row, and its stamp may be ahead of the log's
     /// time. Both this delete and the key's next version must outrank it.
     pub(super) fn keep_last_stamp(&mut self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
+        if !context.has_stamps() {
+            return Ok(());
+        }
         let time = match (self.recorder.replica, self.changed_now(rows, context)?) {
             (Some(received), _) => WallTime(received.time.0.saturating_add(1)),
             (None, Some(Origin::Changed(time))) => time,
@@ -77,7 +87,7 @@ impl ObjectUpdate<'_> {
 
     fn changed_after(&self, clock: &ClockRow, context: &Context<'_>) -> Option<Origin> {
         let earliest = match self.newest.as_ref().and_then(|it| Some((it.origin?, it.corrected_stamp(clock).time))) {
-            // The position is enough.
+            // An earlier local change may have the same time, because the greater position then orders the two.
             Some((Origin::Local(stamp), time)) if stamp.position < context.version() => time,
             Some((Origin::Replica(_) | Origin::Local(_), time)) => WallTime(time.0.saturating_add(1)),
             Some((Origin::Changed(_), time)) => time,
@@ -89,8 +99,8 @@ impl ObjectUpdate<'_> {
     /// The origin of a version after a client has changed its attributes. Only those that are replicated raise the stamp.
     pub(super) fn amended_now(&self, context: &Context<'_>, before: &ObjectRow, after: &ObjectRow) -> Option<Origin> {
         let [old, new] = [before, after].map(|row| row.object().map(|(it, _)| (&it.tags, it.lock)));
-        if old == new {
-            return unchanged(before);
+        if old == new || !context.has_stamps() {
+            return unchanged(context, before);
         }
         let stamp = before.stamp();
         let earliest = stamp.amended.map_or(0, |previous| previous.clock.saturating_add(1));
@@ -105,14 +115,15 @@ fn is_acceptable(context: &Context<'_>, time: WallTime) -> bool {
 }
 
 /// The origin with which a row keeps its stamp under a new revision.
-pub(super) fn unchanged(row: &ObjectRow) -> Option<Origin> {
-    if row.is_replica() { row.origin } else { Some(Origin::Local(row.stamp())) }
+pub(super) fn unchanged(context: &Context<'_>, row: &ObjectRow) -> Option<Origin> {
+    let origin = if row.is_replica() { row.origin } else { Some(Origin::Local(row.stamp())) };
+    origin.filter(|_| context.has_stamps())
 }
 
 /// The origin of an import that is dated in the future. The key's next changes inherit its time, so that they also win at the
 /// source, which may become a replica.
 pub(super) fn imported(context: &Context<'_>) -> Option<Origin> {
-    let import = context.import.as_ref()?;
+    let import = context.import.as_ref().filter(|_| context.has_stamps())?;
     let later = WallTime(import.modified.0.saturating_add(1));
     let time = if is_acceptable(context, later) { later } else { context.time };
     (import.modified > context.time).then_some(Origin::Changed(time))

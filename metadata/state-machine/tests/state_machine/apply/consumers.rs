@@ -1,19 +1,19 @@
 //! Invariants 26 and 27: targets, consumers and replicas. The harness's clock advances one second per index.
 
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::{
     ComparisonStep, ConsumerChange, ConsumerProgress, HistoryChange, PROGRESS_KEYS_MAX, TargetChange,
 };
-use cairn_state_machine::rows::acl::Acl;
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use cairn_state_machine::rows::consumer::{
-    BUCKET_FAILURES_MAX, CONSUMERS_MAX, ConsumerRow, DIFFERENCES_MAX, Difference, DifferenceKind, FAILURES_MAX,
-    FailureRow, ReplicaUpload, UPLOADS_MAX,
+    BUCKET_FAILURES_MAX, CONSUMERS_MAX, ComparisonCause, ConsumerRow, DIFFERENCES_MAX, Difference, DifferenceKind,
+    FAILURES_MAX, FailureRow, ReplicaUpload, UPLOADS_MAX,
 };
 use cairn_state_machine::rows::history::{HistoryRow, HistorySettings, LISTEN_SECONDS, UNCONSUMED_SECONDS};
 use cairn_state_machine::rows::notification::NotificationRule;
-use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
+use cairn_state_machine::rows::object::{ObjectRow, VersionKind};
 use cairn_state_machine::rows::replica_marker::{MARKERS_MAX, MarkerToken, StoredMarker};
 use cairn_state_machine::rows::replication::{Replication, ReplicationRule, Stamp};
 use cairn_state_machine::rows::session::Lease;
@@ -239,7 +239,65 @@ fn gap_during_a_repairing_comparison_repeats_it() {
     harness.succeed(vec![verify]);
 }
 
-/// Sends a version as a replication worker does.
+#[test]
+fn keys_that_a_repair_would_discard_take_the_place_of_missing_ones() {
+    let (mut harness, bucket) = with_targets();
+    harness.succeed(vec![replicate(bucket, "site")]);
+    let id = harness.consumer(bucket, "site").comparison.unwrap().id;
+    let extra = Difference { key: "z".into(), kind: DifferenceKind::Extra, repaired: false };
+    let mut differences = vec![Difference { kind: DifferenceKind::Missing, ..extra.clone() }; DIFFERENCES_MAX];
+    differences.push(extra.clone());
+    let step = ComparisonStep { id, after: None, compared: 101, differences };
+    harness.succeed(vec![harness.advance(bucket, "site", |progress| progress.comparison = Some(step))]);
+    assert_eq!(harness.consumer(bucket, "site").comparison.unwrap().differences, [extra]);
+}
+
+#[test]
+fn retry_of_unlisted_failures_starts_no_verification() {
+    let (mut harness, bucket) = with_equal_replica();
+    let id = (bucket, "site".to_owned());
+    let row = ConsumerRow { unlisted_failures: 1, ..harness.consumer(bucket, "site") };
+    harness.rows.0.insert(ConsumerRow::key(&id), row.encode());
+    harness.succeed(vec![on_site(bucket, ConsumerChange::RetryFailures)]);
+    assert_eq!(harness.consumer(bucket, "site").running_comparison().unwrap().cause, ComparisonCause::Gap);
+}
+
+/// Like [`with_targets`], but the following entries have version 11.
+fn with_stamps() -> (Harness, BucketId) {
+    let (harness, bucket) = with_targets();
+    (Harness { machine_version: RELEASE_0_2_VERSION, ..harness }, bucket)
+}
+
+#[test]
+fn version_12_neither_compares_nor_writes_stamps() {
+    let (mut stamped, bucket) = with_stamps();
+    let versioning = Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled };
+    stamped.succeed(vec![replicate(bucket, "site"), versioning, put_empty(bucket, "a")]);
+    let newest = |harness: &Harness| harness.get::<ObjectRow>(&(bucket, key("a")));
+    let first = newest(&stamped).unwrap();
+    let ahead = ObjectRow { modified: WallTime(first.stamp().time.0 + 60_000).into(), ..first.clone() };
+    stamped.succeed(vec![replica_of(bucket, &ahead)]);
+    assert_eq!(stamped.clone().refusal(replica_of(bucket, &first)), Some(Rejection::Superseded));
+    let remove = |row: &ObjectRow| delete_version(bucket, "a", VersionChoice::Exactly(row.version));
+    let received = newest(&stamped).unwrap();
+    for operations in [
+        vec![replica_of(bucket, &first)],
+        vec![put_empty(bucket, "a")],
+        vec![tag(bucket, "a", VersionChoice::Newest, "tag")],
+        vec![delete(bucket, "a")],
+        vec![remove(&received)],
+        vec![remove(&first), remove(&received)],
+    ] {
+        let mut harness = Harness { machine_version: STATE_MACHINE_VERSION, ..stamped.clone() };
+        harness.succeed(operations.clone());
+        let (_, change) = all::<ChangeRow>(&harness.rows).pop().unwrap();
+        let floor = harness.get::<BucketRow>(&bucket).unwrap().stamp_floor;
+        let origin = newest(&harness).and_then(|row| row.origin);
+        assert_eq!((origin, change.replica, change.stamp_time, floor), (None, None, None, None), "{operations:?}");
+    }
+}
+
+/// Sends a version as a replication worker of release 0.2.0 does.
 fn replica_of(bucket: BucketId, row: &ObjectRow) -> Operation {
     let (key, conditions) = (key("a"), Conditions { replica: Some(row.stamp()), ..Conditions::default() });
     match row.kind.clone() {
@@ -255,7 +313,7 @@ fn replica_of(bucket: BucketId, row: &ObjectRow) -> Operation {
 
 #[test]
 fn stamp_from_a_faster_clock_outlives_the_last_version_of_its_key() {
-    let (mut harness, bucket) = with_targets();
+    let (mut harness, bucket) = with_stamps();
     harness.succeed(vec![replicate(bucket, "site"), put_empty(bucket, "a")]);
     let newest = |harness: &Harness| harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap();
     let mut received = newest(&harness);
@@ -278,7 +336,7 @@ fn stamp_from_a_faster_clock_outlives_the_last_version_of_its_key() {
 
 #[test]
 fn completed_upload_is_a_replica_unless_it_is_superseded() {
-    let (mut harness, bucket) = with_targets();
+    let (mut harness, bucket) = with_stamps();
     harness.succeed(vec![replicate(bucket, "site"), put_empty(bucket, "a")]);
     let local = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap().stamp();
     let (upload, manifest) = (harness.upload(bucket, "a"), ManifestId(harness.write(GATEWAY)));
@@ -290,12 +348,11 @@ fn completed_upload_is_a_replica_unless_it_is_superseded() {
     harness.succeed(vec![sent(at(local.time.0 + 1))]);
     let row = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap();
     assert_eq!(harness.get::<ChangeRow>(&(bucket, row.version)).unwrap().replica, Some(row.stamp()));
-    assert_eq!(harness.consumer(bucket, "site").replication_rule("a", Some(&row)), None, "it would be sent back");
 }
 
 #[test]
 fn stamp_rises_within_one_millisecond_although_the_key_loses_its_row() {
-    let (mut harness, bucket) = with_targets();
+    let (mut harness, bucket) = with_stamps();
     // The write of `b` stands for one of `a` after its removal.
     let amend = tag(bucket, "a", VersionChoice::Newest, "tag");
     harness.succeed(vec![put_empty(bucket, "a"), amend, put_empty(bucket, "a"), put_empty(bucket, "b")]);
@@ -406,10 +463,19 @@ fn comparison_is_deep_whenever_listings_could_hide_a_difference() {
         vec![deep],
         vec![equal.advance(bucket, "site", |it| it.failed = failed), on_site(bucket, ConsumerChange::Clear)],
         vec![equal.advance(bucket, "site", |it| it.error = Some("refused".into()))],
-        vec![on_site(bucket, ConsumerChange::FoundMarker { token: None, is_explained: true })],
         vec![Operation::Target("site".into(), TargetChange::Replace(target.changed, target))],
     ] {
         assert!(is_deep_after(operations.clone(), None), "{operations:?}");
+    }
+}
+
+#[test]
+fn comparison_by_listings_needs_a_replica_marker_only_before_version_12() {
+    for ((mut harness, bucket), is_deep) in [(with_stamps(), true), (with_targets(), false)] {
+        harness.succeed(vec![replicate(bucket, "site")]);
+        harness.finish_comparison(bucket, None);
+        harness.succeed(vec![on_site(bucket, VERIFY)]);
+        assert_eq!(harness.delivered_through(bucket).is_none(), is_deep);
     }
 }
 
@@ -519,55 +585,5 @@ proptest! {
         harness.succeed(vec![expire(bucket)]);
         let is_left = |table: &u8| (Table::History as u8..=Table::Failure as u8).contains(table) && *table != Table::Target as u8;
         prop_assert!(!harness.rows.0.keys().map(|key| key[0]).any(|table| is_left(&table)));
-    }
-
-    /// Two sites write one key, with clocks that differ, and their replicas arrive in any order, also twice. Only a change that
-    /// raises the stamp is sent, and the newest content wins.
-    #[test]
-    fn two_sites_converge(skew in 0u64..8, steps in prop::collection::vec((0usize..2, 0..9, 0usize..12), 1..25)) {
-        let (mut first, bucket) = Harness::bootstrapped();
-        first.succeed(vec![Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled }]);
-        let mut sites = [first.clone(), first];
-        // The positions of two sites must differ for one time, as they do unless by coincidence.
-        let padding = [vec![], vec![Operation::ExpireCommitTokens(Vec::new())]];
-        sites[1].index.0 += skew;
-        let newest = |site: &Harness| site.get::<ObjectRow>(&(bucket, key("a")));
-        let mut sent: [Vec<ObjectRow>; 2] = Default::default();
-        let content = |row: &ObjectRow| Stamp { amended: None, ..row.stamp() };
-        let mut newest_content = None;
-        for (step, (at, kind, number)) in steps.into_iter().enumerate() {
-            let (site, value) = (&mut sites[at], step.to_string());
-            let before = newest(site);
-            let operation = match (kind, &before) {
-                (0 | 1, _) => put_with(bucket, "a", 0, NewContent::Extents(Vec::new()), Conditions::default()),
-                (2, _) => delete(bucket, "a"),
-                (3, _) => tag(bucket, "a", VersionChoice::Newest, &value),
-                (4, Some(row)) if !all::<OlderVersionRow>(&site.rows).is_empty() => {
-                    delete_version(bucket, "a", VersionChoice::Exactly(row.version))
-                }
-                (5, _) => {
-                    let acl = Some(Acl { owner: Some(value), grants: Vec::new() });
-                    Operation::SetObjectAcl { bucket, key: key("a"), version: VersionChoice::Newest, acl }
-                }
-                _ if sent[1 - at].is_empty() => continue,
-                _ => replica_of(bucket, &sent[1 - at][number % sent[1 - at].len()]),
-            };
-            site.propose(GATEWAY, [padding[at].clone(), vec![operation]].concat());
-            let after = newest(site);
-            prop_assert!(after.as_ref().map(ObjectRow::stamp) >= before.as_ref().map(ObjectRow::stamp));
-            let is_raised = after.as_ref().map(ObjectRow::stamp) != before.as_ref().map(ObjectRow::stamp);
-            let stays_deleted = [&before, &after].iter().all(|row| row.as_ref().is_some_and(|it| it.object().is_none()));
-            let is_unsent = kind == 5 || (kind == 4 && stays_deleted && after.as_ref().map(|it| it.version) < before.map(|it| it.version));
-            prop_assert!(!is_unsent || !is_raised);
-            newest_content = newest_content.max(after.as_ref().filter(|_| matches!(kind, 0..=2 | 4)).map(content));
-            sent[at].extend(after.filter(|row| is_raised && !row.is_replica()));
-        }
-        for (at, site) in sites.iter_mut().enumerate() {
-            site.propose(GATEWAY, sent[1 - at].iter().rev().map(|row| replica_of(bucket, row)).collect());
-        }
-        prop_assert_eq!(newest(&sites[0]).as_ref().map(content), newest_content);
-        let replicated = |row: ObjectRow| (row.stamp(), row.object().map(|(it, _)| Attributes { acl: None, ..it.clone() }));
-        let [one, other] = sites.map(|site| newest(&site).map(replicated));
-        prop_assert_eq!(one, other);
     }
 }

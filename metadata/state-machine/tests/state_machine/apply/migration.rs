@@ -207,6 +207,7 @@ fn removed_import_without_a_rank_cannot_return_under_one() {
 #[test]
 fn write_outranks_an_import_that_is_dated_in_the_future() {
     let (mut harness, bucket) = Harness::bootstrapped();
+    harness.machine_version = cairn_state_machine::batch::RELEASE_0_2_VERSION;
     assert_eq!(start(&mut harness, bucket), Outcome::Done);
     let modified = WallTime(harness.time().0 + 600_000);
     let first = Import { modified: WallTime(modified.0 - 60_000), ..import(&harness, bucket, ImportPlace::Rank(0)) };
