@@ -1,4 +1,4 @@
-//! Compatibility with released formats. Each archive in `releases/` holds a server that one release wrote, and every later commit
+//! Compatibility with released formats. Each archive in `releases/` holds a server that one release wrote, and the next release
 //! must serve it. **If a test here fails, fix the code: an archive is never changed.** See `docs/formats/README.md`.
 //!
 //! ```text
@@ -6,9 +6,14 @@
 //! state/               the key files                      expected.json         requests, and what that release responded
 //!                                                         offsite/              an earlier backup with data, from 0.2.0 on
 //! ```
+//!
+//! `0.1.0.tar.xz` must be refused. `0.1.0-upgraded.tar.xz` is that archive without its external backup, after release 0.2.0 has taken
+//! the steps in "From release 0.1.0" of `docs/how-to/upgrade.md`. That release then changed five of the objects in the bucket `filler`,
+//! so that the backup on the drives has entries to replay on rows of 0.1.0.
 
 mod generator;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,6 +28,8 @@ use crate::cross_program;
 use crate::tables::client::Client;
 
 const DRIVES: usize = 8;
+
+const REFUSED_ARCHIVE: &str = "0.1.0.tar.xz";
 
 /// Nothing in it may depend on the date, the directory or the user.
 #[derive(Default, Serialize, Deserialize)]
@@ -94,23 +101,31 @@ fn run(command: &mut Command) -> Vec<u8> {
     output.stdout
 }
 
-/// Unpacks each archive into a new directory.
+fn has_xz() -> bool {
+    let is_installed = Command::new("xz").arg("--version").output().is_ok();
+    if !is_installed {
+        cairn_harness::skip("xz is not installed; on Debian, install the package xz-utils");
+    }
+    is_installed
+}
+
+fn unpack(archive: &Path) -> (tempfile::TempDir, Expected) {
+    eprintln!("opening {}", archive.display());
+    let home = tempfile::tempdir().unwrap();
+    run(Command::new("tar").args(["--no-same-owner", "--touch", "-xJf"]).arg(archive).current_dir(home.path()));
+    let expected = serde_json::from_slice(&fs::read(home.path().join("expected.json")).unwrap()).unwrap();
+    (home, expected)
+}
+
+/// Unpacks each archive that this release must serve into a new directory.
 fn releases() -> impl Iterator<Item = (tempfile::TempDir, Expected)> {
     let files = fs::read_dir(archive_dir()).unwrap().map(|entry| entry.unwrap().path());
-    let mut archives: Vec<_> =
-        files.filter(|path| path.extension().is_some_and(|extension| extension == "xz")).collect();
-    assert!(archives.iter().any(|path| path.ends_with("0.1.0.tar.xz")), "the archive of the first release is missing");
-    if Command::new("xz").arg("--version").output().is_err() {
-        cairn_harness::skip("xz is not installed; on Debian, install the package xz-utils");
-        archives.clear();
+    let is_served = |path: &PathBuf| path.extension().is_some_and(|it| it == "xz") && !path.ends_with(REFUSED_ARCHIVE);
+    let archives: Vec<_> = files.filter(is_served).collect();
+    for name in ["0.1.0-upgraded.tar.xz", "0.2.0.tar.xz"] {
+        assert!(archives.iter().any(|path| path.ends_with(name)), "{name} is missing");
     }
-    archives.into_iter().map(|archive| {
-        eprintln!("opening {}", archive.display());
-        let home = tempfile::tempdir().unwrap();
-        run(Command::new("tar").args(["--no-same-owner", "--touch", "-xJf"]).arg(archive).current_dir(home.path()));
-        let expected = serde_json::from_slice(&fs::read(home.path().join("expected.json")).unwrap()).unwrap();
-        (home, expected)
-    })
+    archives.into_iter().filter(|_| has_xz()).map(|archive| unpack(&archive))
 }
 
 fn drives(home: &Path) -> Vec<PathBuf> {
@@ -165,17 +180,60 @@ async fn data_of_every_release_is_read_without_two_drives() {
     }
 }
 
-/// A restore replays the log and compares the state hash, so this also notices if an old entry now has other effects.
+const RESTORE: &[&str] = &["restore", "--from", "backup", "--key-file", "backup.key"];
+
+/// A restore replays the log and compares the state hash with the one that the release recorded, so this also notices if an old entry now
+/// has other effects.
 #[test]
 fn backups_of_every_release_can_be_restored() {
     for (home, _) in releases() {
-        for source in [&["restore", "--from", "backup", "--key-file", "backup.key"][..], &["recover", "--scan"]] {
+        let external = home.path().join("backup").exists().then_some(RESTORE);
+        for source in [&["recover", "--scan"][..]].into_iter().chain(external) {
             let mut command = Command::new(cross_program());
             command.arg(source[0]).args(drives(home.path())).args(["--state", "state", "--dry-run"]).args(&source[1..]);
             let plan = String::from_utf8(run(command.current_dir(home.path()))).unwrap();
             assert!(plan.contains("up to index") && !plan.contains("Damaged"), "{plan}");
         }
     }
+}
+
+/// The hash of each file. It omits the locks, and the journals of the operation log, which begin a new epoch whenever they are opened.
+fn file_hashes(dir: &Path) -> BTreeMap<PathBuf, String> {
+    let mut hashes = BTreeMap::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.ends_with("log") || path.ends_with("lock") {
+            continue;
+        }
+        if path.is_dir() {
+            hashes.extend(file_hashes(&path));
+        } else {
+            hashes.insert(path.clone(), hash(&fs::read(path).unwrap()));
+        }
+    }
+    hashes
+}
+
+#[test]
+fn start_and_restore_that_need_version_10_are_refused_and_change_nothing() {
+    if !has_xz() {
+        return;
+    }
+    let (home, _) = unpack(&archive_dir().join(REFUSED_ARCHIVE));
+    let before = file_hashes(home.path());
+
+    let (status, errors) = launch(home.path()).start_expecting_failure();
+    assert_eq!(status.code(), Some(1), "{errors}");
+    for step in ["version 10", "release 0.2.0", "`--log-retention-mib 0`", "`cairn upgrade finalize`"] {
+        assert!(errors.contains(step), "{step} is missing in\n{errors}");
+    }
+    assert_eq!(file_hashes(home.path()), before);
+
+    let mut restore = Command::new(cross_program());
+    restore.args(RESTORE).args(drives(home.path())).args(["--state", "state", "--yes"]);
+    let output = restore.current_dir(home.path()).output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && errors.contains("Restore it with release 0.2.0"), "{output:?}");
+    assert_eq!(file_hashes(home.path()), before);
 }
 
 async fn restore_and_read(home: &Path, expected: &Expected) {

@@ -1,4 +1,4 @@
-"""Uses each feature of release 0.1.0, and records reads whose results no upgrade, rollback or restore may change."""
+"""Uses features of the previous release, and records reads whose results no upgrade, rollback or restore may change."""
 
 import contextlib
 import datetime

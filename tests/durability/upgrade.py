@@ -1,4 +1,4 @@
-"""Fills a standalone server and a cluster with an earlier release, upgrades them, rolls back, upgrades again, finalizes and restores.
+"""Fills a standalone server and a cluster with the previous release, upgrades them, rolls back, upgrades again, finalizes and restores.
 
 The cluster is under load behind HAProxy, and its clients never retry. After a failure, the directory with the logs is kept.
 """

@@ -105,7 +105,7 @@ pub fn latencies() {
         let (near, far) = (client(world, (leader + 3) % MACHINES).await, client(world, 2).await);
         let table = [
             ("PUT", "STANDARD", 4096, [1.0, 2.0]),
-            // This one needs a ReadIndex, as every PUT did in release 0.1.0.
+            // This one needs a ReadIndex.
             ("PUT", "STANDARD_IA", 4096, [2.0, 4.0]),
             ("PUT", "STANDARD", 70_000, [2.0, 3.0]),
             ("GET", "STANDARD", 70_000, [2.0, 3.0]),

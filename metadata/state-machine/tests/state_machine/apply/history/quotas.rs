@@ -156,7 +156,7 @@ fn edit_all<R: Row>(harness: &mut Harness, mut change: impl FnMut(&mut R)) {
     }
 }
 
-/// Makes the history of the only bucket that has any look as release 0.1.0 wrote it.
+/// Release 0.1.0 charged history to no account or user. No other bucket may have history.
 fn remove_payers(harness: &mut Harness, bucket: BucketId) {
     let mut change_bytes = 0;
     edit_all(harness, |row: &mut ChangeRow| {
