@@ -195,6 +195,10 @@ class Features:
 
     def export(self, node):
         tables = tomllib.loads(node.cli("export"))
+        # Release 0.2.0 exports the default key format of logging, and later ones omit it.
+        for logging in (bucket.get("logging", {}) for bucket in tables["buckets"].values()):
+            if logging.get("TargetObjectKeyFormat") == {"SimplePrefix": {}}:
+                del logging["TargetObjectKeyFormat"]
         return {(kind, name): value for kind in tables for name, value in tables[kind].items() if name.startswith(self.prefix)}
 
     def check(self, node):
