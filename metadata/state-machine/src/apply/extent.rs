@@ -72,7 +72,7 @@ pub(crate) fn create(
     if let Some(frames) = &new.frames
         && !frames.is_valid_for(new.length)
     {
-        return Err(malformed("the frames of a compressed extent are invalid"));
+        return Err(malformed("the frames of a compressed extent are invalid, or need a later version"));
     }
     let place = match &new.place {
         NewPlace::Inline(inline) => {
