@@ -136,9 +136,9 @@ pub enum NodeFailure {
     Entry { index: u64, reason: String },
     /// The rows or the log are older than [`STATE_MACHINE_VERSION_MIN`](cairn_state_machine::STATE_MACHINE_VERSION_MIN).
     #[error(
-        "the upgrade from release 0.1.0 is not complete: the metadata or its log still has state machine version {found}. Start \
-         release 0.2.0 on all nodes with `--log-retention-mib 0`, run `cairn upgrade finalize`, write and delete an object of 1 MiB, \
-         and wait ten minutes for a checkpoint. See docs/how-to/upgrade.md"
+        "the upgrade from release 0.1.0 is not complete: the metadata still has state machine version {found}. Start release 0.2.0 on \
+         all nodes, run `cairn upgrade finalize`, write and delete an object of 1 MiB, and wait ten minutes for a checkpoint. See \
+         docs/how-to/upgrade.md"
     )]
     Outdated { found: u8 },
     #[error(transparent)]

@@ -16,7 +16,7 @@ use minicbor::bytes::{ByteArray, ByteVec};
 use minicbor::{Decode, Encode};
 
 use crate::node::MetadataNode;
-use crate::raft::{FormatError, StoredEntry, StoredRecord, decode_entry};
+use crate::raft::{CheckpointRecord, FormatError, StoredEntry, StoredRecord, decode_entry};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Base {
@@ -31,6 +31,15 @@ pub struct Base {
     /// The time of the last entry that they contain.
     #[n(3)]
     pub time: WallTime,
+}
+
+impl Base {
+    /// Whether its rows have a state machine version that this release cannot restore. `None` if it has no rows.
+    pub fn is_outdated(&self) -> Option<bool> {
+        // Checkpoints record the terms from version 11 on.
+        let checkpoint = CheckpointRecord::from_bytes(self.checkpoint.as_ref()?);
+        Some(checkpoint.is_ok_and(|checkpoint| checkpoint.applied.term_starts.is_none()))
+    }
 }
 
 /// Consecutive log entries, as the log stores them.

@@ -524,7 +524,7 @@ async fn open_store(
         return Err(StartError::Stopped(unsupported_version(index, version, config.version_max)));
     }
     outdated::check_version(version)?;
-    outdated::check_log(log, recovered).await?;
+    outdated::check_replay(log, recovered, state.last.map_or(0, |last| last.index + 1)).await?;
     let store = RunStore {
         locations,
         config: config.clone(),
@@ -579,6 +579,15 @@ async fn start_raft(
         read_only: recovered.report.read_only,
     };
     let raft = Raft::start(parts).await.map_err(|error| start_error(error, failure))?;
+    if let Some(checkpoint) = latest_checkpoint.get().filter(|_| !recovered.report.read_only)
+        && let Some(position) = outdated::purge_point(log, &checkpoint).await
+    {
+        tracing::info!(index = position.index, "purging the log entries of release 0.1.0");
+        // If Raft has stopped, the node reports the cause, and the next start repeats the purge.
+        if let Err(reason) = raft.purge(position).await {
+            tracing::warn!(%reason, "cannot purge the operation log");
+        }
+    }
     Ok(LeaderClient { raft, histories, entropy, timeout: config.request_timeout })
 }
 

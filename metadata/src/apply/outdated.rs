@@ -1,33 +1,55 @@
-//! Refuses metadata that is older than the previous release (ADR 0140).
+//! Keeps metadata that is older than the previous release out of a running cluster (ADR 0140).
 //!
-//! A member may have to send any entry that it retains to a new member, so the whole log must be supported, and not only the part
-//! that a start replays. The versions of the entries never decrease, so the first batch decides.
+//! A start is refused if the rows of the latest checkpoint, or the entries that follow it, are that old. Such entries before the
+//! checkpoint are purged instead, because a leader would send them to a new member.
+
+use std::ops::RangeInclusive;
 
 use cairn_oplog::{OpLog, Recovered};
 use cairn_state_machine::{Batch, STATE_MACHINE_VERSION_MIN};
 
 use crate::error::NodeFailure;
-use crate::raft::{StoredEntry, decode_entry};
+use crate::raft::{CheckpointRecord, Position, StoredEntry, decode_entry};
 
 pub(crate) fn check_version(found: u8) -> Result<(), NodeFailure> {
     if found < STATE_MACHINE_VERSION_MIN { Err(NodeFailure::Outdated { found }) } else { Ok(()) }
 }
 
-/// Call it before Raft starts, so that a refused member has neither voted nor appended an entry.
-pub(crate) async fn check_log(log: &OpLog, recovered: &Recovered) -> Result<(), NodeFailure> {
+/// Checks the entries that a start replays. Call it before Raft starts, so that a refused member has neither voted nor appended an entry.
+pub(crate) async fn check_replay(log: &OpLog, recovered: &Recovered, next: u64) -> Result<(), NodeFailure> {
     let Some((first, last)) = recovered.first_index.zip(recovered.last_index) else { return Ok(()) };
-    for index in first..=last {
+    oldest_version(log, first.max(next)..=last).await.map_or(Ok(()), check_version)
+}
+
+/// If the log begins with outdated entries, the first purge point after them.
+pub(crate) async fn purge_point(log: &OpLog, checkpoint: &CheckpointRecord) -> Option<Position> {
+    let (first, last) = (log.stats().first_index?, checkpoint.applied.last?);
+    let is_outdated = |version: Option<u8>| version.is_some_and(|version| check_version(version).is_err());
+    if !is_outdated(oldest_version(log, first..=last.index).await) {
+        return None;
+    }
+    for point in checkpoint.purge_points.iter().filter(|point| point.last.index >= first) {
+        if !is_outdated(oldest_version(log, point.last.index + 1..=last.index).await) {
+            return Some(point.last);
+        }
+    }
+    Some(last)
+}
+
+/// The versions of the entries never decrease, so this is that of the first batch.
+async fn oldest_version(log: &OpLog, indexes: RangeInclusive<u64>) -> Option<u8> {
+    for index in indexes {
         match batch_version(log, index).await {
-            Ok(Some(version)) => return check_version(version),
             Ok(None) => {}
-            // Damage before the checkpoint must not prevent a start. The replay reports damage after it.
+            Ok(version) => return version,
+            // Damage before the checkpoint must not prevent a start, and is purged. The replay reports damage after it.
             Err(error) => {
-                tracing::warn!(index, %error, "cannot read the oldest entry of the operation log");
+                tracing::warn!(index, %error, "cannot read an entry of the operation log");
                 break;
             }
         }
     }
-    Ok(())
+    None
 }
 
 /// `None` if the entry is not a batch.

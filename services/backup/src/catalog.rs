@@ -34,6 +34,8 @@ pub struct Catalog {
     pub(crate) bases: BTreeMap<BaseName, Vec<RunName>>,
     /// The hash of the cluster secret in each base that has one.
     pub(crate) secrets: BTreeMap<BaseName, blake3::Hash>,
+    /// [`Base::is_outdated`](cairn_metadata::export::Base::is_outdated) of each base that has rows.
+    pub(crate) outdated: BTreeMap<BaseName, bool>,
     /// The listed bases whose own file could not be read.
     pub(crate) unread_bases: Vec<FileName>,
     /// Why the other bases cannot be used.

@@ -257,7 +257,8 @@ impl<'a> Round<'a> {
             Some(base) => {
                 self.ship_log(base, LogIndex(0)).await?;
                 let after_settings = LogIndex(self.assignment.row.configured.max(base.next).0 + 1);
-                self.has_other_secret(base).then_some(after_settings).or(self.base_due_beyond(base))
+                let is_unusable = self.has_other_secret(base) || self.may_be_outdated(base);
+                is_unusable.then_some(after_settings).or(self.base_due_beyond(base))
             }
             // That base can wait for a change. Replacing a base creates garbage, and the flush that frees it may purge the log
             // again, so an idle cluster would never stop writing bases.
@@ -357,6 +358,14 @@ impl<'a> Round<'a> {
     /// A restore takes the cluster secret from its base, and the access keys work only with the current one.
     fn has_other_secret(&self, base: &BaseName) -> bool {
         self.catalog.secrets.get(base).is_some_and(|hash| *hash != blake3::hash(&self.shipper.deps.cluster_secret))
+    }
+
+    /// Whether a restore from this base may need entries of release 0.1.0, and would be refused (ADR 0140).
+    ///
+    /// A base without rows is followed by the log from its beginning. If this node still has that, it has no such entries.
+    fn may_be_outdated(&self, base: &BaseName) -> bool {
+        let is_log_purged = || self.shipper.deps.node.first_log_index() > LogIndex(1);
+        self.catalog.outdated.get(base).copied().unwrap_or_else(is_log_purged)
     }
 
     /// If a new base is due, the index that it must reach to replace half of the segments.
