@@ -79,13 +79,10 @@ pub struct EnabledExternal {
     /// The nodes that are down, and whose access to the directory could therefore not be checked.
     pub unchecked_nodes: Vec<String>,
     /// Whether the location is only read, because of a restore.
-    #[serde(default)]
     pub read_only: bool,
     /// Whether nothing is written until a takeover, because the location is an outdated copy or has another writer.
-    #[serde(default)]
     pub needs_takeover: bool,
     /// Whether object data is backed up too.
-    #[serde(default)]
     pub data: bool,
     /// The limit on the upload of object data.
     pub bytes_per_second: Option<u64>,
@@ -128,12 +125,10 @@ pub struct BackupStatus {
     /// The progress of a long upload.
     pub upload: Option<BackupProgress>,
     /// Whether nothing is written because a recovery is unfinished, or because of `as_of_ms`.
-    #[serde(default)]
     pub paused: bool,
     /// After `cairn restore --as-of`: the time as of which the location is read, in milliseconds since the Unix epoch.
     pub as_of_ms: Option<u64>,
     /// Whether nothing is written because another copy of the cluster has written to the location.
-    #[serde(default)]
     pub displaced: bool,
     /// If another copy of the cluster was refused at the location, the log index at which its backup ends.
     pub rival_index: Option<u64>,
@@ -173,7 +168,6 @@ pub struct DataBackupStatus {
     /// The part of that which is in remote storage classes.
     pub lost_remote_bytes: u64,
     /// The buckets with objects that are still only at the source of a migration, and thus in no restore point.
-    #[serde(default)]
     pub uncopied_buckets: u64,
     /// The limit on the upload.
     pub bytes_per_second: Option<u64>,
@@ -238,7 +232,6 @@ pub struct BackupContents {
     /// Oldest first.
     pub ranges: Vec<BackupRange>,
     /// For each timeline, the oldest and the newest point that can be restored onto new drives with all object data.
-    #[serde(default)]
     pub data_ranges: Vec<BackupRange>,
     /// Files that were found to be damaged or missing. Only a verification reads all files.
     pub problems: Vec<String>,

@@ -59,7 +59,6 @@ pub struct Bucket {
     /// Whether it is a fork that is not complete yet.
     pub filling: bool,
     /// Which new objects are compressed.
-    #[serde(default)]
     pub compression: Compression,
 }
 

@@ -103,10 +103,8 @@ pub struct Comparison {
     /// Whether an administrator requested it, or it is the daily one. The others leave the keys that only the replica has on purpose.
     pub requested: bool,
     /// Whether the metadata was once recovered or rolled back, so that the replica may have the only copy of what differs.
-    #[serde(default)]
     pub after_rollback: bool,
     /// Whether it relies on the listings for keys that are known to be delivered. Otherwise it is deep, and requests every key.
-    #[serde(default)]
     pub by_listings: bool,
     /// Whether it repairs the differences.
     pub repair: bool,
@@ -242,12 +240,9 @@ pub struct Transfers {
     /// The keys that could not be copied, or that differ from the source.
     pub migration_findings: u64,
     /// The buckets with objects that are still only in the files of a source.
-    #[serde(default)]
     pub buckets_in_files: u64,
     /// The size of the source files that were pruned, also after their migrations had ended.
-    #[serde(default)]
     pub pruned_bytes: u64,
     /// What remains to be done after the reporting node has taken over MinIO's drives.
-    #[serde(default)]
     pub takeover_warnings: Vec<String>,
 }

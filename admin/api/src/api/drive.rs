@@ -27,7 +27,6 @@ pub struct Drive {
     /// Its state in the metadata.
     pub state: DriveState,
     /// Whether it is lost, and another drive has taken its place.
-    #[serde(default)]
     pub replaced: bool,
     /// Why it does not accept writes; null if it does.
     pub problem: Option<String>,
@@ -36,7 +35,6 @@ pub struct Drive {
     #[schemars(with = "Option<String>")]
     pub fault: Option<FaultKind>,
     /// When it failed, or was declared lost or replaced, in milliseconds since the Unix epoch; null if its node did not see the failure begin.
-    #[serde(default)]
     pub failed_since_ms: Option<u64>,
     /// Whether the cause of `problem` is a lack of space.
     pub out_of_space: bool,

@@ -31,7 +31,6 @@ pub struct Durability {
     /// Whether the repair leader has measured that rate. Otherwise it is an assumption.
     pub rate_is_measured: bool,
     /// Whether writes continue, with a copy on each drive, once too few drives remain for their profile.
-    #[serde(default)]
     pub plain_copies: bool,
 }
 

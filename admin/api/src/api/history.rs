@@ -122,10 +122,8 @@ pub struct BucketHistory {
     /// The running or the most recent job.
     pub job: Option<HistoryJob>,
     /// Whether the caller can weaken these settings and delete protected snapshots.
-    #[serde(default)]
     pub caller_is_administrator: bool,
     /// Whether the bucket has Object Lock. Only an administrator sees removed versions that were locked.
-    #[serde(default)]
     pub has_object_lock: bool,
 }
 
@@ -338,7 +336,6 @@ pub struct RewindPlan {
     /// The number of restored objects whose ACL makes them public.
     pub public: u64,
     /// Whether keys below `.iceberg/` change. That is safe only while no engine writes to the tables.
-    #[serde(default)]
     pub changes_tables: bool,
     /// By how many bytes the usage that counts toward quotas grows.
     pub growth_bytes: i64,
@@ -426,10 +423,8 @@ pub struct HistoryJob {
     /// Whether it has ended.
     pub state: HistoryJobState,
     /// Whether it began before a recovery, and waits until that is finished.
-    #[serde(default)]
     pub awaits_recovery: bool,
     /// Whether it waits because an administrator has paused all rewinds and forks.
-    #[serde(default)]
     pub is_paused: bool,
     /// The log index that it reads.
     pub source_index: u64,

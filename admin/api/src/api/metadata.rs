@@ -15,7 +15,6 @@ pub struct MetadataLocation {
     /// The paths of the drives that the operation log uses.
     pub log_paths: Vec<String>,
     /// The ids of the drives that have the operation log, or may have the only copy of some rows.
-    #[serde(default)]
     pub drives_in_use: Vec<String>,
     /// Whether rows are still being moved to or from the metadata drives.
     pub moving: bool,

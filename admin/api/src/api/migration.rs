@@ -47,10 +47,8 @@ pub struct MigrationPlan {
     /// MinIO's response to a request for the bucket's quota, with the status 0 if there was none. Null for other sources.
     pub quota: Option<SourceDocument>,
     /// Whether the source consists of files. `configuration` then has only what is set, and that may include `quota`.
-    #[serde(default)]
     pub is_from_files: bool,
     /// The subresources of a sample object that the source's key may not read: `tagging`, `retention` or `legal-hold`.
-    #[serde(default)]
     pub denied: Vec<String>,
 }
 
@@ -152,7 +150,6 @@ pub struct Migration {
     /// Its state.
     pub state: MigrationState,
     /// Whether the running verification ends the migration if it finds no difference.
-    #[serde(default)]
     pub finishes: bool,
     /// The number of the latest copy pass, from 1.
     pub pass: u32,
@@ -175,7 +172,6 @@ pub struct Migration {
     /// Verified keys that a client has written or deleted here.
     pub changed: u64,
     /// Those of the `changed` keys whose object at the source is only assumed to be older than the client's change.
-    #[serde(default)]
     pub assumed: u64,
     /// Verified keys that only the source has.
     pub missing: u64,
@@ -186,7 +182,6 @@ pub struct Migration {
     /// Why it is not making progress; null if it is.
     pub last_error: Option<String>,
     /// Whether the source consists of files, which can be pruned.
-    #[serde(default)]
     pub is_from_files: bool,
     /// Null unless the source has been pruned.
     pub pruning: Option<Pruning>,

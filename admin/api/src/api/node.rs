@@ -15,7 +15,6 @@ pub struct Node {
     /// Its liveness, as seen by the reporting node.
     pub liveness: Liveness,
     /// When its heartbeats stopped, in milliseconds since the Unix epoch, if the reporting node saw that. Only the status reports this.
-    #[serde(default)]
     pub down_since_ms: Option<u64>,
     /// The address that other nodes connect to, if known.
     pub address: Option<String>,
@@ -24,7 +23,6 @@ pub struct Node {
     /// Its failure domain; empty if none is set.
     pub zone: String,
     /// Whether it only stores chunks, and holds no metadata. False if the reporting node has never heard from it.
-    #[serde(default)]
     pub storage_only: bool,
     /// Its Raft member id.
     pub member: Option<u64>,
@@ -37,16 +35,12 @@ pub struct Node {
     /// The number of its data drives.
     pub drives: usize,
     /// Where it keeps its metadata. Only the cluster status reports this, and only for nodes that respond and have a log.
-    #[serde(default)]
     pub metadata: Option<MetadataLocation>,
     /// What was seen, if its metadata has diverged from the cluster's. Only the status reports this.
-    #[serde(default)]
     pub diverged: Option<String>,
     /// The log entry that it cannot apply, because that panics. Only the status reports this.
-    #[serde(default)]
     pub halted_at: Option<u64>,
     /// Why it cannot flush its metadata, or which part of it is damaged in every copy. Only the status reports this.
-    #[serde(default)]
     pub metadata_error: Option<String>,
 }
 

@@ -57,7 +57,6 @@ pub struct Extent {
     /// The number of its bytes that the object uses.
     pub length: u64,
     /// The stored length of the whole extent, if it is compressed; otherwise null.
-    #[serde(default)]
     pub compressed_length: Option<u64>,
     /// The number of versions and parts that reference it.
     pub references: u32,

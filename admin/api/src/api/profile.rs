@@ -13,10 +13,8 @@ pub struct Profiles {
     /// The recommended STANDARD geometry for the current number of drives, if it differs from the current one.
     pub proposed: Option<String>,
     /// The storage classes whose data is only at the location of the external backup.
-    #[serde(default)]
     pub remote_classes: Vec<String>,
     /// The size of their data.
-    #[serde(default)]
     pub remote_bytes: u64,
 }
 
@@ -40,7 +38,6 @@ pub struct Profile {
     /// The ratio of stored bytes to object bytes.
     pub overhead: f64,
     /// Its drives and its data.
-    #[serde(default)]
     pub usage: ClassUsage,
 }
 
@@ -58,10 +55,8 @@ pub struct ClassUsage {
     /// The free space of the drives that receive its data, with each filesystem counted once. Other storage classes may share them.
     pub free_bytes: u64,
     /// An estimate of how many more bytes of objects fit, if no other class takes the space.
-    #[serde(default)]
     pub usable_bytes: Option<u64>,
     /// The free space that is left then, because it is on too few drives for a stripe.
-    #[serde(default)]
     pub stranded_bytes: Option<u64>,
     /// Whether too few of those drives have space for a new stripe.
     pub full: bool,
@@ -145,7 +140,6 @@ pub struct ProfilePlan {
     /// Whether that is fewer than for STANDARD or the current class.
     pub lowers_redundancy: bool,
     /// Whether objects then survive fewer failures of nodes or zones than with the current class.
-    #[serde(default)]
     pub loses_failure_domains: bool,
     /// The estimated duration on an idle cluster.
     pub seconds: u64,

@@ -28,7 +28,6 @@ pub struct RaftStatus {
     /// How far the quorum-confirmed time, by which object locks expire, is behind the wall clock.
     pub lock_clock_lag_ms: u64,
     /// How the time in the log differs from the clocks.
-    #[serde(default)]
     pub clock: ClockStatus,
     /// A hash of all applied changes. Members with the same applied index must have the same hash.
     pub state_hash: String,

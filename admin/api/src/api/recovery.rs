@@ -11,7 +11,6 @@ pub struct Recovery {
     /// Where the metadata came from.
     pub source: String,
     /// Whether it is a drill, which cannot be finished.
-    #[serde(default)]
     pub drill: bool,
     /// The index of the last log entry that was recovered.
     pub recovered_index: u64,
@@ -168,7 +167,6 @@ pub struct SalvageExtent {
     /// The length in the stripe.
     pub length: u64,
     /// The length in the object, if the bytes are zstd frames; otherwise null.
-    #[serde(default)]
     pub logical_length: Option<u64>,
     /// Whether the object or part ends with this extent.
     pub last: bool,

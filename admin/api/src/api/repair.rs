@@ -36,10 +36,8 @@ pub struct RepairStatus {
     /// The error of the last failed step.
     pub last_failure: Option<String>,
     /// The background tasks, of repair or any other part of a node, that have panicked within the last hour.
-    #[serde(default)]
     pub restarted_tasks: Vec<RestartedTask>,
     /// The background jobs that are stuck, or paused with `cairn jobs pause`.
-    #[serde(default)]
     pub stalled_jobs: Vec<StalledJob>,
     /// The progress of each job.
     pub jobs: Vec<RepairJob>,

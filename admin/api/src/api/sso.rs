@@ -51,7 +51,6 @@ pub struct IdentityProvider {
     /// Whether a bearer token or a bind password is stored.
     pub has_secret: bool,
     /// Whether the secret of an OpenID Connect client is stored.
-    #[serde(default)]
     pub has_client_secret: bool,
 }
 

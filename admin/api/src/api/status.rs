@@ -25,7 +25,6 @@ pub struct ClusterStatus {
     /// The cluster id.
     pub cluster: String,
     /// Whether the data is safe.
-    #[serde(default)]
     pub verdict: Option<Verdict>,
     /// Whether the verdict's level is `safe` or `unprotected`: nothing has failed or awaits repair.
     pub fully_redundant: bool,
@@ -40,7 +39,6 @@ pub struct ClusterStatus {
     /// The geometry of the STANDARD storage class, such as `4+2`.
     pub standard: String,
     /// The drives and the data of each storage class.
-    #[serde(default)]
     pub classes: BTreeMap<String, ClassUsage>,
     /// The redundancy of the stripes.
     pub data: DataRedundancy,
@@ -61,18 +59,14 @@ pub struct ClusterStatus {
     /// Chunks that are retained because the metadata may have been rolled back.
     pub quarantine: Quarantine,
     /// The backups of the metadata.
-    #[serde(default)]
     pub backups: Vec<BackupStatus>,
     /// Notifications, replication and migrations.
-    #[serde(default)]
     pub transfers: Transfers,
     /// The most recent disaster recovery; null if there has been none.
     pub recovery: Option<Recovery>,
     /// The releases of the nodes, and whether an upgrade remains to be finalized.
-    #[serde(default)]
     pub upgrade: UpgradeStatus,
     /// How the time in the log differs from the clocks.
-    #[serde(default)]
     pub clock: ClockStatus,
 }
 
@@ -95,17 +89,14 @@ pub struct DataRedundancy {
     /// Stripes that have too few chunks to be read.
     pub stripes_lost: u64,
     /// The stripes that the drives have lost, and whose data is read from the external backup. They are not counted as lost.
-    #[serde(default)]
     pub stripes_in_backup: u64,
     /// How much of their data has not been fetched yet.
-    #[serde(default)]
     pub bytes_in_backup: u64,
     /// Stripes that cannot be read until unreachable drives return.
     pub stripes_unreachable: u64,
     /// Stripes that have fewer or more data chunks than their profile specifies, and at least its parity.
     pub stripes_narrow: u64,
     /// Stripes with a chunk outside the drive class of their profile.
-    #[serde(default)]
     pub stripes_misplaced: u64,
     /// Stripes that will be re-encoded, now or once the set of drives is stable.
     pub stripes_to_reencode: u64,
@@ -177,19 +168,14 @@ pub struct Usage {
     /// The number of buckets that have used at least 90% of their quota.
     pub quotas_nearly_full: u64,
     /// The space that the history of all buckets holds, including deleted ones.
-    #[serde(default)]
     pub history_bytes: u64,
     /// The number of buckets whose history has reached its limit, so that writes are refused.
-    #[serde(default)]
     pub history_limits_reached: u64,
     /// The number of running rewinds and forks.
-    #[serde(default)]
     pub history_jobs: u64,
     /// The size of all compressed data before compression. Data that objects share counts once.
-    #[serde(default)]
     pub compressed_bytes: u64,
     /// How much of that compression saves, not counting parity.
-    #[serde(default)]
     pub compression_saved_bytes: u64,
 }
 

@@ -70,10 +70,8 @@ pub struct SafetyFinding {
     /// What to do; null if repair resolves it, or if `cairn doctor` derives the remedy from the drive or node.
     pub remedy: Option<String>,
     /// The id of the node that is down or the drive that has failed, if it is about one.
-    #[serde(default)]
     pub subject: Option<String>,
     /// Whether it normally follows from such a failure, so that a summary that names one can omit it.
-    #[serde(default)]
     pub is_effect: bool,
 }
 
