@@ -47,7 +47,7 @@ mod zone;
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{ExitCode, Termination};
 use std::time::Duration;
 
 use cairn_node::config::node::LogConfig;
@@ -383,48 +383,48 @@ impl Cli {
             Command::Server(args) => server::run(args),
             Command::Init(args) => setup::init(&args),
             Command::Join(args) => setup::join(&args),
-            Command::Node(command) => block_on(node::run(command)),
-            Command::Status(args) => block_on(status::run(args)),
-            Command::Health(args) => block_on(health::run(args)),
-            Command::Trace(args) => block_on(trace::run(args)),
-            Command::Top(args) => block_on(top::run(args)),
-            Command::Doctor(args) => block_on(doctor::run(args)),
-            Command::Audit(args) => block_on(audit::run(args)),
-            Command::Unreadable(args) => block_on(unreadable::run(args)),
-            Command::Placement(command) => block_on(placement::run(command)),
-            Command::Log(command) => block_on(log::run(command)),
-            Command::Console(args) => block_on(console::run(args)),
-            Command::Env(args) => env::run(&args),
-            Command::Apply(args) => block_on(apply::apply(args)),
-            Command::Export(args) => block_on(apply::export(args)),
-            Command::User(command) => block_on(identity::user::run(command)).map(|()| ExitCode::SUCCESS),
-            Command::Key(command) => block_on(identity::key::run(command)).map(|()| ExitCode::SUCCESS),
-            Command::Group(command) => block_on(identity::group::run(command)).map(|()| ExitCode::SUCCESS),
-            Command::Role(command) => block_on(identity::role::run(command)).map(|()| ExitCode::SUCCESS),
-            Command::Policy(command) => block_on(identity::policy::run(command)),
-            Command::Account(command) => block_on(identity::account::run(command)).map(|()| ExitCode::SUCCESS),
-            Command::Drive(command) => block_on(drive::run(command)),
-            Command::Limit(command) => block_on(limit::run(command)),
-            Command::Bucket(command) => block_on(bucket::run(command)),
-            Command::Snapshot(command) => block_on(history::snapshot::run(command)).map(|()| ExitCode::SUCCESS),
-            Command::Tables(command) => block_on(tables::run(command)),
-            Command::Commit(args) => block_on(commit::run(args)),
-            Command::Target(command) => block_on(target::run(command)),
-            Command::Notification(command) => block_on(target::notification(command)),
-            Command::Replication(command) => block_on(target::replication(command)),
-            Command::Migrate(command) => block_on(migrate::run(command)),
-            Command::Zone(command) => block_on(zone::run(command)),
-            Command::Profile(command) => block_on(profile::run(command)),
-            Command::Repair(command) => block_on(repair::run(command)),
-            Command::Rebalance(command) => block_on(rebalance::run(command)),
-            Command::Jobs(args) => block_on(jobs::run(args)),
-            Command::Scrub(command) => block_on(scrub::run(command)),
-            Command::Backup(command) => block_on(backup::run(command)),
-            Command::Raft(command) => block_on(raft::run(command)),
-            Command::Upgrade(command) => block_on(upgrade::run(command)),
-            Command::Secret(command) => block_on(secret::run(command)),
-            Command::Kms(command) => block_on(kms::run(command)),
-            Command::Sso(command) => block_on(sso::run(command)),
+            Command::Node(command) => client(node::run(command)),
+            Command::Status(args) => client(status::run(args)),
+            Command::Health(args) => client(health::run(args)),
+            Command::Trace(args) => client(trace::run(args)),
+            Command::Top(args) => client(top::run(args)),
+            Command::Doctor(args) => client(doctor::run(args)),
+            Command::Audit(args) => client(audit::run(args)),
+            Command::Unreadable(args) => client(unreadable::run(args)),
+            Command::Placement(command) => client(placement::run(command)),
+            Command::Log(command) => client(log::run(command)),
+            Command::Console(args) => client(console::run(args)),
+            Command::Env(args) => env::run(&args).map(Termination::report),
+            Command::Apply(args) => client(apply::apply(args)),
+            Command::Export(args) => client(apply::export(args)),
+            Command::User(command) => client(identity::user::run(command)),
+            Command::Key(command) => client(identity::key::run(command)),
+            Command::Group(command) => client(identity::group::run(command)),
+            Command::Role(command) => client(identity::role::run(command)),
+            Command::Policy(command) => client(identity::policy::run(command)),
+            Command::Account(command) => client(identity::account::run(command)),
+            Command::Drive(command) => client(drive::run(command)),
+            Command::Limit(command) => client(limit::run(command)),
+            Command::Bucket(command) => client(bucket::run(command)),
+            Command::Snapshot(command) => client(history::snapshot::run(command)),
+            Command::Tables(command) => client(tables::run(command)),
+            Command::Commit(args) => client(commit::run(args)),
+            Command::Target(command) => client(target::run(command)),
+            Command::Notification(command) => client(target::notification(command)),
+            Command::Replication(command) => client(target::replication(command)),
+            Command::Migrate(command) => client(migrate::run(command)),
+            Command::Zone(command) => client(zone::run(command)),
+            Command::Profile(command) => client(profile::run(command)),
+            Command::Repair(command) => client(repair::run(command)),
+            Command::Rebalance(command) => client(rebalance::run(command)),
+            Command::Jobs(args) => client(jobs::run(args)),
+            Command::Scrub(command) => client(scrub::run(command)),
+            Command::Backup(command) => client(backup::run(command)),
+            Command::Raft(command) => client(raft::run(command)),
+            Command::Upgrade(command) => client(upgrade::run(command)),
+            Command::Secret(command) => client(secret::run(command)),
+            Command::Kms(command) => client(kms::run(command)),
+            Command::Sso(command) => client(sso::run(command)),
             Command::Recover(args) => recover::recover(*args),
             Command::Restore(args) => recover::restore(&args),
             Command::Bench(args) => bench::run(&args),
@@ -439,7 +439,12 @@ impl Cli {
     }
 }
 
-/// Runs a client command on a single thread.
+/// Runs a client command. One that returns no exit code has succeeded.
+fn client(command: impl Future<Output = anyhow::Result<impl Termination>>) -> anyhow::Result<ExitCode> {
+    block_on(command).map(Termination::report)
+}
+
+/// Runs a future on a single thread.
 fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     Builder::new_current_thread().enable_all().build()?.block_on(command)
 }

@@ -31,12 +31,12 @@ pub fn notice(text: impl Display) {
 }
 
 /// Prints a command's result: `value` if `json` is set, otherwise `text`. A closed pipe, as with `| head`, is not an error.
-pub fn print(json: bool, value: &impl Serialize, text: String) -> io::Result<()> {
+pub fn print(json: bool, value: &impl Serialize, text: String) -> anyhow::Result<()> {
     let text = if json { serde_json::to_string_pretty(value)? + "\n" } else { text };
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        result => result,
+        result => Ok(result?),
     }
 }
 

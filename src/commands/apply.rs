@@ -1,7 +1,6 @@
 //! `cairn apply` and `cairn export`.
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use cairn_apply::Setup;
 use clap::Args;
@@ -20,7 +19,7 @@ pub struct ApplyArgs {
     connection: ConnectionArgs,
 }
 
-pub async fn apply(ApplyArgs { file, dry_run, connection }: ApplyArgs) -> anyhow::Result<ExitCode> {
+pub async fn apply(ApplyArgs { file, dry_run, connection }: ApplyArgs) -> anyhow::Result<()> {
     let setup = if file == Path::new("-") {
         Setup::from_reader(std::io::stdin(), "standard input", Path::new(""))?
     } else {
@@ -28,13 +27,11 @@ pub async fn apply(ApplyArgs { file, dry_run, connection }: ApplyArgs) -> anyhow
     };
     let report = setup.apply(&connection.client()?, dry_run).await?;
     let text = report.to_string().lines().map(|line| output::escape(line) + "\n").collect();
-    output::print(connection.json, &report, text)?;
-    Ok(ExitCode::SUCCESS)
+    output::print(connection.json, &report, text)
 }
 
-pub async fn export(connection: ConnectionArgs) -> anyhow::Result<ExitCode> {
+pub async fn export(connection: ConnectionArgs) -> anyhow::Result<()> {
     let file = cairn_apply::export(&connection.client()?).await?;
     let tables: serde_json::Value = toml::from_str(&file)?;
-    output::print(connection.json, &tables, file)?;
-    Ok(ExitCode::SUCCESS)
+    output::print(connection.json, &tables, file)
 }

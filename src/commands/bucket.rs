@@ -135,7 +135,7 @@ async fn add(bucket: &BucketName, connection: &ConnectionArgs) -> anyhow::Result
         result => result.map(|()| !existed).with_context(|| format!("cannot create bucket {bucket}"))?,
     };
     let text = if created { format!("Created bucket {bucket}\n") } else { format!("Bucket {bucket} exists already\n") };
-    Ok(output::print(connection.json, &json!({"name": bucket.as_str(), "created": created}), text)?)
+    output::print(connection.json, &json!({"name": bucket.as_str(), "created": created}), text)
 }
 
 async fn remove(bucket: &BucketName, yes: bool, connection: &ConnectionArgs) -> anyhow::Result<()> {
@@ -153,11 +153,11 @@ async fn remove(bucket: &BucketName, yes: bool, connection: &ConnectionArgs) -> 
         ),
         result => result.with_context(|| format!("cannot remove bucket {bucket}"))?,
     }
-    Ok(output::print(
+    output::print(
         connection.json,
         &json!({"name": bucket.as_str()}),
         format!("Removed bucket {bucket}. If it has history, `cairn bucket undelete {bucket}` brings it back.\n"),
-    )?)
+    )
 }
 
 async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Bucket>> {

@@ -2,7 +2,6 @@
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
@@ -76,7 +75,7 @@ fn load(path: &Path) -> anyhow::Result<Document> {
     Ok(document)
 }
 
-pub async fn run(CommitArgs { bucket, file, token, connection }: CommitArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(CommitArgs { bucket, file, token, connection }: CommitArgs) -> anyhow::Result<()> {
     let (bucket, mut document) = (BucketName::new(bucket)?, load(&file)?);
     // The client repeats a request on another node if it gets no response, which is safe only with a token.
     let token = token.or(document.token).unwrap_or_else(|| format!("{:032x}", SystemEntropy::shared().next_u128()));
@@ -97,6 +96,5 @@ pub async fn run(CommitArgs { bucket, file, token, connection }: CommitArgs) -> 
         table.row(&[&output::escape(field("key")), field("version"), field("etag"), field("revision")]);
     }
     let verb = if result["replayed"] == true { "Already committed" } else { "Committed" };
-    output::print(connection.json, &result, format!("{verb} at index {}.\n{}", result["index"], table.render()))?;
-    Ok(ExitCode::SUCCESS)
+    output::print(connection.json, &result, format!("{verb} at index {}.\n{}", result["index"], table.render()))
 }

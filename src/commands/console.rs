@@ -1,13 +1,11 @@
 //! `cairn console`: prints a one-time link that logs in to the web console.
 
-use std::process::ExitCode;
-
 use anyhow::Context as _;
 
 use crate::connection::{ConnectionArgs, console_link};
 use crate::output;
 
-pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(args: ConnectionArgs) -> anyhow::Result<()> {
     let mut first_error = None;
     for target in args.targets()? {
         match console_link(target).await {
@@ -16,7 +14,7 @@ pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
                 if !args.json {
                     output::notice(format_args!("the link logs in once, and expires at {}", link.expires));
                 }
-                return Ok(ExitCode::SUCCESS);
+                return Ok(());
             }
             Err(error) => first_error = first_error.or(Some(error)),
         }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use anyhow::Context as _;
 use cairn_admin_api::client::{Target, Trust};
@@ -13,7 +12,7 @@ use cairn_s3_client::signature::REGION;
 use crate::connection::ConnectionArgs;
 use crate::output;
 
-pub fn run(args: &ConnectionArgs) -> anyhow::Result<ExitCode> {
+pub fn run(args: &ConnectionArgs) -> anyhow::Result<()> {
     let target = args.local_targets()?.into_iter().next().context("no local node serves S3")?;
     let mut variables = server_variables(args, &target)?;
     variables.insert("AWS_ACCESS_KEY_ID", target.access_key);
@@ -24,8 +23,7 @@ pub fn run(args: &ConnectionArgs) -> anyhow::Result<ExitCode> {
         // Clients would send the token of an earlier login with this key, and be refused.
         script.push_str("unset AWS_SESSION_TOKEN\n");
     }
-    output::print(args.json, &variables, script)?;
-    Ok(ExitCode::SUCCESS)
+    output::print(args.json, &variables, script)
 }
 
 /// The variables that are the same for every key.

@@ -1,6 +1,5 @@
 //! `cairn health`: a health check for containers and scripts that needs no credentials.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -34,7 +33,7 @@ pub struct HealthArgs {
     connection: ConnectionArgs,
 }
 
-pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(args: HealthArgs) -> anyhow::Result<()> {
     let started = Instant::now();
     let result = loop {
         let result = tokio::time::timeout(ATTEMPT_TIMEOUT, check(&args)).await;
@@ -50,7 +49,7 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
         Err(_) => "",
     };
     output::print(args.connection.json, &json!({"healthy": result.is_ok(), "reason": reason}), text.to_owned())?;
-    result.map(|()| ExitCode::SUCCESS)
+    result
 }
 
 /// The verdict of the first endpoint that responds.

@@ -200,7 +200,7 @@ async fn settings(args: SettingsArgs) -> anyhow::Result<()> {
         client.call(endpoints::SET_DEFAULT_HISTORY, &change).await?
     };
     let text = format!("History of new buckets: {}\n", describe_settings(default.settings));
-    Ok(output::print(connection.json, &default, text)?)
+    output::print(connection.json, &default, text)
 }
 
 async fn show_or_set(connection: &ConnectionArgs, request: SetHistoryRequest) -> anyhow::Result<()> {
@@ -210,7 +210,7 @@ async fn show_or_set(connection: &ConnectionArgs, request: SetHistoryRequest) ->
     } else {
         client.call(endpoints::SET_HISTORY, &request).await?
     };
-    Ok(output::print(connection.json, &history, render(&history))?)
+    output::print(connection.json, &history, render(&history))
 }
 
 fn describe_settings(settings: Option<HistorySettings>) -> String {
@@ -272,7 +272,7 @@ async fn undelete(UndeleteArgs { bucket, id, name, connection }: UndeleteArgs) -
             "Bucket {name} is back, empty and private.\n{state}To find a time before its objects were deleted: `cairn bucket changes {name}`\n\
              To refill it: `cairn bucket rewind {name} --to TIME` (TIME is the one that you choose)\n"
         );
-        return Ok(output::print(connection.json, &history, text)?);
+        return output::print(connection.json, &history, text);
     }
     let (mut buckets, mut request) = (Vec::new(), ListDeletedRequest::default());
     loop {
@@ -289,7 +289,7 @@ async fn undelete(UndeleteArgs { bucket, id, name, connection }: UndeleteArgs) -
         table.row(&[&it.name, &it.id, &timestamp(WallTime(it.deleted_ms)), &bytes(it.bytes), &snapshots]);
     }
     let text = if buckets.is_empty() { "no deleted bucket has history\n".to_owned() } else { table.render() };
-    Ok(output::print(connection.json, &buckets, text)?)
+    output::print(connection.json, &buckets, text)
 }
 
 async fn purge(PurgeArgs { bucket, key, prefix, id, yes, connection, .. }: PurgeArgs) -> anyhow::Result<()> {
@@ -301,7 +301,7 @@ async fn purge(PurgeArgs { bucket, key, prefix, id, yes, connection, .. }: Purge
         )?;
         let text = format!("The history of the deleted bucket {bucket} is being released.\n");
         let released = client.call(endpoints::RELEASE_DELETED_BUCKET, &DeletedBucketRequest { bucket, id }).await?;
-        return Ok(output::print(connection.json, &released, text)?);
+        return output::print(connection.json, &released, text);
     };
     // An unset variable in a script must not purge the whole bucket.
     anyhow::ensure!(
@@ -324,5 +324,5 @@ async fn purge(PurgeArgs { bucket, key, prefix, id, yes, connection, .. }: Purge
         keys => format!("Purged the past of {}.", counted(keys, "key")),
     };
     let text = format!("{text}\nObjects that still exist, and forks, are not affected.\n");
-    Ok(output::print(connection.json, &total, text)?)
+    output::print(connection.json, &total, text)
 }

@@ -114,7 +114,7 @@ impl Scope {
             request.after = page.next;
             if request.after.is_none() {
                 let text = render::list(&kind.to_string(), &identities);
-                return Ok(output::print(self.connection.json, &identities, text)?);
+                return output::print(self.connection.json, &identities, text);
             }
         }
     }
@@ -133,7 +133,7 @@ impl Named {
     async fn show(&self, kind: Kind) -> anyhow::Result<()> {
         let connection = &self.scope.connection;
         let identity = connection.client()?.call(endpoints::GET_IDENTITY, &self.request(kind)).await?;
-        Ok(output::print(connection.json, &identity, render::identity(&identity))?)
+        output::print(connection.json, &identity, render::identity(&identity))
     }
 
     async fn create(&self, request: CreateRequest) -> anyhow::Result<()> {
@@ -159,7 +159,7 @@ impl Named {
             value["expires_ms"] = key.expires_ms.into();
             text = render::new_key(&text, key, self.scope.server_variables());
         }
-        Ok(output::print(self.scope.connection.json, &value, text)?)
+        output::print(self.scope.connection.json, &value, text)
     }
 }
 

@@ -1,7 +1,5 @@
 //! `cairn jobs`: lists, shows, pauses and resumes background jobs.
 
-use std::process::ExitCode;
-
 use anyhow::Context as _;
 use cairn_admin_api::api::jobs::{JobList, JobName, JobReport};
 use cairn_admin_api::format::{background, counted, duration};
@@ -46,24 +44,23 @@ struct JobArgs {
     connection: ConnectionArgs,
 }
 
-pub async fn run(args: JobsArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(args: JobsArgs) -> anyhow::Result<()> {
     match args.command.unwrap_or(JobsCommand::Ls(args.connection)) {
         JobsCommand::Ls(connection) => {
             let list = fetch(&connection).await?;
-            output::print(connection.json, &list, render_list(&list))?;
+            output::print(connection.json, &list, render_list(&list))
         }
-        JobsCommand::Show(job) => show(&job).await?,
+        JobsCommand::Show(job) => show(&job).await,
         JobsCommand::Pause(job) => {
             job.connection.client()?.call(endpoints::PAUSE_JOB, &JobName { name: job.name.clone() }).await?;
-            show(&job).await?;
+            show(&job).await
         }
         // The status reveals if something else, such as `cairn repair pause`, still holds the job back.
         JobsCommand::Resume(job) => {
             job.connection.client()?.call(endpoints::RESUME_JOB, &JobName { name: job.name.clone() }).await?;
-            show(&job).await?;
+            show(&job).await
         }
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 async fn fetch(connection: &ConnectionArgs) -> anyhow::Result<JobList> {
@@ -78,7 +75,7 @@ async fn show(args: &JobArgs) -> anyhow::Result<()> {
     let list = fetch(&args.connection).await?;
     let job = list.jobs.iter().find(|job| job.status.name == args.name);
     let job = job.with_context(|| background::unknown(&args.name))?;
-    Ok(output::print(args.connection.json, job, render_job(job))?)
+    output::print(args.connection.json, job, render_job(job))
 }
 
 fn render_list(list: &JobList) -> String {

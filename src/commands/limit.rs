@@ -1,7 +1,5 @@
 //! `cairn limit`: rate limits and storage quotas of users, roles, accounts and buckets, and how many buckets an account may own.
 
-use std::process::ExitCode;
-
 use anyhow::Context as _;
 use cairn_admin_api::api::bucket::{BucketLimitRequest, SetBucketLimitRequest};
 use cairn_admin_api::api::limit::{LimitKind, Limits, LimitsRequest, ListLimitsRequest, SetLimitsRequest};
@@ -126,34 +124,33 @@ impl Target {
     }
 
     fn print(&self, limits: &Limits) -> anyhow::Result<()> {
-        Ok(output::print(self.connection.json, limits, render(std::slice::from_ref(limits)))?)
+        output::print(self.connection.json, limits, render(std::slice::from_ref(limits)))
     }
 }
 
-pub async fn run(command: LimitCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: LimitCommand) -> anyhow::Result<()> {
     match command {
         LimitCommand::Set { target, requests, bandwidth, bytes, objects, max_buckets } => {
             target
                 .change([requests, bandwidth, bytes, objects].map(|limit| limit.map(Some)), max_buckets.map(Some))
-                .await?;
+                .await
         }
         LimitCommand::Rm { target, requests, bandwidth, bytes, objects, max_buckets } => {
             let named = [requests, bandwidth, bytes, objects];
             let removes_all = named == [false; 4] && !max_buckets;
             target
                 .change(named.map(|is_named| (is_named || removes_all).then_some(None)), max_buckets.then_some(None))
-                .await?;
+                .await
         }
-        LimitCommand::Show(target) if target.all_accounts => bucket_limit(&target.connection, None, None).await?,
+        LimitCommand::Show(target) if target.all_accounts => bucket_limit(&target.connection, None, None).await,
         LimitCommand::Show(target) => {
-            target.print(&target.connection.client()?.call(endpoints::GET_LIMITS, &target.request()).await?)?;
+            target.print(&target.connection.client()?.call(endpoints::GET_LIMITS, &target.request()).await?)
         }
         LimitCommand::Ls(connection) => {
             let limits = list(&connection).await?;
-            output::print(connection.json, &limits, render(&limits))?;
+            output::print(connection.json, &limits, render(&limits))
         }
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Prints how many buckets an account, or else every account without a limit of its own, may own after the change.
@@ -169,7 +166,7 @@ async fn bucket_limit(connection: &ConnectionArgs, account: Option<String>, chan
         Some((account, buckets)) => format!("{account} may own {limit} and owns {buckets}\n"),
         None => format!("Accounts without their own limit may own {limit}\n"),
     };
-    Ok(output::print(connection.json, &response, text)?)
+    output::print(connection.json, &response, text)
 }
 
 async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Limits>> {

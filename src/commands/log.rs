@@ -1,7 +1,6 @@
 //! `cairn log tail`: prints the operation log, one line per operation.
 
 use std::io::{self, Write};
-use std::process::ExitCode;
 
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::log::{LogChange, LogOutcome, LogRequest, is_bucket_filter};
@@ -38,7 +37,7 @@ pub struct TailArgs {
     connection: ConnectionArgs,
 }
 
-pub async fn run(command: LogCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: LogCommand) -> anyhow::Result<()> {
     let LogCommand::Tail(TailArgs { from, follow, bucket, connection }) = command;
     let client = connection.client()?;
     anyhow::ensure!(bucket.as_deref().is_none_or(is_bucket_filter), "--bucket is not a valid bucket name or id");
@@ -52,12 +51,12 @@ pub async fn run(command: LogCommand) -> anyhow::Result<ExitCode> {
             ));
         }
         match print(&page.changes, connection.json) {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
             result => result?,
         }
         let at_end = page.next > page.applied;
         if at_end && !follow {
-            return Ok(ExitCode::SUCCESS);
+            return Ok(());
         }
         request.from = Some(page.next);
         request.wait = if at_end { WAIT_SECONDS_MAX } else { 0 };

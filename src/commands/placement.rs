@@ -1,7 +1,5 @@
 //! `cairn placement explain`: shows the extents, stripes and chunks of an object.
 
-use std::process::ExitCode;
-
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::placement::{Chunk, Extent, Placement, PlacementRequest};
 use cairn_admin_api::endpoints;
@@ -34,13 +32,12 @@ pub enum PlacementCommand {
     },
 }
 
-pub async fn run(command: PlacementCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: PlacementCommand) -> anyhow::Result<()> {
     let PlacementCommand::Explain { subject, version, from, connection } = command;
     let subject = subject.strip_prefix("s3://").unwrap_or(&subject).to_owned();
     let placement =
         connection.client()?.call(endpoints::GET_PLACEMENT, &PlacementRequest { subject, version, from }).await?;
-    output::print(connection.json, &placement, render(&placement))?;
-    Ok(ExitCode::SUCCESS)
+    output::print(connection.json, &placement, render(&placement))
 }
 
 fn render(placement: &Placement) -> String {

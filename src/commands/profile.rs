@@ -2,8 +2,6 @@
 
 pub(super) mod standard;
 
-use std::process::ExitCode;
-
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::profile::{
     ApplyProfileRequest, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest, RemoteClassRequest,
@@ -88,22 +86,21 @@ pub struct GeometryArgs {
     connection: ConnectionArgs,
 }
 
-pub async fn run(command: ProfileCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: ProfileCommand) -> anyhow::Result<()> {
     match command {
         ProfileCommand::Ls(args) => {
             let profiles = args.client()?.call(endpoints::LIST_PROFILES, &Empty {}).await?;
-            output::print(args.json, &profiles, render(&profiles))?;
+            output::print(args.json, &profiles, render(&profiles))
         }
-        ProfileCommand::Add { class, geometry: Some(geometry), args, .. } => put(class, geometry, args).await?,
+        ProfileCommand::Add { class, geometry: Some(geometry), args, .. } => put(class, geometry, args).await,
         ProfileCommand::Add { class, args: GeometryArgs { connection, .. }, .. } => {
             let profiles =
                 connection.client()?.call(endpoints::ADD_REMOTE_CLASS, &RemoteClassRequest { class }).await?;
-            output::print(connection.json, &profiles, render(&profiles))?;
+            output::print(connection.json, &profiles, render(&profiles))
         }
-        ProfileCommand::SetDefault { geometry, args } => put("STANDARD".to_owned(), geometry, args).await?,
-        ProfileCommand::Apply { bucket, class, yes, connection } => apply(&connection, bucket, class, yes).await?,
+        ProfileCommand::SetDefault { geometry, args } => put("STANDARD".to_owned(), geometry, args).await,
+        ProfileCommand::Apply { bucket, class, yes, connection } => apply(&connection, bucket, class, yes).await,
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Adds a profile, or changes its geometry after confirmation.
@@ -150,7 +147,7 @@ async fn put(
     if before.is_some_and(|before| before != effective) {
         output::notice("Existing data stays on its drives until you run `cairn rebalance apply`.");
     }
-    Ok(output::print(connection.json, &profiles, render(&profiles))?)
+    output::print(connection.json, &profiles, render(&profiles))
 }
 
 /// A warning if stripes would be narrower than `geometry`. The server rejects a geometry that cannot be written at all.
@@ -179,7 +176,7 @@ async fn apply(connection: &ConnectionArgs, bucket: String, class: String, yes: 
     output::confirm(yes, "Continue?")?;
     let text = format!("{bucket} now uses {class}; `cairn profile ls` shows when all its objects are re-encoded\n");
     let request = ApplyProfileRequest { bucket, class, allow_lower_redundancy: true };
-    Ok(output::print(connection.json, &client.call(endpoints::APPLY_PROFILE, &request).await?, text)?)
+    output::print(connection.json, &client.call(endpoints::APPLY_PROFILE, &request).await?, text)
 }
 
 fn render_plan(plan: &ProfilePlan) -> String {

@@ -1,7 +1,5 @@
 //! `cairn repair quarantine`: lists and purges chunks that a metadata rollback may have orphaned.
 
-use std::process::ExitCode;
-
 use cairn_admin_api::api::quarantine::{PurgeRequest, Quarantine};
 use cairn_admin_api::format::{advice, bytes, counted};
 use cairn_admin_api::{Empty, endpoints};
@@ -34,12 +32,12 @@ pub enum QuarantineCommand {
     },
 }
 
-pub async fn run(command: QuarantineCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: QuarantineCommand) -> anyhow::Result<()> {
     let (QuarantineCommand::Ls(connection) | QuarantineCommand::Purge { connection, .. }) = &command;
     let client = connection.client()?;
     let listing = client.call(endpoints::GET_QUARANTINE, &Empty {}).await?;
     output::print(connection.json, &listing, render(&listing))?;
-    let QuarantineCommand::Purge { yes, token, .. } = command else { return Ok(ExitCode::SUCCESS) };
+    let QuarantineCommand::Purge { yes, token, .. } = command else { return Ok(()) };
     anyhow::ensure!(
         token.is_none_or(|token| token == listing.token),
         "the quarantine has changed since that token was listed; nothing was purged"
@@ -55,7 +53,7 @@ pub async fn run(command: QuarantineCommand) -> anyhow::Result<ExitCode> {
             counted(listing.chunks, "chunk")
         ));
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn render(quarantine: &Quarantine) -> String {

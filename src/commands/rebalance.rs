@@ -1,6 +1,5 @@
 //! `cairn rebalance`: moves chunks to the drives that the placement ring currently selects.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use cairn_admin_api::api::rebalance::{RebalancePlan, RebalanceRequest};
@@ -53,7 +52,7 @@ struct TimedPlan<'a> {
     seconds: Option<u64>,
 }
 
-pub async fn run(command: RebalanceCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: RebalanceCommand) -> anyhow::Result<()> {
     match command {
         RebalanceCommand::Plan(args) => drop(print_plan(&args.client()?, args.json).await?),
         RebalanceCommand::Apply { yes, wait, connection } => {
@@ -62,7 +61,7 @@ pub async fn run(command: RebalanceCommand) -> anyhow::Result<ExitCode> {
                 // The plan has only moves. The status counts misplaced stripes, but only as of the last scan.
                 let classes = client.call(endpoints::GET_STATUS, &Empty {}).await?.classes;
                 if classes.values().all(|usage| usage.drive_class.is_none()) {
-                    return Ok(ExitCode::SUCCESS);
+                    return Ok(());
                 }
                 output::notice(format_args!(
                     "The plan omits stripes that have more chunks than their drive class has drives. A rebalance re-encodes \
@@ -90,7 +89,7 @@ pub async fn run(command: RebalanceCommand) -> anyhow::Result<ExitCode> {
             )?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Fetches all pages of the plan and prints their sum.

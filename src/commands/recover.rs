@@ -283,11 +283,7 @@ async fn rebuild<'a>(
     }
     text.line("Next steps:");
     text.list(&plan.next_steps);
-    Ok(output::print(
-        args.json,
-        &Outcome { plan: &plan, committed: true, without_consent: &without_consent },
-        text.into(),
-    )?)
+    output::print(args.json, &Outcome { plan: &plan, committed: true, without_consent: &without_consent }, text.into())
 }
 
 async fn rejoin(args: &OfflineArgs, config: &NodeConfig, env: &Environment) -> anyhow::Result<()> {
@@ -313,7 +309,7 @@ async fn rejoin(args: &OfflineArgs, config: &NodeConfig, env: &Environment) -> a
     }
     rejoin.commit()?;
     let text = "Recorded. Start this node with `cairn server`: it joins as a new member.\n".to_owned();
-    Ok(output::print(args.json, &Outcome { plan: &plan, committed: true, without_consent: &[] }, text)?)
+    output::print(args.json, &Outcome { plan: &plan, committed: true, without_consent: &[] }, text)
 }
 
 fn describe(node: &NodeReport) -> String {

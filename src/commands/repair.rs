@@ -1,7 +1,5 @@
 //! `cairn repair`: shows repair progress, and pauses, resumes and throttles it.
 
-use std::process::ExitCode;
-
 use cairn_admin_api::api::repair::{self, RepairJob, RepairStatus, ThrottleStatus};
 use cairn_admin_api::format::{bytes, counted_phrase, jobs};
 use cairn_admin_api::{Empty, endpoints};
@@ -79,7 +77,7 @@ fn parse_switch(text: &str) -> Result<bool, String> {
 }
 
 /// Sends the command, if it changes something, and prints the resulting status.
-pub async fn run(command: RepairCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: RepairCommand) -> anyhow::Result<()> {
     let (connection, request) = match command {
         RepairCommand::Quarantine(command) => return quarantine::run(command).await,
         RepairCommand::Status(connection) => (connection, None),
@@ -97,8 +95,7 @@ pub async fn run(command: RepairCommand) -> anyhow::Result<ExitCode> {
         client.call(endpoints::CONTROL_REPAIR, &request).await?;
     }
     let repair = client.call(endpoints::GET_STATUS, &Empty {}).await?.repair;
-    output::print(connection.json, &repair, render(&repair))?;
-    Ok(ExitCode::SUCCESS)
+    output::print(connection.json, &repair, render(&repair))
 }
 
 /// Settings without a flag keep their current value.

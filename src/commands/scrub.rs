@@ -1,7 +1,5 @@
 //! `cairn scrub`: starts scrubs and shows their progress.
 
-use std::process::ExitCode;
-
 use cairn_admin_api::api::drive::{DriveReports, StartScrubRequest};
 use cairn_admin_api::format::{bytes, counted_phrase, timestamp};
 use cairn_admin_api::{Empty, endpoints};
@@ -33,21 +31,20 @@ pub enum ScrubCommand {
     },
 }
 
-pub async fn run(command: ScrubCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: ScrubCommand) -> anyhow::Result<()> {
     match command {
         ScrubCommand::Status(args) => {
             let reports = args.client()?.call(endpoints::GET_SCRUB, &Empty {}).await?;
-            output::print(args.json, &reports, render(&reports))?;
+            output::print(args.json, &reports, render(&reports))
         }
         ScrubCommand::Start { drive, bytes_per_second, connection } => {
             let request = StartScrubRequest { bytes_per_second, drive };
             let reports = connection.client()?.call(endpoints::START_SCRUB, &request).await?;
             let drives = counted_phrase(reports.drives.len() as u64, "drive is", "drives are");
             let text = format!("{drives} being scrubbed: see `cairn scrub status`\n");
-            output::print(connection.json, &reports, text)?;
+            output::print(connection.json, &reports, text)
         }
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 fn render(reports: &DriveReports) -> String {

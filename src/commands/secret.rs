@@ -1,7 +1,6 @@
 //! `cairn secret`: rotates the peer secret, shows its fingerprints, and installs it on a node that missed a rotation.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use cairn_admin_api::api::secret::{RotateSecretRequest, SecretStatus};
 use cairn_admin_api::{Empty, endpoints};
@@ -46,28 +45,27 @@ pub enum SecretCommand {
     },
 }
 
-pub async fn run(command: SecretCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: SecretCommand) -> anyhow::Result<()> {
     let mut text = Text::default();
     match command {
         SecretCommand::Status(args) => {
             let status = args.client()?.call(endpoints::GET_SECRET, &Empty {}).await?;
-            output::print(args.json, &status, render(&status))?;
+            output::print(args.json, &status, render(&status))
         }
         SecretCommand::Rotate { without, connection } => {
             let status = connection.client()?.call(endpoints::ROTATE_SECRET, &RotateSecretRequest { without }).await?;
             text.line("the secret was rotated, and the old secret is revoked");
             text.append(&render(&status));
             text.line("earlier join tokens are invalid: `cairn node token` prints a new one");
-            output::print(connection.json, &status, text.into())?;
+            output::print(connection.json, &status, text.into())
         }
         SecretCommand::Renew { token, dir, json } => {
             let renewed = cairn_node::setup::renew::run(&state_directory(dir), &token).await?;
             text.line(format!("wrote the current secret to {}", renewed.cluster_file.display()));
             text.line("start the node again");
-            output::print(json, &renewed, text.into())?;
+            output::print(json, &renewed, text.into())
         }
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 fn render(status: &SecretStatus) -> String {

@@ -2,7 +2,6 @@
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use cairn_admin_api::api::sso::{
@@ -177,29 +176,28 @@ pub struct LoginArgs {
     json: bool,
 }
 
-pub async fn run(command: SsoCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: SsoCommand) -> anyhow::Result<()> {
     match command {
-        SsoCommand::AddOidc(args) => add_oidc(*args).await?,
-        SsoCommand::AddLdap(args) => add_ldap(*args).await?,
-        SsoCommand::Ls(connection) => list(&connection).await?,
+        SsoCommand::AddOidc(args) => add_oidc(*args).await,
+        SsoCommand::AddLdap(args) => add_ldap(*args).await,
+        SsoCommand::Ls(connection) => list(&connection).await,
         SsoCommand::Show(args) => {
             let provider = args.connection.client()?.call(endpoints::GET_PROVIDER, &args.request()).await?;
-            output::print(args.connection.json, &provider, render(&provider))?;
+            output::print(args.connection.json, &provider, render(&provider))
         }
         SsoCommand::Rm(args) => {
             let request = args.request();
             args.connection.client()?.call(endpoints::REMOVE_PROVIDER, &request).await?;
             let text = format!("removed the provider {}, and ended its sessions\n", request.name);
-            output::print(args.connection.json, &request, text)?;
+            output::print(args.connection.json, &request, text)
         }
         SsoCommand::Revoke(args) => {
             let request = args.request();
             args.connection.client()?.call(endpoints::REVOKE_PROVIDER_SESSIONS, &request).await?;
-            output::print(args.connection.json, &request, format!("ended the sessions of {}\n", request.name))?;
+            output::print(args.connection.json, &request, format!("ended the sessions of {}\n", request.name))
         }
-        SsoCommand::Login(args) => login(args).await?,
+        SsoCommand::Login(args) => login(args).await,
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 impl ProviderArgs {
@@ -222,7 +220,7 @@ async fn add_oidc(args: OidcArgs) -> anyhow::Result<()> {
     let client_secret = args.client_secret_file.as_deref().map(read).transpose()?;
     let request = PutOidcRequest { settings, bearer_token, client_secret, replace, skip_test };
     let provider = connection.client()?.call(endpoints::PUT_OIDC_PROVIDER, &request).await?;
-    Ok(output::print(connection.json, &provider, render(&provider))?)
+    output::print(connection.json, &provider, render(&provider))
 }
 
 async fn add_ldap(args: LdapArgs) -> anyhow::Result<()> {
@@ -243,7 +241,7 @@ async fn add_ldap(args: LdapArgs) -> anyhow::Result<()> {
     let bind_password = password(args.bind_password_file, "--bind-password-file", "CAIRN_LDAP_BIND_PASSWORD")?;
     let request = PutLdapRequest { settings, bind_password, replace, skip_test };
     let provider = connection.client()?.call(endpoints::PUT_LDAP_PROVIDER, &request).await?;
-    Ok(output::print(connection.json, &provider, render(&provider))?)
+    output::print(connection.json, &provider, render(&provider))
 }
 
 async fn list(connection: &ConnectionArgs) -> anyhow::Result<()> {
@@ -260,7 +258,7 @@ async fn list(connection: &ConnectionArgs) -> anyhow::Result<()> {
     for provider in &providers {
         table.row(&[&provider.name, &provider.url]);
     }
-    Ok(output::print(connection.json, &providers, table.render())?)
+    output::print(connection.json, &providers, table.render())
 }
 
 async fn login(args: LoginArgs) -> anyhow::Result<()> {
@@ -285,7 +283,7 @@ async fn login(args: LoginArgs) -> anyhow::Result<()> {
         ("AWS_CREDENTIAL_EXPIRATION", &credentials.expiration),
     ];
     let exports = variables.iter().map(|(name, value)| format!("export {name}='{value}'\n")).collect();
-    Ok(output::print(args.json, &credentials, exports)?)
+    output::print(args.json, &credentials, exports)
 }
 
 /// Splits at the last `=`, because a DN contains others.

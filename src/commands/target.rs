@@ -203,7 +203,7 @@ async fn add(args: AddArgs) -> anyhow::Result<()> {
     } else {
         format!("the target {name} works and is saved; its ARN is {arn}\n{}", advice(&target))
     };
-    Ok(output::print(args.connection.json, &target, text)?)
+    output::print(args.connection.json, &target, text)
 }
 
 /// What to do after a successful test, which writes nothing where the data would stay.
@@ -251,7 +251,7 @@ async fn failures(FailuresArgs { name, bucket, clear, retry, connection }: Failu
                 "the keys will be sent again; `cairn replication status --wait` waits for that\n",
             ),
         };
-        return Ok(output::print(connection.json, &client.call(endpoint, &request).await?, text.to_owned())?);
+        return output::print(connection.json, &client.call(endpoint, &request).await?, text.to_owned());
     }
     let failures = client.call(endpoints::LIST_FAILURES, &request).await?;
     let mut table = Table::new(&["TIME", "KEY", "REASON"]);
@@ -268,7 +268,7 @@ async fn failures(FailuresArgs { name, bucket, clear, retry, connection }: Failu
         None if failures.is_empty() => text.line("there are no failures"),
         None => {}
     }
-    Ok(output::print(connection.json, &failures, text.into())?)
+    output::print(connection.json, &failures, text.into())
 }
 
 /// Describes the error of a change that is still being retried, and is therefore not in the failure list.

@@ -1,7 +1,6 @@
 //! `cairn top`: a refreshing view of safety, traffic, nodes and running jobs.
 
 use std::io::{self, IsTerminal as _};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use cairn_admin_api::api::metrics::{HistoryRequest, MetricsHistory, Traffic};
@@ -49,14 +48,13 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(args: ConnectionArgs) -> anyhow::Result<()> {
     let client = args.client()?;
     let mut fetched = Ok::<_, ClientError>(fetch(&client).await?);
     if args.json || !io::stdout().is_terminal() {
         let fetched = fetched?;
         let snapshot = Snapshot::new(&fetched);
-        output::print(args.json, &snapshot, render(&snapshot))?;
-        return Ok(ExitCode::SUCCESS);
+        return output::print(args.json, &snapshot, render(&snapshot));
     }
     output::println(CLEAR_SCREEN);
     loop {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::num::NonZeroUsize;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use cairn_admin_api::api::trace::{InvalidStatusFilter, StatusFilter, TraceNode, TraceRecord, TraceRequest};
@@ -47,7 +46,7 @@ fn parse_status(text: &str) -> Result<String, InvalidStatusFilter> {
     text.parse::<StatusFilter>().map(|_| text.to_owned())
 }
 
-pub async fn run(args: TraceArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(args: TraceArgs) -> anyhow::Result<()> {
     let TraceArgs { bucket, user, status, errors, min_duration, count, time_limit, connection } = args;
     let client = connection.client()?;
     let min_duration_micros = u64::try_from(min_duration.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
@@ -63,7 +62,7 @@ pub async fn run(args: TraceArgs) -> anyhow::Result<ExitCode> {
         Ok(Err(error)) if error.downcast_ref::<io::Error>().is_none_or(|it| it.kind() != io::ErrorKind::BrokenPipe) => {
             Err(error)
         }
-        _ => Ok(ExitCode::SUCCESS),
+        _ => Ok(()),
     }
 }
 

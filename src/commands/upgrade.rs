@@ -1,7 +1,5 @@
 //! `cairn upgrade`: shows which release each node runs, and finalizes an upgrade.
 
-use std::process::ExitCode;
-
 use cairn_admin_api::api::upgrade::{FinalizeUpgradeRequest, UpgradeStatus};
 use cairn_admin_api::{Empty, endpoints};
 use clap::Subcommand;
@@ -31,13 +29,12 @@ pub enum UpgradeCommand {
     },
 }
 
-pub async fn run(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: UpgradeCommand) -> anyhow::Result<()> {
     let (UpgradeCommand::Status(connection) | UpgradeCommand::Finalize { connection, .. }) = &command;
     let client = connection.client()?;
     let status = client.call(endpoints::GET_STATUS, &Empty {}).await?.upgrade;
     let (UpgradeCommand::Finalize { yes, .. }, Some(version)) = (&command, status.target) else {
-        output::print(connection.json, &status, render(&status))?;
-        return Ok(ExitCode::SUCCESS);
+        return output::print(connection.json, &status, render(&status));
     };
     anyhow::ensure!(status.blockers.is_empty(), "cannot finalize the upgrade: {}", status.blockers.join("; "));
     match (connection.json, yes) {
@@ -48,8 +45,7 @@ pub async fn run(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
     output::confirm(*yes, "Finalize the upgrade? No node can return to the previous release afterwards.")?;
     let status = client.call(endpoints::FINALIZE_UPGRADE, &FinalizeUpgradeRequest { version }).await?;
     let text = format!("The upgrade is finalized: state machine version {} is in use.\n", status.version);
-    output::print(connection.json, &status, text)?;
-    Ok(ExitCode::SUCCESS)
+    output::print(connection.json, &status, text)
 }
 
 fn render(UpgradeStatus { version, target, blockers, nodes }: &UpgradeStatus) -> String {

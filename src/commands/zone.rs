@@ -1,7 +1,6 @@
 //! `cairn zone`: lists and sets failure domains.
 
 use std::collections::BTreeMap;
-use std::process::ExitCode;
 
 use cairn_admin_api::api::node::{LeaderZone, Node, SetZoneRequest};
 use cairn_admin_api::api::status::ClusterStatus;
@@ -67,11 +66,11 @@ struct Zone {
     bytes: u64,
 }
 
-pub async fn run(command: ZoneCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(command: ZoneCommand) -> anyhow::Result<()> {
     match command {
         ZoneCommand::Ls(args) => {
             let zones = group_by_zone(&args.client()?.call(endpoints::GET_STATUS, &Empty {}).await?);
-            output::print(args.json, &zones, render(&zones))?;
+            output::print(args.json, &zones, render(&zones))
         }
         ZoneCommand::Set { node, zone, connection } => {
             let node = connection.client()?.call(endpoints::SET_ZONE, &SetZoneRequest { node, zone }).await?;
@@ -80,7 +79,7 @@ pub async fn run(command: ZoneCommand) -> anyhow::Result<ExitCode> {
                 "node {} is in {zone}; this applies to new writes, and `cairn rebalance apply` moves existing data\n",
                 node.name()
             );
-            output::print(connection.json, &node, text)?;
+            output::print(connection.json, &node, text)
         }
         ZoneCommand::Prefer { zone, connection } => {
             let preferred = connection.client()?.call(endpoints::SET_LEADER_ZONE, &LeaderZone { zone }).await?;
@@ -88,10 +87,9 @@ pub async fn run(command: ZoneCommand) -> anyhow::Result<ExitCode> {
                 "" => "the leader may be in any zone\n".to_owned(),
                 zone => format!("zone {zone} is preferred for the leader; `cairn zone ls` shows when it has moved\n"),
             };
-            output::print(connection.json, &preferred, text)?;
+            output::print(connection.json, &preferred, text)
         }
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 fn group_by_zone(status: &ClusterStatus) -> Zones {

@@ -82,7 +82,7 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
     let client = connection.client()?;
     let Some(url) = url else {
         let response = client.call(endpoints::ENABLE_DRIVE_BACKUP, &Empty {}).await?;
-        return Ok(output::print(connection.json, &response, "the backup on the drives is enabled\n".to_owned())?);
+        return output::print(connection.json, &response, "the backup on the drives is enabled\n".to_owned());
     };
     let s3 = location.s3_access(&url)?;
     let new = Location::parse(&url, s3.clone())?.to_string();
@@ -120,7 +120,7 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
         }
     };
     drop(progress);
-    Ok(output::print(connection.json, &enabled, describe(&enabled).into())?)
+    output::print(connection.json, &enabled, describe(&enabled).into())
 }
 
 fn describe(enabled: &EnabledExternal) -> Text {
@@ -203,7 +203,7 @@ pub async fn take_over(yes: bool, connection: &ConnectionArgs) -> anyhow::Result
     };
     let replicas = "any replicas are being compared, because the other copy may have changed them: see `cairn replication \
                     status`. If a repair of a replica was already running, repeat it afterwards\n";
-    Ok(output::print(connection.json, &taken, text + replicas)?)
+    output::print(connection.json, &taken, text + replicas)
 }
 
 pub async fn disable(DisableArgs { drives, yes, connection }: DisableArgs) -> anyhow::Result<()> {
@@ -218,5 +218,5 @@ pub async fn disable(DisableArgs { drives, yes, connection }: DisableArgs) -> an
         output::confirm(yes, &format!("Disable the {}?", backup::name(target)))?;
         client.call(endpoints::DISABLE_BACKUP, &BackupRequest { target }).await?;
     }
-    Ok(output::print(connection.json, &Empty {}, format!("the {} is disabled\n", backup::name(target)))?)
+    output::print(connection.json, &Empty {}, format!("the {} is disabled\n", backup::name(target)))
 }

@@ -49,7 +49,7 @@ pub async fn run(command: AccountCommand) -> anyhow::Result<()> {
             let (target, created) = client.call_any(endpoints::CREATE_ACCOUNT, &AccountRequest { name }).await?;
             let heading = format!("Created account {} ({}) with a root key", created.name, created.id);
             let text = render::new_key(&heading, &created.key, server_variables(&connection, target));
-            Ok(output::print(connection.json, &created, text)?)
+            output::print(connection.json, &created, text)
         }
         AccountCommand::Ls(connection) => list(&connection).await,
         AccountCommand::Show(args) => show(&args).await,
@@ -71,12 +71,12 @@ async fn list(connection: &ConnectionArgs) -> anyhow::Result<()> {
         accounts.extend(page.identities);
         after = page.next;
         if after.is_none() {
-            return Ok(output::print(connection.json, &accounts, render::list("account", &accounts))?);
+            return output::print(connection.json, &accounts, render::list("account", &accounts));
         }
     }
 }
 
 async fn show(AccountArgs { name, connection }: &AccountArgs) -> anyhow::Result<()> {
     let account = connection.client()?.call(endpoints::GET_ACCOUNT, &AccountRequest { name: name.clone() }).await?;
-    Ok(output::print(connection.json, &account, render::identity(&account))?)
+    output::print(connection.json, &account, render::identity(&account))
 }

@@ -123,7 +123,7 @@ async fn list(user: Option<String>, root: bool, Scope { account, connection }: S
         keys.extend(page.keys);
         request.after = page.next;
         if request.after.is_none() {
-            return Ok(output::print(connection.json, &keys, render::keys(&keys))?);
+            return output::print(connection.json, &keys, render::keys(&keys));
         }
     }
 }
@@ -135,7 +135,7 @@ impl KeyArgs {
     }
 
     fn print(&self, key: &Key) -> anyhow::Result<()> {
-        Ok(output::print(self.connection.json, key, render::keys(std::slice::from_ref(key)))?)
+        output::print(self.connection.json, key, render::keys(std::slice::from_ref(key)))
     }
 }
 
