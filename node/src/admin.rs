@@ -32,7 +32,6 @@ mod recovery;
 mod repair;
 mod router;
 mod sso;
-mod status;
 pub mod storage_only;
 mod target;
 mod trace;
@@ -44,100 +43,48 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_cluster::Service;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
-use cairn_core::{Clock, Drives, Entropy};
+use cairn_core::{Drives, Entropy};
 use cairn_events::Targets;
 use cairn_gateway::{AdminApi, AdminPermission, ConsoleAddress, MINIO_ADMIN_PREFIX};
-use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
-use cairn_jobs::Jobs;
-use cairn_metadata::{Client, MetadataNode};
 use cairn_objects::MasterKeys;
 use cairn_objects::encryption::KeyManager;
-use cairn_placement::Topology;
-use cairn_repair::margins::MarginTracker;
-use cairn_repair::scan::damage::DamageSet;
-use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 use futures::future::BoxFuture;
 
 use self::minio::MinioApi;
 use self::trace::Tracer;
-use self::unreadable::UnreadableScanner;
 use crate::backup::{BackupAccess, external};
-use crate::drives::local::LocalDrives;
 use crate::drives::replacement::DriveAdder;
-use crate::imports::Imports;
 use crate::kms::Kms;
-use crate::memory_monitor::MemoryMonitor;
 use crate::metrics_history::History;
-use crate::peers::certificates::Certificates;
 use crate::peers::forward;
 use crate::peers::rpc::{
     ADD_DRIVE, BACKUP_LABEL, CONFIRM_CLOCK, DRIVE_OPERATION, JOBS, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, TRACE,
     UNREADABLE,
 };
-use crate::peers::view::ClusterView;
 use crate::status::nodes::NodeDirectory;
 use crate::status::{StatusService, quorum};
 
 /// The components from which the handlers' dependencies are built.
 #[derive(Debug)]
 pub struct AdminDeps {
-    /// The metadata client, with the gateway's session.
-    pub client: Client,
-    pub node: MetadataNode,
-    pub drives: Arc<Drives>,
-    pub local_drives: Arc<LocalDrives>,
-    pub secret_cipher: SecretCipher,
+    /// Its metadata client has the gateway's session.
+    pub status: Arc<StatusService>,
     pub directory: Arc<Directory>,
     /// Adds drives; `None` if this node has no storage role.
     pub drive_adder: Option<Arc<DriveAdder>>,
-    /// The findings and progress of the repair daemon.
-    pub repair_status: StatusTracker,
-    /// The repair rate limiter.
-    pub repair_limiter: Arc<RateLimiter>,
-    pub faults: Arc<FaultQueue>,
-    pub damage: Arc<DamageSet>,
-    pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
-    /// The other nodes; `None` on a standalone server.
-    pub cluster_view: Option<ClusterView>,
-    pub certificates: Certificates,
     pub master_keys: MasterKeys,
-    pub memory: Arc<MemoryMonitor>,
     pub backups: Arc<BackupAccess>,
     pub targets: Arc<Targets>,
-    pub imports: Arc<Imports>,
-    pub jobs: Jobs,
     /// `None` if this node serves no console.
     pub console: Option<ConsoleAddress>,
 }
 
 impl AdminDeps {
     fn node_directory(&self) -> NodeDirectory {
-        NodeDirectory { client: self.client.clone(), raft: self.node.clone(), cluster: self.cluster_view.clone() }
-    }
-
-    fn status_service(&self) -> StatusService {
-        StatusService {
-            node: self.node.clone(),
-            local_drives: self.local_drives.clone(),
-            clock: self.clock.clone(),
-            certificates: self.certificates.clone(),
-            jobs: self.jobs.clone(),
-            imports: self.imports.clone(),
-            memory: self.memory.clone(),
-            cluster_view: self.cluster_view.clone(),
-            client: self.client.clone(),
-            drives: self.drives.clone(),
-            topology: Topology::new(self.client.clone(), self.drives.clone()),
-            secret_cipher: self.secret_cipher.clone(),
-            repair_status: self.repair_status.clone(),
-            repair_limiter: self.repair_limiter.clone(),
-            faults: self.faults.clone(),
-            damage: self.damage.clone(),
-            earlier: Default::default(),
-            margins: MarginTracker::start(self.client.clone()),
-        }
+        let StatusService { client, node, cluster_view, .. } = &*self.status;
+        NodeDirectory { client: client.clone(), raft: node.clone(), cluster: cluster_view.clone() }
     }
 }
 
@@ -146,7 +93,6 @@ pub struct Admin {
     router: axum::Router,
     minio: MinioApi,
     status: Arc<StatusService>,
-    unreadable: Arc<UnreadableScanner>,
     tracer: Arc<Tracer>,
     kms: Arc<Kms>,
     history: Arc<History>,
@@ -156,14 +102,14 @@ pub struct Admin {
 
 impl Admin {
     pub fn new(deps: AdminDeps) -> Self {
-        let (status, unreadable) = (Arc::new(deps.status_service()), Arc::new(UnreadableScanner::new(&deps)));
+        let status = deps.status.clone();
         let keys = KeyManager::new(deps.master_keys.clone(), deps.entropy.clone());
-        let kms = Arc::new(Kms::new(keys, deps.node_directory(), deps.clock.clone(), deps.jobs.clone()));
+        let kms = Arc::new(Kms::new(keys, deps.node_directory(), status.clock.clone(), status.jobs.clone()));
         let tracer = Arc::new(Tracer::new(&deps));
-        let history = Arc::new(History::new(deps.local_drives.clone(), deps.clock.clone()));
-        let router = router::build(&deps, &status, &unreadable, &kms, &tracer, &history);
-        let (minio, drive_adder) = (MinioApi::new(&deps, status.clone()), deps.drive_adder.clone());
-        Self { router, minio, drive_adder, kms, tracer, status, unreadable, history, backups: deps.backups }
+        let history = Arc::new(History::new(status.local_drives.clone(), status.clock.clone()));
+        let router = router::build(&deps, &kms, &tracer, &history);
+        let (minio, drive_adder) = (MinioApi::new(&deps), deps.drive_adder.clone());
+        Self { router, minio, drive_adder, kms, tracer, status, history, backups: deps.backups }
     }
 
     pub fn drives(&self) -> &Arc<Drives> {
@@ -211,7 +157,7 @@ impl Service for Admin {
             match request.method {
                 REPAIR_REPORT => forward::reply(&self.status.local_report().await),
                 MASTER_KEYS => forward::reply(&self.kms.execute(forward::decode(&request.head)?).await),
-                UNREADABLE => forward::reply(&self.unreadable.scan(forward::decode(&request.head)?).await),
+                UNREADABLE => forward::reply(&unreadable::scan(&self.status, forward::decode(&request.head)?).await),
                 CONFIRM_CLOCK => {
                     forward::reply(&clock::confirm_locally(&self.status.node, forward::decode(&request.head)?).await)
                 }

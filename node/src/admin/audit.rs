@@ -73,10 +73,10 @@ pub(super) async fn get(audits: Arc<Audits>, AuditRequest { id, wait }: AuditReq
 impl Audits {
     pub(super) fn new(deps: &AdminDeps) -> Self {
         Self {
-            client: deps.client.clone(),
-            drives: deps.drives.clone(),
-            clock: deps.clock.clone(),
-            jobs: deps.jobs.clone(),
+            client: deps.status.client.clone(),
+            drives: deps.status.drives.clone(),
+            clock: deps.status.clock.clone(),
+            jobs: deps.status.jobs.clone(),
             latest: Mutex::default(),
         }
     }

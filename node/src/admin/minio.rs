@@ -136,10 +136,10 @@ pub(super) struct MinioApi {
 }
 
 impl MinioApi {
-    pub fn new(deps: &AdminDeps, status: Arc<StatusService>) -> Self {
+    pub fn new(deps: &AdminDeps) -> Self {
         Self {
             directory: deps.directory.clone(),
-            status,
+            status: deps.status.clone(),
             cipher: Cipher::new(deps.entropy.clone()),
             scans: FairSemaphore::new(1),
         }

@@ -24,11 +24,10 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use tower::Service as _;
 
 use super::trace::{self, Tracer};
-use super::unreadable::UnreadableScanner;
 use super::{
     AdminDeps, audit, backup, bucket, console, consumer, drive, history, identity, jobs, limit, log, metrics,
-    migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, sso, status, target,
-    unreadable, upgrade,
+    migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, sso, target, unreadable,
+    upgrade,
 };
 use crate::api_error::{AdminError, Result, invalid};
 use crate::backup::service::{self as backup_service, BackupService};
@@ -36,29 +35,27 @@ use crate::backup::{external, verify};
 use crate::kms;
 use crate::maintenance::{drain, node_removal, secret_rotation};
 use crate::metrics_history::History;
-use crate::status::{StatusService, can_stop, node_check};
+use crate::status::{can_stop, for_operator, node_check};
 
 /// Builds the router. The second argument of each line is all that the handler can access.
 #[expect(clippy::too_many_lines, reason = "a table with one line for each endpoint")]
 pub(super) fn build(
     deps: &AdminDeps,
-    status: &Arc<StatusService>,
-    scanner: &Arc<UnreadableScanner>,
     master_keys: &Arc<kms::Kms>,
     tracer: &Arc<Tracer>,
     samples: &Arc<History>,
 ) -> Router {
-    let client = &deps.client;
+    let (status, client) = (&deps.status, &deps.status.client);
     let nodes = Arc::new(deps.node_directory());
-    let storage = (client.clone(), deps.drives.clone());
-    let owners = (client.clone(), deps.local_drives.clone(), deps.cluster_view.clone().map(Arc::new));
+    let storage = (client.clone(), status.drives.clone());
+    let owners = (client.clone(), status.local_drives.clone(), status.cluster_view.clone().map(Arc::new));
     let drainer = Arc::new(drain::Drainer {
         nodes: nodes.clone(),
-        drives: deps.drives.clone(),
-        local: deps.local_drives.clone(),
-        repair_status: deps.repair_status.clone(),
-        clock: deps.clock.clone(),
-        imports: deps.imports.clone(),
+        drives: status.drives.clone(),
+        local: status.local_drives.clone(),
+        repair_status: status.repair_status.clone(),
+        clock: status.clock.clone(),
+        imports: status.imports.clone(),
     });
     let audits = Arc::new(audit::Audits::new(deps));
     let backups = Arc::new(BackupService {
@@ -68,18 +65,18 @@ pub(super) fn build(
         verifications: Default::default(),
         relocation: Default::default(),
     });
-    let salvager = Arc::new(Salvager::new(client.clone(), deps.drives.clone(), CodingPool::inline()));
-    let buckets = history::scope::Deps { client: client.clone(), clock: deps.clock.clone() };
+    let salvager = Arc::new(Salvager::new(client.clone(), status.drives.clone(), CodingPool::inline()));
+    let buckets = history::scope::Deps { client: client.clone(), clock: status.clock.clone() };
     let (targets, consumers) = (
-        (client.clone(), deps.targets.clone(), cairn_migration::Files::new(deps.imports.clone())),
-        (client.clone(), deps.clock.clone()),
+        (client.clone(), deps.targets.clone(), cairn_migration::Files::new(status.imports.clone())),
+        (client.clone(), status.clock.clone()),
     );
 
     let mut routes = Routes::default();
-    routes.add(api::GET_STATUS, status, status::get);
+    routes.add(api::GET_STATUS, status, |status, Empty {}| async move { for_operator(&status).await });
     routes.add(
         api::CHECK_NODES,
-        &(nodes.clone(), deps.certificates.clone(), deps.clock.clone()),
+        &(nodes.clone(), status.certificates.clone(), status.clock.clone()),
         node_check::check_all,
     );
     routes.add(api::CAN_STOP_NODE, status, can_stop::check);
@@ -111,7 +108,7 @@ pub(super) fn build(
     routes.add(api::DRAIN, &drainer, drain::apply);
     routes.add(
         api::PLAN_REBALANCE,
-        &(client.clone(), deps.drives.clone(), deps.repair_status.clone(), deps.clock.clone()),
+        &(client.clone(), status.drives.clone(), status.repair_status.clone(), status.clock.clone()),
         rebalance::plan,
     );
     routes.add(api::CONTROL_REPAIR, client, repair::control);
@@ -176,8 +173,8 @@ pub(super) fn build(
     routes.add(api::PLAN_STANDARD, status, profile::plan_standard);
     routes.add(api::APPLY_PROFILE, &storage, profile::apply);
     routes.add(api::GET_PLACEMENT, &storage, placement::get);
-    routes.add(api::LIST_UNREADABLE, scanner, unreadable::list);
-    routes.add(api::READ_LOG, &(deps.node.clone(), client.clone()), log::read);
+    routes.add(api::LIST_UNREADABLE, status, unreadable::list);
+    routes.add(api::READ_LOG, &(status.node.clone(), client.clone()), log::read);
     routes.add(api::GET_TRACE, tracer, trace::get);
     routes.add(api::GET_METRICS_HISTORY, &(samples.clone(), status.clone()), metrics::get);
     routes.add(api::GET_AUDIT, &audits, audit::get);

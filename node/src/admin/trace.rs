@@ -96,8 +96,8 @@ fn format_cursor(positions: &BTreeMap<NodeId, Position>) -> String {
 
 impl Tracer {
     pub(super) fn new(deps: &AdminDeps) -> Self {
-        let buffer = Arc::new(TraceBuffer::new(deps.clock.clone(), deps.entropy.clone()));
-        let (client, cluster) = (deps.client.clone(), deps.cluster_view.clone());
+        let buffer = Arc::new(TraceBuffer::new(deps.status.clock.clone(), deps.entropy.clone()));
+        let (client, cluster) = (deps.status.client.clone(), deps.status.cluster_view.clone());
         Self { buffer, stopping: CancellationToken::new(), client, cluster }
     }
 

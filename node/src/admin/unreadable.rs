@@ -9,18 +9,18 @@ use std::time::Duration;
 
 use cairn_admin_api::api::unreadable::{UnreadablePage, UnreadableRequest, UnreadableVersion};
 use cairn_core::{BucketId, Clock};
+use cairn_metadata::View;
 use cairn_metadata::query::StoredAs;
-use cairn_metadata::{Client, View};
 use cairn_repair::status::health::walk::{VersionWalk, VisitedVersion};
-use cairn_repair::{Health, StatusTracker, Unavailable};
+use cairn_repair::{Health, Unavailable};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::{Row, RowError};
 
-use super::{AdminDeps, bucket};
+use super::bucket;
 use crate::api_error::{Result, invalid, unavailable};
 use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::UNREADABLE;
-use crate::peers::view::ClusterView;
+use crate::status::StatusService;
 use cairn_admin_api::format::timestamp;
 
 const PAGE_MAX: usize = 1000;
@@ -32,19 +32,11 @@ const STEP_LOOKUPS: usize = 2048;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[derive(Debug)]
-pub(super) struct UnreadableScanner {
-    client: Client,
-    repair_status: StatusTracker,
-    clock: Arc<dyn Clock>,
-    cluster: Option<ClusterView>,
-}
-
-pub(super) async fn list(scanner: Arc<UnreadableScanner>, request: UnreadableRequest) -> Result<UnreadablePage> {
+pub(super) async fn list(service: Arc<StatusService>, request: UnreadableRequest) -> Result<UnreadablePage> {
     let Some((cluster, repair_leader)) =
-        forward::remote_repair_leader(&scanner.repair_status, scanner.cluster.as_ref())
+        forward::remote_repair_leader(&service.repair_status, service.cluster_view.as_ref())
     else {
-        return scanner.scan(request).await;
+        return scan(&service, request).await;
     };
     forward::call(&cluster.pool, repair_leader, UNREADABLE, &request, RPC_TIMEOUT).await.map_err(|error| match error {
         RpcError::Remote(error) => error,
@@ -52,32 +44,20 @@ pub(super) async fn list(scanner: Arc<UnreadableScanner>, request: UnreadableReq
     })
 }
 
-impl UnreadableScanner {
-    pub(super) fn new(deps: &AdminDeps) -> Self {
-        let AdminDeps { client, repair_status, clock, cluster_view, .. } = deps;
-        Self {
-            client: client.clone(),
-            repair_status: repair_status.clone(),
-            clock: clock.clone(),
-            cluster: cluster_view.clone(),
-        }
+pub(super) async fn scan(service: &StatusService, request: UnreadableRequest) -> Result<UnreadablePage> {
+    if service.repair_status.redundancy().as_of_index.is_none() {
+        return Err(unavailable("the redundancy check has not finished: try again"));
     }
-
-    pub(super) async fn scan(&self, request: UnreadableRequest) -> Result<UnreadablePage> {
-        if self.repair_status.redundancy().as_of_index.is_none() {
-            return Err(unavailable("the redundancy check has not finished: try again"));
-        }
-        let view = self.client.read().await?;
-        let non_empty = |value: Option<String>| value.filter(|value| !value.is_empty());
-        let walk = match (non_empty(request.after), non_empty(request.bucket)) {
-            (Some(after), _) => after.parse().map_err(|_| invalid(format_args!("after: invalid cursor {after}")))?,
-            (None, Some(name)) => VersionWalk::new(Some(bucket::find(&view, &name)?.0)),
-            (None, None) => VersionWalk::new(None),
-        };
-        let (unavailable, clock) = (self.repair_status.unavailable(), self.clock.clone());
-        // Reading rows may block on files.
-        Ok(tokio::task::spawn_blocking(move || page(&view, &unavailable, walk, &*clock)).await??)
-    }
+    let view = service.client.read().await?;
+    let non_empty = |value: Option<String>| value.filter(|value| !value.is_empty());
+    let walk = match (non_empty(request.after), non_empty(request.bucket)) {
+        (Some(after), _) => after.parse().map_err(|_| invalid(format_args!("after: invalid cursor {after}")))?,
+        (None, Some(name)) => VersionWalk::new(Some(bucket::find(&view, &name)?.0)),
+        (None, None) => VersionWalk::new(None),
+    };
+    let (unavailable, clock) = (service.repair_status.unavailable(), service.clock.clone());
+    // Reading rows may block on files.
+    Ok(tokio::task::spawn_blocking(move || page(&view, &unavailable, walk, &*clock)).await??)
 }
 
 fn page(

@@ -11,8 +11,9 @@ use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
 use cairn_metadata::Client;
 use cairn_migration::{Files, ReadThrough};
-use cairn_placement::StripePlacer;
+use cairn_placement::{StripePlacer, Topology};
 use cairn_repair::daemon::RepairDeps;
+use cairn_repair::margins::MarginTracker;
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::{
     DamageReporter, FaultQueue, MoveWorker, RateLimiter, RepairConfig, RepairPeers, ReportingDeps, StatusTracker,
@@ -34,6 +35,7 @@ use crate::peers::rate_demand;
 use crate::peers::recovery::BackupExports;
 use crate::peers::repair::{RepairClient, RepairService};
 use crate::start::{CoreComponents, DriveAddition, LogDriveTask, NodeRuntime};
+use crate::status::StatusService;
 
 impl NodeRuntime {
     /// `repair` is `None` on a node without that role.
@@ -226,29 +228,35 @@ impl<'a> Shared<'a> {
 
     fn admin(&self, gateway: &GatewayConfig, backups: Arc<BackupAccess>) -> Arc<Admin> {
         let Self { env, core, .. } = self;
-        Arc::new(Admin::new(AdminDeps {
+        let status = StatusService {
+            node: core.store.node.clone(),
+            local_drives: core.local_drives.clone(),
+            clock: env.clock.clone(),
+            certificates: self.certificates(gateway),
             jobs: env.jobs.clone(),
             imports: env.imports.clone(),
-            targets: self.targets.clone(),
             memory: self.memory.clone(),
-            backups,
-            entropy: env.entropy.clone(),
-            certificates: self.certificates(gateway),
-            master_keys: gateway.master_keys.clone(),
-            console: gateway.console.clone(),
-            drive_adder: self.drive_adder(),
-            damage: self.damage.clone(),
+            cluster_view: core.cluster_view.clone(),
             client: core.client.clone(),
-            node: core.store.node.clone(),
             drives: core.drives.clone(),
-            local_drives: core.local_drives.clone(),
+            topology: Topology::new(core.client.clone(), core.drives.clone()),
+            secret_cipher: self.secret_cipher.clone(),
             repair_status: self.repair_status.clone(),
             repair_limiter: self.repair_limiter.clone(),
             faults: self.faults.clone(),
-            clock: env.clock.clone(),
-            secret_cipher: self.secret_cipher.clone(),
+            damage: self.damage.clone(),
+            earlier: Default::default(),
+            margins: MarginTracker::start(core.client.clone()),
+        };
+        Arc::new(Admin::new(AdminDeps {
+            status: Arc::new(status),
+            targets: self.targets.clone(),
+            backups,
+            entropy: env.entropy.clone(),
+            master_keys: gateway.master_keys.clone(),
+            console: gateway.console.clone(),
+            drive_adder: self.drive_adder(),
             directory: self.directory.clone(),
-            cluster_view: core.cluster_view.clone(),
         }))
     }
 

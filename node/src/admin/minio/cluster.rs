@@ -1,6 +1,5 @@
 //! `mc admin info` and `mc quota`.
 
-use cairn_admin_api::Empty;
 use cairn_admin_api::api::bucket::SetQuotaRequest;
 use cairn_admin_api::api::drive::Drive;
 use cairn_admin_api::api::status::ClusterStatus;
@@ -10,11 +9,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::Call;
-use crate::admin::{bucket, status};
+use crate::admin::bucket;
 use crate::api_error::{Result, invalid};
+use crate::status::for_operator;
 
 pub(super) async fn info(call: Call) -> Result<Value> {
-    let status = status::get(call.status, Empty {}).await?;
+    let status = for_operator(&call.status).await?;
     let verdict = status.verdict();
     let ClusterStatus { version, cluster, standard, stored, nodes, drives, .. } = status;
     let is_online = |drive: &Drive| !verdict.failed_drives.contains(&drive.id);
