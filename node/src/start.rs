@@ -36,7 +36,6 @@ use cairn_cluster::Liveness;
 use cairn_core::task::essential;
 use cairn_core::{Drives, Geometry, NodeId};
 use cairn_gateway::Gateway;
-use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
 use cairn_jobs::Runner;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
@@ -80,9 +79,7 @@ pub struct NodeRuntime {
     gateway: Gateway,
     pub(crate) admin: Arc<Admin>,
     pub(crate) directory: Arc<Directory>,
-    repair_status: StatusTracker,
     credentials: Credentials,
-    secret_cipher: SecretCipher,
     notices: Vec<String>,
     standard_geometry: Geometry,
     /// The request that checks this node's membership. `None` on a standalone server.
@@ -149,7 +146,7 @@ impl NodeRuntime {
     }
 
     pub fn repair_status(&self) -> &StatusTracker {
-        &self.repair_status
+        &self.admin.status().repair_status
     }
 
     /// The metadata client, with the gateway's session.
@@ -180,7 +177,7 @@ impl NodeRuntime {
 
     /// Keeps a usable root key in the `credentials.json` of a state directory. Never completes.
     pub async fn keep_root_key_saved(&self, state: &Path) -> std::convert::Infallible {
-        root_key::keep_saved(&self.client, &self.secret_cipher, state).await
+        root_key::keep_saved(&self.client, &self.admin.status().secret_cipher, state).await
     }
 
     /// Records the metrics history in a state directory. Never completes.
@@ -261,58 +258,43 @@ impl NodeRuntime {
     /// Stops the components in reverse order, letting each finish its work. A component that exceeds its timeout is
     /// abandoned.
     pub async fn stop(self) -> Result<(), StopError> {
-        let Self {
-            store,
-            local_drives,
-            log_drive_task,
-            peers,
-            damage_reporter,
-            repair,
-            backup,
-            events,
-            client,
-            gateway,
-            admin,
-            directory,
-            ..
-        } = self;
-        let mut shutdown = ShutdownTimeouts::none();
-        if let Some(peers) = &peers {
+        let mut shutdown = ShutdownTimeouts::default();
+        if let Some(peers) = &self.peers {
             peers.announce_shutdown().await;
         }
-        if let Some(events) = events {
+        if let Some(events) = self.events {
             shutdown.wait_for("the events daemon", events.stop()).await;
         }
-        drop((gateway, admin, directory));
-        if let Some(log_drive_task) = log_drive_task {
+        drop((self.gateway, self.admin, self.directory));
+        if let Some(log_drive_task) = self.log_drive_task {
             shutdown.wait_for("the log drive reconciler", log_drive_task.stop()).await;
         }
         // The backup ships its last entries with the repair daemon's session, so it stops before that is closed.
-        if let Some(backup) = backup {
+        if let Some(backup) = self.backup {
             shutdown.wait_for("the backup", backup.stop()).await;
         }
         let close_sessions = async {
-            if let Some(damage_reporter) = damage_reporter {
+            if let Some(damage_reporter) = self.damage_reporter {
                 shutdown.wait_for("the damage reporter", damage_reporter.stop()).await;
             }
-            if let Some(repair) = repair {
+            if let Some(repair) = self.repair {
                 shutdown.wait_for("the repair daemon", repair.stop()).await;
             }
-            shutdown.wait_for("the gateway's session", client.close()).await;
+            shutdown.wait_for("the gateway's session", self.client.close()).await;
         };
-        if peers.is_none() {
+        if self.peers.is_none() {
             close_sessions.await;
         } else if tokio::time::timeout(SESSION_CLOSE_TIMEOUT, close_sessions).await.is_err() {
             // Closing a session needs a quorum, which is lost when all nodes stop at once.
             tracing::info!("could not close this node's sessions; they will expire");
         }
-        let stopped = shutdown.wait_for("the metadata", store.stop()).await;
+        let stopped = shutdown.wait_for("the metadata", self.store.stop()).await;
         // The peer network stops last, because the components above use it.
-        if let Some(peers) = peers {
+        if let Some(peers) = self.peers {
             shutdown.wait_for("the peer network", peers.stop()).await;
         }
         // Close the drives even after an error. The first error is reported, because it probably caused the later ones.
-        let local_drives = shutdown.wait_for("the drives", local_drives.close()).await;
+        let local_drives = shutdown.wait_for("the drives", self.local_drives.close()).await;
         shutdown.into_result(stopped.unwrap_or(Ok(())).and(local_drives.unwrap_or(Ok(()))))
     }
 }

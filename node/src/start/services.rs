@@ -88,7 +88,7 @@ impl NodeRuntime {
         gateway.set_migration_source(Arc::new(ReadThrough::new(events.clone(), Files::new(env.imports.clone()))));
         let events = writable.then(|| jobs::start_transfers(env, &events, admin.status().clone()));
 
-        let Shared { core, directory, repair_status, secret_cipher, .. } = shared;
+        let Shared { core, directory, .. } = shared;
         Ok(Self {
             store: core.store,
             local_drives: core.local_drives,
@@ -102,9 +102,7 @@ impl NodeRuntime {
             gateway,
             admin,
             directory,
-            repair_status,
             credentials: core.credentials,
-            secret_cipher,
             notices,
             standard_geometry,
             registration: None,

@@ -8,7 +8,7 @@ const COMPONENT_TIMEOUT: Duration = Duration::from_secs(18);
 
 /// The components that did not stop. They end with the process. Acknowledged writes are safe, and the next start
 /// recovers whatever was not closed.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ShutdownTimeouts(Vec<&'static str>);
 
 #[derive(Debug, thiserror::Error)]
@@ -20,10 +20,6 @@ pub enum StopError {
 }
 
 impl ShutdownTimeouts {
-    pub fn none() -> Self {
-        Self(Vec::new())
-    }
-
     /// Waits for a component to stop. Returns `None`, and records the component, on timeout.
     pub async fn wait_for<T>(&mut self, component: &'static str, stopping: impl Future<Output = T>) -> Option<T> {
         let result = tokio::time::timeout(COMPONENT_TIMEOUT, stopping).await.ok();
@@ -53,15 +49,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hung_component_does_not_block_the_others() {
-        let mut timeouts = ShutdownTimeouts::none();
+        let mut timeouts = ShutdownTimeouts::default();
         assert_eq!(timeouts.wait_for("the first", async { 1 }).await, Some(1));
         assert_eq!(timeouts.wait_for("the second", std::future::pending::<()>()).await, None);
         assert_eq!(timeouts.wait_for("the third", async { 3 }).await, Some(3));
         let error = timeouts.into_result(Err(anyhow::anyhow!("the log had failed"))).unwrap_err();
         assert!(matches!(error, StopError::TimedOut(_)), "a timeout takes precedence");
         assert_eq!(error.to_string(), "shutdown timed out for: the second");
-        assert!(ShutdownTimeouts::none().into_result(Ok(())).is_ok());
-        let failed = ShutdownTimeouts::none().into_result(Err(anyhow::anyhow!("the log had failed")));
+        assert!(ShutdownTimeouts::default().into_result(Ok(())).is_ok());
+        let failed = ShutdownTimeouts::default().into_result(Err(anyhow::anyhow!("the log had failed")));
         assert!(matches!(failed, Err(StopError::Failed(_))));
     }
 }

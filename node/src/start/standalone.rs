@@ -35,21 +35,11 @@ impl NodeRuntime {
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> BoxFuture<'a, anyhow::Result<Self>> {
-        Box::pin(Self::open_and_start(env, dir, plan, cluster, root_key, repair, gateway))
-    }
-
-    async fn open_and_start(
-        env: Environment,
-        dir: &Path,
-        plan: &Plan,
-        cluster: &ClusterFile,
-        root_key: RootKeySources,
-        repair: RepairConfig,
-        gateway: GatewayConfig,
-    ) -> anyhow::Result<Self> {
-        let locked = LockedDrives::open_dev(&env, dir, plan, cluster)?;
-        let policy = StartPolicy::for_dev(plan.bootstrapped, PreviousRun::default());
-        Ok(Self::start_standalone(env, locked, policy, root_key, repair, gateway).await?)
+        Box::pin(async move {
+            let locked = LockedDrives::open_dev(&env, dir, plan, cluster)?;
+            let policy = StartPolicy::for_dev(plan.bootstrapped, PreviousRun::default());
+            Ok(Self::start_standalone(env, locked, policy, root_key, repair, gateway).await?)
+        })
     }
 
     /// Starts a standalone server on locked directories.

@@ -312,7 +312,7 @@ impl StorageNode {
     }
 
     pub async fn stop(self) -> Result<(), StopError> {
-        let mut shutdown = ShutdownTimeouts::none();
+        let mut shutdown = ShutdownTimeouts::default();
         self.peers.node_info.set_ready(false);
         self.peers.announce_shutdown().await;
         shutdown.wait_for("the peer network", self.peers.stop()).await;
