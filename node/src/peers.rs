@@ -53,8 +53,7 @@ use crate::peers::leave::Departures;
 use crate::peers::node_info::NodeInfoService;
 use crate::peers::raft_transport::{RaftClient, RaftServer};
 use crate::peers::recovery::RecoveryService;
-use crate::peers::registration::RegistrationService;
-use crate::peers::rpc::{ControlService, DeferredService};
+use crate::peers::rpc::ControlService;
 use crate::peers::secret_manager::PeerSecretManager;
 use crate::peers::seeds::Seeds;
 
@@ -150,14 +149,8 @@ pub struct PeerNetwork {
     pub pool: Arc<Pool>,
     pub raft_client: Arc<RaftClient>,
     pub raft_server: Arc<RaftServer>,
-    pub registration: Arc<RegistrationService>,
     pub recovery: Arc<RecoveryService>,
-    /// Serves the requests that the admin API forwards between nodes.
-    pub admin: Arc<DeferredService>,
-    pub repair: Arc<DeferredService>,
-    pub moves: Arc<DeferredService>,
-    pub rate_demand: Arc<DeferredService>,
-    pub storage_nodes: Arc<DeferredService>,
+    pub control: Arc<ControlService>,
     pub node_info: Arc<NodeInfoService>,
     seeds: Seeds,
     pub stop: CancellationToken,
@@ -192,7 +185,7 @@ impl PeerNetwork {
         let (records, drives) = ((options.record, options.records.clone()), options.local_drives.clone());
         let control = Arc::new(ControlService {
             membership: PeerState::Member(options.cluster).encoded(),
-            registration: RegistrationService::new(),
+            registration: Arc::default(),
             recovery: RecoveryService::new(options.cluster, records, keys.clone(), raft_server.clone(), drives),
             admin: Arc::default(),
             repair: Arc::default(),
@@ -218,13 +211,8 @@ impl PeerNetwork {
             raft_client: RaftClient::new(pool.clone()),
             pool,
             raft_server,
-            registration: control.registration.clone(),
             recovery: control.recovery.clone(),
-            admin: control.admin.clone(),
-            repair: control.repair.clone(),
-            moves: control.moves.clone(),
-            rate_demand: control.rate_demand.clone(),
-            storage_nodes: control.storage_nodes.clone(),
+            control,
             node_info,
             seeds: options.seeds,
             stop: CancellationToken::new(),
@@ -235,7 +223,7 @@ impl PeerNetwork {
             starts: options.record.starts,
             info: options.info,
         };
-        peers.spawn_tasks(control.departures.clone(), sender);
+        peers.spawn_tasks(peers.control.departures.clone(), sender);
         Ok(peers)
     }
 

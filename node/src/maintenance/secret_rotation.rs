@@ -13,7 +13,6 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::node::{Node, find_node};
 use cairn_admin_api::api::secret::{NodeSecrets, RotateSecretRequest, SecretStatus};
 use cairn_cluster::CallError;
-use cairn_cluster::service::Declined;
 use cairn_core::NodeId;
 use futures::future::join_all;
 
@@ -169,9 +168,6 @@ fn first_failure(replies: &[NodeReply<'_>]) -> Option<String> {
     replies.iter().find_map(|NodeReply { node, result }| {
         let reason = match result {
             Ok(accepts) => accepts.error_message.clone()?,
-            Err(CallError::Declined(_, Declined::NoMethod)) => {
-                "its release does not support rotation: upgrade it first".to_owned()
-            }
             Err(CallError::Rejected(_, rejection)) => rejection.to_string(),
             Err(_) => "it does not respond".to_owned(),
         };

@@ -228,31 +228,16 @@ impl NodeInfoService {
     }
 }
 
-pub async fn request(pool: &Pool, destination: impl Into<Destination>) -> Result<NodeInfoResponse, CallError> {
-    request_with_timeout(pool, destination.into(), TIMEOUT).await
+pub async fn request(pool: &Pool, target: impl Into<Target>) -> Result<NodeInfoResponse, CallError> {
+    request_with_timeout(pool, target.into(), TIMEOUT).await
 }
 
 pub async fn request_with_timeout(
     pool: &Pool,
-    Destination(target): Destination,
+    target: Target,
     timeout: Duration,
 ) -> Result<NodeInfoResponse, CallError> {
     let call = Call::new(ServiceId::CONTROL, NODE_INFO, bytes::Bytes::new());
     let response = pool.call(target, Class::Control, call, timeout).await?;
     minicbor::decode(&response.head).map_err(|_| CallError::Declined(target, Declined::InvalidArguments))
-}
-
-#[derive(Debug, Clone, Copy)]
-pub struct Destination(Target);
-
-impl From<SocketAddr> for Destination {
-    fn from(address: SocketAddr) -> Self {
-        Self(Target::Address(address))
-    }
-}
-
-impl From<NodeId> for Destination {
-    fn from(node: NodeId) -> Self {
-        Self(Target::Node(node))
-    }
 }

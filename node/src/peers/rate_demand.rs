@@ -21,7 +21,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Receives and sends reports until the peer network stops.
 pub fn start(peers: &PeerNetwork, limiter: &Arc<ClientRateLimiter>) {
-    peers.rate_demand.set(Arc::new(DemandService(limiter.clone())));
+    peers.control.rate_demand.set(Arc::new(DemandService(limiter.clone())));
     let reporter = Reporter { limiter: limiter.clone(), pool: peers.pool.clone(), members: peers.members() };
     let stop = peers.stop.clone();
     peers.tasks.spawn(essential("rate demand", async move {

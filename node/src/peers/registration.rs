@@ -6,7 +6,7 @@
 //! ```
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
@@ -117,10 +117,6 @@ pub async fn request(
 pub struct RegistrationService(OnceLock<Client>);
 
 impl RegistrationService {
-    pub fn new() -> Arc<Self> {
-        Arc::default()
-    }
-
     /// Starts serving, with this metadata session.
     pub fn serve(&self, client: Client) {
         assert!(self.0.set(client).is_ok(), "the client is already set");

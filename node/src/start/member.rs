@@ -288,10 +288,10 @@ async fn finish_joining(
         Vec::new()
     };
     topology::record_location(env, &client, locked, Some(peers.info().address)).await;
-    peers.registration.serve(client.clone());
+    peers.control.registration.serve(client.clone());
     let view = cluster_view(options, peers, store);
     let storage_nodes = StorageNodeService { client: client.clone(), raft: store.node.clone(), cluster: view.clone() };
-    peers.storage_nodes.set(Arc::new(storage_nodes));
+    peers.control.storage_nodes.set(Arc::new(storage_nodes));
     let deadline = tokio::time::Instant::now() + FORMATION_TIMEOUT;
     wait_for_nodes(&client, options.expected_nodes, 0, deadline).await?;
     start_peer_tasks(peers, store, &client, drives, options).await?;

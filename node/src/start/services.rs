@@ -262,14 +262,14 @@ impl<'a> Shared<'a> {
     fn serve_peers(&self, gateway: &GatewayConfig, admin: &Arc<Admin>) {
         let core = &self.core;
         let Some(peers) = &core.peers else { return };
-        peers.admin.set(admin.clone());
-        peers.repair.set(Arc::new(RepairService {
+        peers.control.admin.set(admin.clone());
+        peers.control.repair.set(Arc::new(RepairService {
             repair_status: self.repair_status.clone(),
             repair_limiter: self.repair_limiter.clone(),
             damage: self.damage.clone(),
             client: core.client.clone(),
         }));
-        peers.moves.set(Arc::new(MoveService { worker: self.worker.clone(), sources: None }));
+        peers.control.moves.set(Arc::new(MoveService { worker: self.worker.clone(), sources: None }));
         peers.node_info.set_local_state(
             self.certificates(gateway),
             Some(core.drives.clone()),

@@ -106,11 +106,11 @@ impl StorageNode {
                 jobs: env.jobs.clone(),
                 drive_adder: OnceLock::new(),
             });
-            peers.admin.set(admin.clone());
+            peers.control.admin.set(admin.clone());
             let (drives, local) = (local_drives.stores(), local_drives.stores());
             let worker = MoveWorker::new(drives.clone(), env.coding_pool(), env.clock.clone(), env.memory.repair);
             let sources = Some(SourceDrives { drives, local, pool: peers.pool.clone(), members: peers.members() });
-            peers.moves.set(Arc::new(MoveService { worker, sources }));
+            peers.control.moves.set(Arc::new(MoveService { worker, sources }));
             peers.recovery.set_without_log();
             let memory = Arc::new(MemoryMonitor::new(&env, local_drives.clone(), None));
             peers.node_info.set_jobs(env.jobs.clone());

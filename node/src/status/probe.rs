@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_cluster::CallError;
 use cairn_cluster::handshake::HandshakeRejection;
+use cairn_cluster::{CallError, Target};
 use cairn_core::{DriveId, NodeId};
 use cairn_metadata::MetadataStatus;
 use futures::future::join_all;
 
 use super::raft::snapshot_transfer;
 use crate::drives::report::StorageReport;
-use crate::peers::node_info::{self, Destination, NodeInfoResponse};
+use crate::peers::node_info::{self, NodeInfoResponse};
 use crate::peers::view::ClusterView;
 
 /// How long a node has to respond. Short enough for a report within three seconds.
@@ -151,7 +151,7 @@ async fn probe(
     node: NodeId,
     address: Option<SocketAddr>,
 ) -> (NodeId, Result<NodeInfoResponse, ProbeError>) {
-    let target = address.map_or(Destination::from(node), Destination::from);
+    let target = address.map_or(Target::Node(node), Target::Address);
     let result = match node_info::request_with_timeout(&cluster.pool, target, TIMEOUT).await {
         // A node lists itself first.
         Ok(response) => match response.nodes.first().map(|first| first.node) {
