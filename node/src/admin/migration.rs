@@ -13,11 +13,11 @@ use cairn_admin_api::api::migration::{
 use cairn_admin_api::api::repair::StalledJob;
 use cairn_admin_api::api::target::TargetRequest;
 use cairn_apply::{BucketCopy, is_minio_acl};
-use cairn_core::{BucketId, BucketName};
+use cairn_core::BucketId;
 use cairn_events::Target;
 use cairn_gateway::MINIO_ADMIN_PREFIX;
 use cairn_jobs::catalog;
-use cairn_metadata::{Client, View, query};
+use cairn_metadata::{Client, View};
 use cairn_migration::Source;
 use cairn_s3_client::xml::Element;
 use cairn_s3_client::{ErrorKind, Listed, RemoteBucket, Request, S3Client, S3Error};
@@ -33,6 +33,7 @@ use cairn_state_machine::{Operation, Outcome, Rejection, Row, Table};
 use http::Method;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::bucket::find as find_bucket;
 use super::target::{self, Deps};
 use crate::api_error::{Result, conflict, invalid, not_found, refuse_in_drill};
 use crate::imports::TAKEOVER_ADDRESS;
@@ -281,11 +282,6 @@ pub(super) async fn report(client: Client, MigrationRequest { bucket }: Migratio
             MigrationFinding { key, kind: kind.into(), reason }
         });
     Ok(MigrationReport { migration: find(&view, id, &bucket)?, findings: findings.collect() })
-}
-
-fn find_bucket(view: &View, name: &str) -> Result<(BucketId, BucketRow)> {
-    let found = query::bucket_by_name(view, &BucketName::new(name).map_err(invalid)?)?;
-    found.ok_or_else(|| not_found(format_args!("there is no bucket {name}")))
 }
 
 fn find(view: &View, id: BucketId, name: &str) -> Result<Migration> {

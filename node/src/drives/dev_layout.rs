@@ -19,6 +19,7 @@ use cairn_journal::files::FileSystem;
 use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity, Formation};
 
 use crate::config::credentials::Credentials;
+use crate::drives::discovery::list;
 
 const DEFAULT_DRIVE_COUNT: u16 = 6;
 
@@ -60,10 +61,6 @@ pub enum DevLayoutError {
     /// `--drives` differs from the existing number of drives.
     #[error("{dir} was created with {total} drives; --drives {requested} cannot change that")]
     DriveCountMismatch { dir: PathBuf, total: u16, requested: u16 },
-}
-
-fn list(paths: &[PathBuf]) -> String {
-    paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
 }
 
 #[derive(Debug, PartialEq, Eq)]

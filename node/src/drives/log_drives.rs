@@ -6,7 +6,6 @@
 //! once, and `layout` decides whether the others take the log.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +16,10 @@ use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_journal::files::reserve::Reserves;
 use cairn_journal::{FileSystem as _, WriterMode};
-use cairn_metadata::{Client, MetadataNode};
+use cairn_metadata::{Client, MetadataNode, query};
 use cairn_oplog::{OpLog, Reconfiguration, ReconfigureError, copies_wanted};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::row::{Row, Table, table_end};
-use cairn_state_machine::rows::profile::ProfileRow;
+use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{RowError, RowSource};
@@ -496,19 +494,8 @@ impl LogDrives {
 
 /// The highest parity of any profile.
 pub fn parity(rows: &impl RowSource) -> Result<u8, RowError> {
-    let table = Table::Profile;
-    let (mut highest, mut failed) = (0, None);
-    rows.scan(&[table as u8], Some(&table_end(table)), &mut |key, value| match ProfileRow::decode(key, value) {
-        Ok(row) => {
-            highest = highest.max(u8::try_from(row.geometry.tolerance()).unwrap_or(u8::MAX));
-            ControlFlow::Continue(())
-        }
-        Err(error) => {
-            failed = Some(error);
-            ControlFlow::Break(())
-        }
-    })?;
-    failed.map_or(Ok(highest), Err)
+    let highest = query::storage_classes(rows)?.iter().map(|(_, row)| row.geometry.tolerance()).max();
+    Ok(u8::try_from(highest.unwrap_or(0)).unwrap_or(u8::MAX))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use cairn_core::{DriveId, NodeId};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::row::{Table, table_end};
+use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource};
 
@@ -104,20 +104,11 @@ impl Names {
 }
 
 pub fn registered_nodes(rows: &impl RowSource) -> Result<Vec<(NodeId, NodeRow)>, RowError> {
-    let table = Table::Node;
-    let mut found = Vec::new();
-    rows.scan(&[table as u8], Some(&table_end(table)), &mut |key, value| {
-        let id = key[1..].try_into().map(NodeId::from_bytes);
-        found.push((id, NodeRow::decode(key, value)));
+    let mut nodes = Vec::new();
+    NodeRow::scan(rows, &[Table::Node as u8], |id, row| {
+        nodes.push((id, row));
         std::ops::ControlFlow::Continue(())
     })?;
-    let mut nodes = Vec::new();
-    for (id, row) in found {
-        let row = row?;
-        if let Ok(id) = id {
-            nodes.push((id, row));
-        }
-    }
     Ok(nodes)
 }
 

@@ -6,16 +6,16 @@ use std::path::Path;
 use anyhow::{anyhow, bail};
 use cairn_core::ClusterId;
 use cairn_journal::FileSystem;
-use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity, Formation};
+use cairn_storage_node::{DirError, DriveDir, DriveIdentity, Formation};
 
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::join_token::SharedSecret;
 use crate::config::key_files;
 use crate::config::node::NodeConfig;
-use crate::drives::discovery;
 use crate::drives::locked::{LockError, LockedDrives, retry_while_locked};
 use crate::drives::raft_identity::RaftIdentity;
+use crate::drives::{discovery, remembered};
 use crate::environment::Environment;
 use crate::peers::formation::{Applicant, Decision, History};
 use crate::peers::seeds::{Advertised, Seeds};
@@ -116,11 +116,8 @@ pub async fn run(
 
 fn inspect(env: &Environment, config: &NodeConfig) -> Result<Drives, LockError> {
     discovery::require_distinct(&config.drives).map_err(anyhow::Error::from)?;
-    let identity = |path: &Path| match DriveDir::inspect(&*env.files, path) {
-        Ok(DirState::Drive { identity, .. }) => Some(identity),
-        // Reported below if there is no drive at all, and otherwise when the drives are opened.
-        _ => None,
-    };
+    // A directory without an identity is reported below if there is no drive at all, and otherwise when the drives are opened.
+    let identity = |path: &Path| remembered::identity(&*env.files, path);
     let present: Vec<(&Path, DriveIdentity)> =
         config.drives.iter().filter_map(|path| Some((&**path, identity(path)?))).collect();
     let Some((first, DriveIdentity { cluster, .. })) = present.first() else {

@@ -20,7 +20,7 @@ use cairn_cluster::Liveness;
 use cairn_core::{DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::{View, query};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileLedgerRow};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveState;
@@ -197,26 +197,18 @@ fn step(
     from: &[u8],
     unavailable: &BTreeSet<DriveId>,
 ) -> Result<(u64, Option<Vec<u8>>), RowError> {
-    let (mut seen, mut unreadable, mut next, mut failure) = (0, 0, None, None);
-    rows.scan(from, Some(&table_end(Table::Stripe)), &mut |key, value| {
+    let (mut seen, mut unreadable, mut next) = (0, 0, None);
+    StripeRow::scan_from(rows, from, |id, row| {
         if seen == STEP_STRIPES {
-            next = Some(key.to_vec());
+            next = Some(StripeRow::key(&id).to_vec());
             return ControlFlow::Break(());
         }
         seen += 1;
-        match StripeRow::decode(key, value) {
-            Ok(row) => {
-                let lost = (0..).zip(&row.positions).filter(|(_, placed)| unavailable.contains(&placed.drive));
-                unreadable += u64::from(!row.shape.geometry.is_decodable(lost.map(|(position, _)| position)));
-                ControlFlow::Continue(())
-            }
-            Err(error) => {
-                failure = Some(error);
-                ControlFlow::Break(())
-            }
-        }
+        let lost = (0..).zip(&row.positions).filter(|(_, placed)| unavailable.contains(&placed.drive));
+        unreadable += u64::from(!row.shape.geometry.is_decodable(lost.map(|(position, _)| position)));
+        ControlFlow::Continue(())
     })?;
-    failure.map_or(Ok((unreadable, next)), Err)
+    Ok((unreadable, next))
 }
 
 #[cfg(test)]
