@@ -9,11 +9,12 @@ use cairn_backup::store::StoreContext;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::units::{GIB, MIB};
-use cairn_core::{Clock, Entropy};
+use cairn_core::{Clock, ClusterId, DriveId, Entropy, NodeId};
 use cairn_erasure::CodingPool;
 use cairn_jobs::Jobs;
 use cairn_journal::files::real::RealFs;
 use cairn_journal::{FileSystem, WriterMode};
+use cairn_storage_node::{DriveClass, DriveIdentity, Formation};
 
 use crate::config::log_retention::LogRetention;
 use crate::config::node::NodeConfig;
@@ -82,6 +83,12 @@ impl Environment {
     /// For opening external backups. Call it once: each has its own limit on threads.
     pub fn backup_context(&self) -> StoreContext {
         StoreContext::new(self.files.clone(), self.writer_mode, self.clock.clone(), self.entropy.clone())
+    }
+
+    /// The identity of a new data drive that has no slot.
+    pub(crate) fn new_drive_identity(&self, cluster: ClusterId, node: NodeId, state: Formation) -> DriveIdentity {
+        let (drive, created) = (DriveId(self.entropy.next_u64()), self.clock.wall());
+        DriveIdentity { cluster, node, drive, state, created, slot: None, class: DriveClass::Data }
     }
 
     /// The size of a journal's segments while it is small.

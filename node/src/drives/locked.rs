@@ -86,6 +86,21 @@ impl From<LockError> for anyhow::Error {
 }
 
 impl LockedDrives {
+    fn new(dirs: Vec<Arc<DriveDir>>, unusable: Vec<UnusableDir>, secret: &ClusterSecret, total: u16) -> Self {
+        Self {
+            dirs,
+            moved: Vec::new(),
+            added: Arc::default(),
+            metadata: Arc::default(),
+            witness: None,
+            read_only: None,
+            unusable,
+            unidentified: Vec::new(),
+            secret: secret.clone(),
+            total,
+        }
+    }
+
     /// Opens the existing drives of `cairn dev` and formats the new ones.
     pub fn open_dev(env: &Environment, dir: &Path, plan: &Plan, file: &ClusterFile) -> Result<Self, LockError> {
         let mut dirs = Vec::new();
@@ -117,32 +132,15 @@ impl LockedDrives {
         let (cluster, node) = (file.cluster, standalone_node(env, &dirs, file.cluster)?);
         plan.to_format.iter().try_for_each(|&number| require_capacity(&*env.files, &dev_layout::path(dir, number)))?;
         for &number in &plan.to_format {
-            let identity = DriveIdentity {
-                cluster,
-                node,
-                drive: DriveId(env.entropy.next_u64()),
-                // Mark a replacement as formed from the start. Otherwise a later start that finds only replacements
-                // would bootstrap a new cluster on them.
-                state: if plan.bootstrapped { Formation::Formed } else { Formation::Forming },
-                created: env.clock.wall(),
-                slot: Some(Slot { number, of: plan.total }),
-                class: DriveClass::Data,
-            };
+            // Mark a replacement as formed from the start. Otherwise a later start that finds only replacements
+            // would bootstrap a new cluster on them.
+            let state = if plan.bootstrapped { Formation::Formed } else { Formation::Forming };
+            let slot = Some(Slot { number, of: plan.total });
+            let identity = DriveIdentity { slot, ..env.new_drive_identity(cluster, node, state) };
             let path = dev_layout::path(dir, number);
             dirs.push(Arc::new(DriveDir::format(env.files.clone(), &path, identity)?));
         }
-        Ok(Self {
-            dirs,
-            moved: Vec::new(),
-            added: Arc::default(),
-            metadata: Arc::default(),
-            witness: None,
-            read_only: None,
-            unusable,
-            unidentified: Vec::new(),
-            secret: file.secret.clone(),
-            total: plan.total,
-        })
+        Ok(Self::new(dirs, unusable, &file.secret, plan.total))
     }
 
     /// Opens the existing drives of `cairn server`, and formats new ones during a bootstrap.
@@ -170,15 +168,8 @@ impl LockedDrives {
         let (cluster, node) = (file.cluster, standalone_node(env, &dirs, file.cluster)?);
         let count = u16::try_from(discovery.present.len() + discovery.to_format.len()).unwrap_or(u16::MAX);
         for (number, path) in (1..).zip(&discovery.to_format) {
-            let identity = DriveIdentity {
-                cluster,
-                node,
-                drive: DriveId(env.entropy.next_u64()),
-                state: Formation::Forming,
-                created: env.clock.wall(),
-                slot: Some(Slot { number, of: count }),
-                class: DriveClass::Data,
-            };
+            let slot = Some(Slot { number, of: count });
+            let identity = DriveIdentity { slot, ..env.new_drive_identity(cluster, node, Formation::Forming) };
             dirs.push(Arc::new(DriveDir::format(env.files.clone(), path, identity)?));
         }
         // The total is the count recorded when the drives were formatted or the number present now, whichever is
@@ -190,16 +181,8 @@ impl LockedDrives {
             reason: Fault::new(dir.reason.kind, format!("{} {}", dir.path.display(), dir.reason)),
         });
         Ok(Self {
-            dirs,
-            moved: Vec::new(),
-            added: Arc::default(),
-            metadata: Arc::default(),
-            witness: None,
-            read_only: None,
-            unusable,
             unidentified: unidentified.collect(),
-            secret: file.secret.clone(),
-            total: recorded.max(count),
+            ..Self::new(dirs, unusable, &file.secret, recorded.max(count))
         })
     }
 
@@ -250,29 +233,10 @@ impl LockedDrives {
         let node = node.unwrap_or_else(|| NodeId(env.entropy.next_u64().max(1)));
         blank.iter().try_for_each(|(path, _)| require_capacity(&*env.files, path))?;
         for (path, _) in blank {
-            let identity = DriveIdentity {
-                cluster,
-                node,
-                drive: DriveId(env.entropy.next_u64()),
-                state: Formation::Forming,
-                created: env.clock.wall(),
-                slot: None,
-                class: DriveClass::Data,
-            };
+            let identity = env.new_drive_identity(cluster, node, Formation::Forming);
             dirs.push(Arc::new(DriveDir::format(env.files.clone(), &path, identity)?));
         }
-        Ok(Self {
-            dirs,
-            moved,
-            unidentified: Vec::new(),
-            added: Arc::default(),
-            metadata: Arc::default(),
-            witness: None,
-            read_only: None,
-            unusable,
-            secret: secret.clone(),
-            total: u16::try_from(paths.len()).unwrap_or(u16::MAX),
-        })
+        Ok(Self { moved, ..Self::new(dirs, unusable, secret, u16::try_from(paths.len()).unwrap_or(u16::MAX)) })
     }
 
     /// Also opens the metadata drives, and formats them if the node is new. Required before the log is opened, even if there are none.

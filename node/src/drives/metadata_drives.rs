@@ -219,17 +219,9 @@ fn with_remedy(problem: &str, path: &Path) -> String {
 
 pub fn format(env: &Environment, path: &Path, cluster: ClusterId, node: NodeId) -> Result<DriveDir, DirError> {
     require_capacity(&*env.files, path)?;
-    let identity = DriveIdentity {
-        cluster,
-        node,
-        drive: DriveId(env.entropy.next_u64()),
-        // Only data drives decide whether a cluster exists.
-        state: Formation::Formed,
-        created: env.clock.wall(),
-        slot: None,
-        class: DriveClass::Metadata,
-    };
-    DriveDir::format(env.files.clone(), path, identity)
+    // Only data drives decide whether a cluster exists.
+    let identity = env.new_drive_identity(cluster, node, Formation::Formed);
+    DriveDir::format(env.files.clone(), path, DriveIdentity { class: DriveClass::Metadata, ..identity })
 }
 
 /// Checks that a drive is not detached, and keeps its cache directory present, and empty unless it `is_cache`. Returns

@@ -25,9 +25,7 @@ use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{MapRows, Operation};
-use cairn_storage_node::{
-    DirError, DirState, Drive, DriveClass, DriveDir, DriveIdentity, FailedDrive, Formation, MemberRecord, OpenError,
-};
+use cairn_storage_node::{DirError, DirState, Drive, DriveDir, FailedDrive, Formation, MemberRecord, OpenError};
 
 use crate::drives::local::{LocalDrives, drive_options};
 use crate::drives::locked::{AddedDirs, LockedDrives};
@@ -335,16 +333,8 @@ impl DriveAdder {
     }
 
     fn format(&self, path: &Path) -> Result<Arc<DriveDir>, AddDriveError> {
-        let identity = DriveIdentity {
-            cluster: self.cluster,
-            node: self.node,
-            drive: DriveId(self.env.entropy.next_u64()),
-            // Otherwise a start that finds only replacements would bootstrap a new cluster on them.
-            state: Formation::Formed,
-            created: self.env.clock.wall(),
-            slot: None,
-            class: DriveClass::Data,
-        };
+        // Unless it is formed, a start that finds only replacements would bootstrap a new cluster on them.
+        let identity = self.env.new_drive_identity(self.cluster, self.node, Formation::Formed);
         let dir = DriveDir::format(self.env.files.clone(), path, identity)?;
         let record =
             MemberRecord { generation: self.generation, consent: None, ..self.member_record.unwrap_or_default() };
