@@ -16,7 +16,7 @@ use cairn_admin_api::api::metadata::MetadataDrive;
 use cairn_admin_api::format::counted;
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::idle::IdleTracker;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::task::essential;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex, NodeId, legacy_text};
 use cairn_journal::WriterMode;
@@ -184,9 +184,9 @@ impl LocalDrives {
     pub fn report(&self, metadata: Option<&MetadataNode>) -> StorageReport {
         let fault = |store: &dyn ChunkStore| Some((store.drive(), store.writable().err()?));
         let mut faults: BTreeMap<_, _> = self.failed.iter().filter_map(|drive| fault(&**drive)).collect();
-        faults.extend(self.entries().iter().filter_map(|entry| fault(&*entry.published)));
+        faults.extend(self.entries.lock().iter().filter_map(|entry| fault(&*entry.published)));
         for (drive, waited) in metadata.into_iter().flat_map(hung_log_writes) {
-            if self.entries().iter().any(|entry| entry.drive.drive() == drive) {
+            if self.entries.lock().iter().any(|entry| entry.drive.drive() == drive) {
                 let message = format!("a write has hung for {} s", waited.as_secs());
                 faults.entry(drive).or_insert_with(|| Fault::new(FaultKind::Hung, message));
             }
@@ -240,14 +240,6 @@ impl LocalDrives {
         &self.metadata
     }
 
-    fn entries(&self) -> MutexGuard<'_, Vec<OpenDrive>> {
-        self.entries.lock()
-    }
-
-    fn sets(&self) -> MutexGuard<'_, Vec<Arc<Drives>>> {
-        self.sets.lock()
-    }
-
     /// Returns a new set of the local drives, including placeholders. Drives that are added or closed later are
     /// reflected in it.
     pub fn stores(&self) -> Arc<Drives> {
@@ -259,16 +251,21 @@ impl LocalDrives {
     /// Like [`Self::stores`], for a set that was needed before the drives were open.
     pub fn fill(&self, set: &Arc<Drives>) {
         let failed = self.failed.iter().map(|drive| drive.clone() as Arc<dyn ChunkStore>);
-        self.entries().iter().map(|entry| entry.published.clone()).chain(failed).for_each(|store| set.insert(store));
-        self.sets().push(set.clone());
+        self.entries
+            .lock()
+            .iter()
+            .map(|entry| entry.published.clone())
+            .chain(failed)
+            .for_each(|store| set.insert(store));
+        self.sets.lock().push(set.clone());
     }
 
     pub fn opened(&self) -> Vec<Arc<Drive>> {
-        self.entries().iter().map(|entry| entry.drive.clone()).collect()
+        self.entries.lock().iter().map(|entry| entry.drive.clone()).collect()
     }
 
     pub fn added(&self) -> Vec<Arc<Drive>> {
-        self.entries().iter().filter(|entry| entry.added).map(|entry| entry.drive.clone()).collect()
+        self.entries.lock().iter().filter(|entry| entry.added).map(|entry| entry.drive.clone()).collect()
     }
 
     pub fn failed(&self) -> Vec<(DriveId, PathBuf)> {
@@ -288,13 +285,13 @@ impl LocalDrives {
 
     /// The number of drives, including those that could not be opened.
     pub fn count(&self) -> usize {
-        self.entries().len() + self.failed.len()
+        self.entries.lock().len() + self.failed.len()
     }
 
     /// Starts the periodic scrub and the health monitor of every drive. Damage is reported to repair.
     pub fn start_scrubs(&self, env: &Environment, damage: &Arc<DamageSet>, idle: IdleTracker) {
         *self.idle.lock() = idle;
-        for entry in &mut *self.entries() {
+        for entry in &mut *self.entries.lock() {
             assert!(entry.scrub.is_none(), "the scrub is already running");
             entry.scrub = Some(start_scrub(&entry.drive, env, damage));
             monitor(&entry.drive, self.failed_since.clone(), self.idle());
@@ -334,7 +331,7 @@ impl LocalDrives {
         self.publish(drive.clone());
         let scrub = Some(start_scrub(&drive, env, damage));
         monitor(&drive, self.failed_since.clone(), self.idle());
-        self.entries().push(OpenDrive { published: drive.clone(), drive, scrub, added: true, replaced: false });
+        self.entries.lock().push(OpenDrive { published: drive.clone(), drive, scrub, added: true, replaced: false });
     }
 
     /// Records a change of the drives for later starts.
@@ -352,7 +349,7 @@ impl LocalDrives {
     }
 
     pub fn substitute(&self, store: Arc<FailedDrive>) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         if let Some(entry) = entries.iter_mut().find(|entry| entry.drive.drive() == store.drive()) {
             entry.replaced = true;
             // A detached drive cannot return to service, and repair may need its open files.
@@ -365,11 +362,11 @@ impl LocalDrives {
     }
 
     pub fn is_replaced(&self, drive: DriveId) -> bool {
-        self.entries().iter().any(|entry| entry.drive.drive() == drive && entry.replaced)
+        self.entries.lock().iter().any(|entry| entry.drive.drive() == drive && entry.replaced)
     }
 
     fn publish(&self, store: Arc<dyn ChunkStore>) {
-        self.sets().iter().for_each(|set| set.insert(store.clone()));
+        self.sets.lock().iter().for_each(|set| set.insert(store.clone()));
     }
 
     /// Closes a drive that is no longer needed, so that its disk can be detached. Does nothing if it is not open.
@@ -377,9 +374,9 @@ impl LocalDrives {
         let path = self.opened().iter().find(|open| open.drive() == drive).map(|open| label(open.dir()));
         let Some(path) = path else { return };
         self.retire_path(drive, &path).await;
-        let entry = self.entries().extract_if(.., |entry| entry.drive.drive() == drive).next();
+        let entry = self.entries.lock().extract_if(.., |entry| entry.drive.drive() == drive).next();
         let Some(OpenDrive { drive, published, scrub, .. }) = entry else { return };
-        self.sets().iter().for_each(|set| set.remove_if_same(&published));
+        self.sets.lock().iter().for_each(|set| set.remove_if_same(&published));
         match close_drive(drive, scrub).await {
             Ok(()) => tracing::info!(path, "closed a drive that is no longer used; its disk can be detached"),
             Err(error) => {
@@ -392,7 +389,7 @@ impl LocalDrives {
     /// others.
     pub async fn close(&self) -> anyhow::Result<()> {
         self.metadata.close();
-        let entries = std::mem::take(&mut *self.entries());
+        let entries = std::mem::take(&mut *self.entries.lock());
         let closing = entries.into_iter().map(async |OpenDrive { drive, scrub, .. }| {
             let path = drive.dir().path().display().to_string();
             close_drive(drive, scrub).await.err().map(|error| format!("{path}: {error}"))

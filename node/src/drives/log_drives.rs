@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::metadata::{MetadataLayout, MetadataLocation};
 use cairn_admin_api::format::bytes;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_journal::files::reserve::Reserves;
 use cairn_journal::{FileSystem as _, WriterMode};
@@ -162,7 +162,7 @@ impl LogDrives {
 
     /// Gives a new data drive the metadata reserve that the others have, so that its free space is not overstated at first.
     pub async fn allocate_reserve(&self, dir: &DriveDir) {
-        let size = self.local().values().map(|drive| drive.reserve.usage().size_bytes).max().unwrap_or(0);
+        let size = self.local.lock().values().map(|drive| drive.reserve.usage().size_bytes).max().unwrap_or(0);
         let reserve = dir.reserve().clone();
         if let Err(error) = self.blocking(move || reserve.resize(size, u64::MAX)).await.and_then(|resized| resized) {
             tracing::warn!(%error, path = %dir.path().display(), "cannot allocate the metadata reserve; will retry");
@@ -179,7 +179,7 @@ impl LogDrives {
             self.rotational.lock().insert(local.id);
         }
         self.reserves.insert(local.reserve.clone());
-        self.local().insert(local.id, local);
+        self.local.lock().insert(local.id, local);
         self.wake.notify_one();
     }
 
@@ -201,16 +201,12 @@ impl LogDrives {
         self.log.release_drives(&old).await;
     }
 
-    fn local(&self) -> MutexGuard<'_, BTreeMap<DriveId, LogLocation>> {
-        self.local.lock()
-    }
-
     fn usable_metadata_drives(&self) -> Vec<LogLocation> {
         self.metadata_drives.usable().iter().map(|dir| LogLocation::of(dir)).collect()
     }
 
     fn all_drives(&self) -> Vec<LogLocation> {
-        let data: Vec<LogLocation> = self.local().values().cloned().collect();
+        let data: Vec<LogLocation> = self.local.lock().values().cloned().collect();
         [data, self.usable_metadata_drives()].concat()
     }
 
@@ -237,7 +233,7 @@ impl LogDrives {
             self.metadata_drives.fail(failure.drive, &failure.source);
         }
         let holds_runs = self.check_metadata_drives(current).await;
-        let (local, fast) = (self.local().clone(), self.usable_metadata_drives());
+        let (local, fast) = (self.local.lock().clone(), self.usable_metadata_drives());
         let ids: BTreeSet<DriveId> = local.keys().copied().collect();
         let failed: BTreeSet<DriveId> = stats.failed.into_iter().collect();
         let status = self.metadata.status();
@@ -322,7 +318,7 @@ impl LogDrives {
 
     /// Records on the data drives whether the node needs its metadata drives, so that a start without them is refused.
     async fn mark(&self, progress: &mut ReconcileState, is_elsewhere: bool) -> Result<(), ReconcileError> {
-        let local = self.local().clone();
+        let local = self.local.lock().clone();
         let marked = Some((local.keys().copied().collect(), is_elsewhere));
         if progress.marked == marked {
             return Ok(());
@@ -433,7 +429,7 @@ impl LogDrives {
             self.metadata_drives.release(dir.identity().drive);
         }
         for drive in unused {
-            if let Some(local) = self.local().remove(&drive) {
+            if let Some(local) = self.local.lock().remove(&drive) {
                 self.reserves.forget(&local.reserve);
             }
             local_drives.release(drive).await;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::api::metadata::{MetadataDrive, MetadataLocation};
 use cairn_admin_api::format::shell::quote;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, NodeId};
 use cairn_journal::FileSystem;
 use cairn_lsm::RunId;
@@ -122,16 +122,12 @@ impl MetadataDrives {
         Ok(Self { cache_only: settings.cache_only, slots: Mutex::new(slots), location: Mutex::default() })
     }
 
-    fn slots(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Slot>> {
-        self.slots.lock()
-    }
-
     pub fn is_cache_only(&self) -> bool {
         self.cache_only
     }
 
     pub fn is_configured(&self) -> bool {
-        !self.slots().is_empty()
+        !self.slots.lock().is_empty()
     }
 
     /// Whether the drives in `data` record that the metadata is on metadata drives, and none of those has a log. Valid once the
@@ -144,23 +140,23 @@ impl MetadataDrives {
     /// The configured directory that `path` names, if any.
     pub fn find(&self, path: &Path) -> Option<PathBuf> {
         let resolve = |path: &Path| std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let configured: Vec<PathBuf> = self.slots().keys().cloned().collect();
+        let configured: Vec<PathBuf> = self.slots.lock().keys().cloned().collect();
         configured.into_iter().find(|dir| resolve(dir) == resolve(path))
     }
 
     pub fn usable(&self) -> Vec<Arc<DriveDir>> {
-        self.slots().values().filter(|slot| slot.problem.is_none()).filter_map(|slot| slot.dir.clone()).collect()
+        self.slots.lock().values().filter(|slot| slot.problem.is_none()).filter_map(|slot| slot.dir.clone()).collect()
     }
 
     /// The drives that have a problem and are still locked.
     pub fn failed(&self) -> Vec<Arc<DriveDir>> {
-        self.slots().values().filter(|slot| slot.problem.is_some()).filter_map(|slot| slot.dir.clone()).collect()
+        self.slots.lock().values().filter(|slot| slot.problem.is_some()).filter_map(|slot| slot.dir.clone()).collect()
     }
 
     /// Stops using a drive until the next start. Does nothing if it is not a usable metadata drive.
     pub fn fail(&self, drive: DriveId, problem: impl ToString) {
         for (path, slot) in
-            self.slots().iter_mut().filter(|(_, slot)| slot.id() == Some(drive) && slot.problem.is_none())
+            self.slots.lock().iter_mut().filter(|(_, slot)| slot.id() == Some(drive) && slot.problem.is_none())
         {
             let problem = slot.problem.insert(with_remedy(&problem.to_string(), path)).as_str();
             tracing::warn!(path = %path.display(), problem, "a metadata drive is no longer used");
@@ -169,17 +165,17 @@ impl MetadataDrives {
 
     /// Unlocks a failed drive.
     pub fn release(&self, drive: DriveId) {
-        self.slots().values_mut().filter(|slot| slot.id() == Some(drive)).for_each(|slot| slot.dir = None);
+        self.slots.lock().values_mut().filter(|slot| slot.id() == Some(drive)).for_each(|slot| slot.dir = None);
     }
 
     /// Puts a newly formatted drive in the place of whatever its directory held before.
     pub fn insert(&self, dir: Arc<DriveDir>) {
-        self.slots().insert(dir.path().to_owned(), Slot { dir: Some(dir), problem: None });
+        self.slots.lock().insert(dir.path().to_owned(), Slot { dir: Some(dir), problem: None });
     }
 
     /// Unlocks all drives. Call it after the log is closed.
     pub fn close(&self) {
-        let dirs = std::mem::take(&mut *self.slots()).into_values().filter_map(|slot| slot.dir);
+        let dirs = std::mem::take(&mut *self.slots.lock()).into_values().filter_map(|slot| slot.dir);
         // A copy may have taken the place of a detached drive since the last check.
         dirs.filter(|dir| dir.detached().is_some()).for_each(|dir| dir.check());
     }
@@ -190,7 +186,7 @@ impl MetadataDrives {
             id: slot.id().map(|id| id.to_string()),
             problem: slot.problem.clone(),
         };
-        self.slots().iter().map(describe).collect()
+        self.slots.lock().iter().map(describe).collect()
     }
 
     /// `None` until the log is open.

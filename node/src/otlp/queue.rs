@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::share::FairQueue;
 use cairn_core::spans::Spans;
 use cairn_core::{DriveId, WallTime};
@@ -75,12 +75,8 @@ pub struct Queue {
 }
 
 impl Queue {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock()
-    }
-
     pub fn push(&self, trace: Trace) {
-        let (weight, mut waiting) = (trace.weight(), self.waiting());
+        let (weight, mut waiting) = (trace.weight(), self.waiting.lock());
         let (_, dropped) = waiting.traces.push(trace.record.share, weight, Box::new(trace));
         self.dropped_spans.inc_by(dropped.iter().map(|(_, trace)| trace.span_count()).sum());
         if waiting.traces.weight() >= BATCH_BYTES_MAX {
@@ -90,7 +86,7 @@ impl Queue {
 
     /// Takes the oldest traces of each account in turn. Empty if there is none.
     pub fn take_batch(&self) -> Vec<Trace> {
-        let (mut batch, mut bytes, mut waiting) = (Vec::new(), 0, self.waiting());
+        let (mut batch, mut bytes, mut waiting) = (Vec::new(), 0, self.waiting.lock());
         while bytes < BATCH_BYTES_MAX
             && let Some(trace) = waiting.traces.pop()
         {

@@ -53,12 +53,8 @@ struct Queue {
 }
 
 impl Queue {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn wait_while(&self, timeout: Duration, condition: fn(&mut State) -> bool) -> MutexGuard<'_, State> {
-        self.changed.wait_timeout_while(self.state(), timeout, condition).unwrap_or_else(PoisonError::into_inner).0
+        self.changed.wait_timeout_while(self.state.lock(), timeout, condition).unwrap_or_else(PoisonError::into_inner).0
     }
 }
 
@@ -68,7 +64,7 @@ impl RequestObserver for Queue {
     }
 
     fn observe(&self, record: &Arc<RequestRecord>) {
-        let (weight, mut state) = (record.weight(), self.state());
+        let (weight, mut state) = (record.weight(), self.state.lock());
         let was_empty = state.records.is_empty();
         let (_, dropped) = state.records.push(record.share, weight, Arc::clone(record));
         state.dropped += dropped.len() as u64;
@@ -82,7 +78,7 @@ impl RequestObserver for Queue {
     }
 
     fn dropped(&self) -> u64 {
-        self.state().dropped
+        self.state.lock().dropped
     }
 }
 
@@ -112,7 +108,7 @@ impl AccessLog {
 
 impl Drop for AccessLog {
     fn drop(&mut self) {
-        self.0.state().closing = true;
+        self.0.state.lock().closing = true;
         self.0.changed.notify_all();
         if !self.0.wait_while(FLUSH_TIMEOUT, |state| !state.closed).closed {
             tracing::warn!("the access log is blocked; its last records are lost");
@@ -139,7 +135,7 @@ impl Writer {
             drop(state);
             let records = records.into_items();
             let lost = self.write(&records, dropped);
-            let mut state = queue.state();
+            let mut state = queue.state.lock();
             state.dropped += lost;
             if closing {
                 state.closed = true;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use cairn_admin_api::endpoints::GET_TRACE;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::{Clock, Entropy, MonotonicTime};
 use cairn_gateway::{RequestObserver, RequestRecord};
 use serde::{Deserialize, Serialize};
@@ -64,13 +64,9 @@ impl TraceBuffer {
         Self { active: AtomicBool::new(false), ring: Mutex::default(), dropped: AtomicU64::new(0), clock, entropy }
     }
 
-    fn ring(&self) -> MutexGuard<'_, Option<Ring>> {
-        self.ring.lock()
-    }
-
     /// Starts or prolongs the recording. A reader without a position starts at the end.
     pub fn read(&self, position: Option<Position>) -> Unread {
-        let (now, mut ring) = (self.clock.elapsed(), self.ring());
+        let (now, mut ring) = (self.clock.elapsed(), self.ring.lock());
         let ring = ring.get_or_insert_with(|| {
             let first = Position { epoch: self.entropy.next_u64(), sequence: 0 };
             Ring { first, records: VecDeque::new(), bytes: 0, polled: now }
@@ -96,7 +92,7 @@ impl RequestObserver for TraceBuffer {
         if record.status == 200 && record.operation.as_deref() == Some(GET_TRACE.route.action) {
             return;
         }
-        let (now, mut guard) = (self.clock.elapsed(), self.ring());
+        let (now, mut guard) = (self.clock.elapsed(), self.ring.lock());
         let Some(ring) = guard.as_mut().filter(|ring| now.0 <= ring.polled.0 + LINGER) else {
             self.active.store(false, Relaxed);
             *guard = None;
