@@ -162,16 +162,8 @@ async fn remove(bucket: &BucketName, yes: bool, connection: &ConnectionArgs) -> 
 
 async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Bucket>> {
     let client = connection.client()?;
-    let mut buckets = Vec::new();
-    let mut after = None;
-    loop {
-        let page = client.call(endpoints::LIST_BUCKETS, &ListBucketsRequest { after, from: None, limit: None }).await?;
-        buckets.extend(page.buckets);
-        after = page.next;
-        if after.is_none() {
-            return Ok(buckets);
-        }
-    }
+    let request = |after| ListBucketsRequest { after, from: None, limit: None };
+    Ok(client.call_paged(endpoints::LIST_BUCKETS, request, |page| (page.buckets, page.next)).await?)
 }
 
 async fn find(connection: &ConnectionArgs, name: &str) -> anyhow::Result<Bucket> {

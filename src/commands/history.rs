@@ -274,15 +274,8 @@ async fn undelete(UndeleteArgs { bucket, id, name, connection }: UndeleteArgs) -
         );
         return output::print(connection.json, &history, text);
     }
-    let (mut buckets, mut request) = (Vec::new(), ListDeletedRequest::default());
-    loop {
-        let page = client.call(endpoints::LIST_DELETED_BUCKETS, &request).await?;
-        buckets.extend(page.buckets);
-        request.after = page.next;
-        if request.after.is_none() {
-            break;
-        }
-    }
+    let request = |after| ListDeletedRequest { after };
+    let buckets = client.call_paged(endpoints::LIST_DELETED_BUCKETS, request, |page| (page.buckets, page.next)).await?;
     let mut table = Table::new(&["BUCKET", "ID", "DELETED", "HISTORY", "SNAPSHOTS"]);
     for it in &buckets {
         let snapshots = or_dash(Some(it.snapshots).filter(|count| *count > 0));

@@ -106,17 +106,10 @@ impl GrantArgs {
 impl Scope {
     async fn list(&self, kind: Kind) -> anyhow::Result<()> {
         let client = self.connection.client()?;
-        let mut request = ListRequest { kind, account: self.account.clone(), after: None, limit: None };
-        let mut identities = Vec::new();
-        loop {
-            let page = client.call(endpoints::LIST_IDENTITIES, &request).await?;
-            identities.extend(page.identities);
-            request.after = page.next;
-            if request.after.is_none() {
-                let text = render::list(&kind.to_string(), &identities);
-                return output::print(self.connection.json, &identities, text);
-            }
-        }
+        let request = |after| ListRequest { kind, account: self.account.clone(), after, limit: None };
+        let listed =
+            client.call_paged(endpoints::LIST_IDENTITIES, request, |page| (page.identities, page.next)).await?;
+        output::print(self.connection.json, &listed, render::list(&kind.to_string(), &listed))
     }
 
     fn server_variables(&self) -> anyhow::Result<BTreeMap<&'static str, String>> {

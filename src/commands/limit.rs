@@ -171,17 +171,10 @@ async fn bucket_limit(connection: &ConnectionArgs, account: Option<String>, chan
 
 async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Limits>> {
     let client = connection.client()?;
-    let mut limits = Vec::new();
-    let mut after = None;
-    loop {
-        let page = client.call(endpoints::LIST_LIMITS, &ListLimitsRequest { after }).await?;
-        limits.extend(page.limits);
-        after = page.next;
-        if after.is_none() {
-            limits.sort_by_key(|it: &Limits| (it.account.clone(), it.kind as u8, it.name.clone()));
-            return Ok(limits);
-        }
-    }
+    let request = |after| ListLimitsRequest { after };
+    let mut limits = client.call_paged(endpoints::LIST_LIMITS, request, |page| (page.limits, page.next)).await?;
+    limits.sort_by_key(|it| (it.account.clone(), it.kind as u8, it.name.clone()));
+    Ok(limits)
 }
 
 fn render(all: &[Limits]) -> String {

@@ -245,15 +245,8 @@ async fn add_ldap(args: LdapArgs) -> anyhow::Result<()> {
 }
 
 async fn list(connection: &ConnectionArgs) -> anyhow::Result<()> {
-    let (client, mut request, mut providers) = (connection.client()?, ListProvidersRequest::default(), Vec::new());
-    loop {
-        let page = client.call(endpoints::LIST_PROVIDERS, &request).await?;
-        providers.extend(page.providers);
-        request.after = page.next;
-        if request.after.is_none() {
-            break;
-        }
-    }
+    let (client, request) = (connection.client()?, |after| ListProvidersRequest { after });
+    let providers = client.call_paged(endpoints::LIST_PROVIDERS, request, |page| (page.providers, page.next)).await?;
     let mut table = Table::new(&["NAME", "URL"]);
     for provider in &providers {
         table.row(&[&provider.name, &provider.url]);

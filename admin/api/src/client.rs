@@ -200,6 +200,26 @@ impl Client {
         Ok((target, serde_json::from_slice(&body)?))
     }
 
+    /// Collects the items of all pages. `request` gets the cursor, and `split` returns a page's items and the next cursor.
+    pub async fn call_paged<Q: Serialize, R: DeserializeOwned, T>(
+        &self,
+        endpoint: Endpoint<Q, R>,
+        request: impl Fn(Option<String>) -> Q,
+        split: fn(R) -> (Vec<T>, Option<String>),
+    ) -> Result<Vec<T>, ClientError> {
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            let encoded = HttpRequest::encode(endpoint.route, serde_json::to_value(request(after))?);
+            let (_, body) = Box::pin(self.send_any(&encoded)).await?;
+            let (items, next) = split(serde_json::from_slice(&body)?);
+            all.extend(items);
+            if next.is_none() {
+                return Ok(all);
+            }
+            after = next;
+        }
+    }
+
     /// Calls an endpoint on one node, without failover.
     pub async fn call_target<Q: Serialize, R: DeserializeOwned>(
         &self,

@@ -65,15 +65,9 @@ pub async fn run(command: AccountCommand) -> anyhow::Result<()> {
 }
 
 async fn list(connection: &ConnectionArgs) -> anyhow::Result<()> {
-    let (client, mut accounts, mut after) = (connection.client()?, Vec::new(), None);
-    loop {
-        let page = client.call(endpoints::LIST_ACCOUNTS, &ListAccountsRequest { after }).await?;
-        accounts.extend(page.identities);
-        after = page.next;
-        if after.is_none() {
-            return output::print(connection.json, &accounts, render::list("account", &accounts));
-        }
-    }
+    let (client, request) = (connection.client()?, |after| ListAccountsRequest { after });
+    let accounts = client.call_paged(endpoints::LIST_ACCOUNTS, request, |page| (page.identities, page.next)).await?;
+    output::print(connection.json, &accounts, render::list("account", &accounts))
 }
 
 async fn show(AccountArgs { name, connection }: &AccountArgs) -> anyhow::Result<()> {

@@ -116,16 +116,10 @@ async fn add_root(scope: Scope) -> anyhow::Result<()> {
 }
 
 async fn list(user: Option<String>, root: bool, Scope { account, connection }: Scope) -> anyhow::Result<()> {
-    let (client, mut keys) = (connection.client()?, Vec::new());
-    let mut request = ListKeysRequest { account, user, root, after: None };
-    loop {
-        let page = client.call(endpoints::LIST_ACCESS_KEYS, &request).await?;
-        keys.extend(page.keys);
-        request.after = page.next;
-        if request.after.is_none() {
-            return output::print(connection.json, &keys, render::keys(&keys));
-        }
-    }
+    let client = connection.client()?;
+    let request = |after| ListKeysRequest { account: account.clone(), user: user.clone(), root, after };
+    let keys = client.call_paged(endpoints::LIST_ACCESS_KEYS, request, |page| (page.keys, page.next)).await?;
+    output::print(connection.json, &keys, render::keys(&keys))
 }
 
 impl KeyArgs {
