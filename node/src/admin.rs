@@ -43,7 +43,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_cluster::Service;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
-use cairn_core::{Drives, Entropy};
+use cairn_core::Entropy;
 use cairn_events::Targets;
 use cairn_gateway::{AdminApi, AdminPermission, ConsoleAddress, MINIO_ADMIN_PREFIX};
 use cairn_identity::Directory;
@@ -110,10 +110,6 @@ impl Admin {
         let router = router::build(&deps, &kms, &tracer, &history);
         let (minio, drive_adder) = (MinioApi::new(&deps), deps.drive_adder.clone());
         Self { router, minio, drive_adder, kms, tracer, status, history, backups: deps.backups }
-    }
-
-    pub fn drives(&self) -> &Arc<Drives> {
-        &self.status.drives
     }
 
     pub fn tracer(&self) -> &Tracer {

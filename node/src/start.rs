@@ -159,7 +159,7 @@ impl NodeRuntime {
     }
 
     pub fn drives(&self) -> &Drives {
-        self.admin.drives()
+        &self.admin.status().drives
     }
 
     /// The other nodes as gossip reports them; none for a standalone server.

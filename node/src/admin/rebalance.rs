@@ -3,20 +3,17 @@
 use std::sync::Arc;
 
 use cairn_admin_api::api::rebalance::{DriveShare, RebalancePlan, RebalanceRequest};
-use cairn_core::{Clock, Drives, StripeId};
-use cairn_metadata::Client;
-use cairn_repair::StatusTracker;
+use cairn_core::StripeId;
 use cairn_repair::plan::rebalance;
 
 use crate::api_error::{Result, invalid};
 use crate::drives::names::Names;
+use crate::status::StatusService;
 
-pub(super) async fn plan(
-    (client, drives, repair_status, clock): (Client, Arc<Drives>, StatusTracker, Arc<dyn Clock>),
-    request: RebalanceRequest,
-) -> Result<RebalancePlan> {
+pub(super) async fn plan(service: Arc<StatusService>, request: RebalanceRequest) -> Result<RebalancePlan> {
+    let StatusService { client, drives, repair_status, clock, .. } = &*service;
     let after = request.after.filter(|after| !after.is_empty()).map(|after| after.parse().map(StripeId));
-    let page = rebalance::plan(&client, &drives, after.transpose().map_err(invalid)?).await?;
+    let page = rebalance::plan(client, drives, after.transpose().map_err(invalid)?).await?;
     let names = Names::read(&client.read_stale())?;
     let shares = page.drives.iter().map(|(drive, share)| DriveShare {
         id: drive.to_string(),

@@ -49,14 +49,7 @@ pub(super) fn build(
     let nodes = Arc::new(deps.node_directory());
     let storage = (client.clone(), status.drives.clone());
     let owners = (client.clone(), status.local_drives.clone(), status.cluster_view.clone().map(Arc::new));
-    let drainer = Arc::new(drain::Drainer {
-        nodes: nodes.clone(),
-        drives: status.drives.clone(),
-        local: status.local_drives.clone(),
-        repair_status: status.repair_status.clone(),
-        clock: status.clock.clone(),
-        imports: status.imports.clone(),
-    });
+    let drainer = Arc::new(drain::Drainer { nodes: nodes.clone(), status: status.clone() });
     let audits = Arc::new(audit::Audits::new(deps));
     let backups = Arc::new(BackupService {
         status: status.clone(),
@@ -106,11 +99,7 @@ pub(super) fn build(
     routes.add(api::START_SCRUB, &owners, drive::start_scrub);
     routes.add(api::PLAN_DRAIN, &drainer, drain::plan);
     routes.add(api::DRAIN, &drainer, drain::apply);
-    routes.add(
-        api::PLAN_REBALANCE,
-        &(client.clone(), status.drives.clone(), status.repair_status.clone(), status.clock.clone()),
-        rebalance::plan,
-    );
+    routes.add(api::PLAN_REBALANCE, status, rebalance::plan);
     routes.add(api::CONTROL_REPAIR, client, repair::control);
     routes.add(api::LIST_JOBS, status, jobs::list);
     routes.add(api::PAUSE_JOB, client, jobs::pause);

@@ -6,9 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
-use cairn_core::{ChunkStore as _, Clock, DriveId, Drives, Geometry, NodeId};
+use cairn_core::{ChunkStore as _, DriveId, Geometry, NodeId};
 use cairn_metadata::View;
-use cairn_repair::StatusTracker;
 use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
@@ -18,19 +17,13 @@ use cairn_state_machine::{Operation, Row as _};
 use crate::api_error::{Result, commit, conflict, invalid, not_found};
 use crate::config::key_files::resolve;
 use crate::config::takeover;
-use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
-use crate::imports::Imports;
 use crate::status::nodes::NodeDirectory;
-use crate::status::transfers;
+use crate::status::{StatusService, transfers};
 
 pub struct Drainer {
     pub nodes: Arc<NodeDirectory>,
-    pub drives: Arc<Drives>,
-    pub local: Arc<LocalDrives>,
-    pub repair_status: StatusTracker,
-    pub clock: Arc<dyn Clock>,
-    pub imports: Arc<Imports>,
+    pub status: Arc<StatusService>,
 }
 
 pub async fn plan(drainer: Arc<Drainer>, request: DrainRequest) -> Result<DrainPlan> {
@@ -79,13 +72,13 @@ impl Drainer {
                 self.require_complete_takeover(&view, dir)?;
             }
             let standard = ProfileRow::get(&view, &ProfileId::STANDARD)?.map(|row| row.geometry);
-            let plan = drain::plan(&view, &self.drives, &self.devices(), &selected).await?;
+            let plan = drain::plan(&view, &self.status.drives, &self.devices(), &selected).await?;
             plan.map_err(|error| conflict(refusal(&error, standard)))?
         };
         drop(view);
-        let rate = match self.repair_status.jobs().bytes_per_second(self.clock.elapsed()) {
+        let rate = match self.status.repair_status.jobs().bytes_per_second(self.status.clock.elapsed()) {
             Some(rate) => Some(rate),
-            None => drain::estimate_rate(&self.drives, &selected, &*self.clock).await,
+            None => drain::estimate_rate(&self.status.drives, &selected, &*self.status.clock).await,
         };
         let to = match (request.undo, is_rebuilt) {
             (true, _) => DriveState::Active,
@@ -112,19 +105,20 @@ impl Drainer {
 
     /// A drain ends with the advice to unplug the disk, but moves neither MinIO's files nor the keys.
     fn require_complete_takeover(&self, view: &View, dir: &Path) -> Result<()> {
-        if transfers::summarize(view, self.clock.wall())?.buckets_in_files > 0 {
+        if transfers::summarize(view, self.status.clock.wall())?.buckets_in_files > 0 {
             return Err(conflict(format_args!(
                 "{} may have objects that are not copied yet; see `cairn migrate status`",
                 dir.display()
             )));
         }
-        let advice = self.imports.keys_advice().filter(|_| resolve(self.imports.state_dir()).starts_with(resolve(dir)));
+        let imports = &self.status.imports;
+        let advice = imports.keys_advice().filter(|_| resolve(imports.state_dir()).starts_with(resolve(dir)));
         advice.map_or(Ok(()), |advice| Err(conflict(advice)))
     }
 
     /// The device numbers of the local drives. Drives on one device share their free space.
     fn devices(&self) -> Devices {
-        let drives = self.local.opened();
+        let drives = self.status.local_drives.opened();
         drives
             .iter()
             .filter_map(|drive| Some((drive.drive(), std::fs::metadata(drive.dir().path()).ok()?.dev())))
