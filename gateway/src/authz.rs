@@ -22,7 +22,7 @@ use std::sync::Arc;
 use cairn_core::Clock;
 use cairn_iam::Principal;
 use cairn_metadata::Client;
-use cairn_objects::PACKED_BYTES_MAX;
+use cairn_objects::BATCHED_BYTES_MAX;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use http::{HeaderMap, Method, Uri};
 use s3s::path::S3Path;
@@ -183,7 +183,7 @@ impl Authorizer {
         let is_guarded = text(headers, "x-amz-storage-class").is_none_or(|class| class == "STANDARD")
             && !headers.keys().any(|name| name.as_str().starts_with("x-amz-grant-"));
         // A condition on the ETag needs a confirmed read anyway.
-        if length > PACKED_BYTES_MAX || !is_guarded || headers.contains_key("if-match") {
+        if length > BATCHED_BYTES_MAX || !is_guarded || headers.contains_key("if-match") {
             return None;
         }
         match Decision::make(&self.configs, self.client.read_provisional()?, path, request_context) {

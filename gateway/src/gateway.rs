@@ -342,7 +342,7 @@ impl<'a> Assembly<'a> {
 }
 
 impl Gateway {
-    /// Must be called within a Tokio runtime, because it starts the packer.
+    /// Must be called within a Tokio runtime, because it starts the batcher.
     pub fn new(config: GatewayConfig, deps: GatewayDeps) -> Result<Self, ConfigError> {
         let service = Arc::new(Assembly::new(&config, &deps).service()?);
         let GatewayConfig {

@@ -24,7 +24,7 @@ use cairn_state_machine::operation::{NewExtent, NewPlace};
 use cairn_state_machine::rows::session::SessionKind;
 use node::COPIES;
 
-/// A single 4 KiB object is committed inline. Under load, objects are packed into stripes and commits carry only
+/// A single 4 KiB object is committed inline. Under load, objects are moved into stripes and commits carry only
 /// references.
 const OBJECT_BYTES: [usize; 2] = [4096, 64];
 const ROUND_DURATION: Duration = Duration::from_secs(3);

@@ -97,7 +97,7 @@ fn entries_since_checkpoint(node: &MetadataNode) -> u64 {
     status.applied_index.0 - status.run_index.0
 }
 
-/// Puts packed 4 KiB objects in scattered key order.
+/// Puts batched 4 KiB objects in scattered key order.
 async fn fill(client: &Client, bucket: BucketId, objects: u64) {
     let per = STRIPE_EXTENTS_MAX as u64;
     for first in (0..objects).step_by(STRIPE_EXTENTS_MAX) {

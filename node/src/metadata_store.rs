@@ -250,7 +250,7 @@ impl MetadataStore {
                 if record.is_cluster_node()
                     && matches!(
                         error.rejection(),
-                        Some(RecoveryRejection::Shortened { .. } | RecoveryRejection::Salvageable { .. })
+                        Some(RecoveryRejection::Shortened { .. } | RecoveryRejection::DamagedStructure { .. })
                     ) =>
             {
                 start(true).await.map(Some)

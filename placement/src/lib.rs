@@ -25,7 +25,7 @@ use cairn_metadata::ProposeError;
 use cairn_state_machine::{Rejection, RowError};
 
 pub use capacity::{DriveSpace, UsableCapacity};
-pub use stripes::{Packing, PendingExtent, StripePlacer, UncommittedStripe, placement_of};
+pub use stripes::{BlockSize, PendingExtent, StripePlacer, UncommittedStripe, placement_of};
 pub use topology::{Layout, Topology, UsableDrives};
 
 /// A stripe could not be placed or committed.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::frames::Frames;
 use cairn_core::lock::Mutex;
-use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
+use cairn_core::stripe::{LARGE_BLOCK_BYTES, SMALL_BLOCK_BYTES};
 use cairn_core::{
     BucketId, ChunkError, ChunkName, Clock, DataKey, DriveId, Drives, ExtentId, Geometry, ObjectKey, Ring, StripeId,
     WallTime, WriteId,
@@ -69,10 +69,10 @@ impl PendingExtent {
     }
 }
 
-/// Whether a stripe holds many small extents or one large one. This selects the checksum block size.
+/// The size of a stripe's checksum blocks: small if it holds many small extents, and large if it holds one large extent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Packing {
-    Packed,
+pub enum BlockSize {
+    Small,
     Large,
 }
 
@@ -147,7 +147,7 @@ impl StripePlacer {
     pub async fn place(
         &self,
         profile: ProfileId,
-        packing: Packing,
+        block_size: BlockSize,
         pending: &[PendingExtent],
     ) -> Result<UncommittedStripe, PlaceError> {
         let mut failed = BTreeSet::new();
@@ -169,7 +169,7 @@ impl StripePlacer {
             let geometry = fit_geometry(requested, usable.count())
                 .map_err(|few| if full.is_empty() { few } else { PlaceError::Full })?;
             self.last_geometry.lock().insert(profile, geometry);
-            match self.write_stripe((profile, geometry), packing, pending, &ring, &usable).await {
+            match self.write_stripe((profile, geometry), block_size, pending, &ring, &usable).await {
                 Ok(placed) => return Ok(placed),
                 Err(error) => {
                     let WriteStripeError::TooFewDrives { faults, .. } = &error;
@@ -205,15 +205,15 @@ impl StripePlacer {
     async fn write_stripe(
         &self,
         (profile, geometry): (ProfileId, Geometry),
-        packing: Packing,
+        block_size: BlockSize,
         pending: &[PendingExtent],
         ring: &Ring,
         usable: &UsableDrives,
     ) -> Result<UncommittedStripe, WriteStripeError> {
         let ticket = self.client.begin_write();
-        let block_bytes = match packing {
-            Packing::Packed => PACKED_BLOCK_BYTES,
-            Packing::Large => LARGE_BLOCK_BYTES,
+        let block_bytes = match block_size {
+            BlockSize::Small => SMALL_BLOCK_BYTES,
+            BlockSize::Large => LARGE_BLOCK_BYTES,
         };
         let named =
             |(extent, ordinal): (&PendingExtent, u16)| extent.id.unwrap_or(ExtentId { write: ticket.id(), ordinal });

@@ -13,7 +13,7 @@ pub struct RepairConfig {
     /// Interval between checks for garbage that is due, and for new small stripes.
     pub gc_interval: Duration,
     /// Interval between checks for enough inline extents to fill a stripe.
-    pub pack_interval: Duration,
+    pub inline_interval: Duration,
     /// Maximum number of stripes being adopted at a time.
     pub concurrency_max: usize,
     /// Delay after a pass with failures, and between checks of a lease that another daemon holds.
@@ -54,7 +54,7 @@ impl Default for RepairConfig {
             scan_interval_min: Duration::from_secs(20),
             scan_backoff_factor: 100,
             gc_interval: Duration::from_secs(10),
-            pack_interval: Duration::from_millis(250),
+            inline_interval: Duration::from_millis(250),
             concurrency_max: 32,
             retry_delay: Duration::from_secs(5),
             drive_timeout: Duration::from_secs(10),

@@ -4,9 +4,9 @@
 pub mod compact;
 pub mod dispatch;
 pub mod failpoints;
+pub mod inline;
 pub mod move_extents;
 pub mod move_position;
-pub mod pack;
 pub mod pipeline;
 pub mod profile_change;
 pub mod remove_drive;

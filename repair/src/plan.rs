@@ -144,7 +144,7 @@ fn keep_lowest<T, K: Ord>(list: &mut Vec<T>, capacity: usize, rank: impl Fn(&T) 
     more
 }
 
-/// Groups stripes into batches in plan order. Packed stripes may be combined; a stripe with one large extent stays
+/// Groups stripes into batches in plan order. Shared stripes may be combined; a stripe with one large extent stays
 /// alone.
 pub fn batches(reshapes: Vec<Reshape>) -> Vec<Vec<Reshape>> {
     batches_except(reshapes, |reshape| reshape.row.shape.block_bytes == LARGE_BLOCK_BYTES)

@@ -112,7 +112,7 @@ pub struct RepairProgress {
     pub last_failure: Option<String>,
     /// Chunks deleted by all nodes while this daemon was the leader.
     pub chunks_collected: u64,
-    pub extents_packed: u64,
+    pub inline_extents_moved: u64,
     pub orphans_condemned: u64,
     pub passes: u64,
     /// Positions that can be rebuilt, and have not been yet.

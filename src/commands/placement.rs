@@ -77,7 +77,7 @@ fn add_extent(text: &mut Text, Extent { id, offset, length, compressed_length, r
         None => {}
     }
     let Some(stripe) = stripe else {
-        return text.line("  inline: stored and replicated with the metadata until it is packed into a stripe");
+        return text.line("  inline: stored and replicated with the metadata until it is moved into a stripe");
     };
     let redundancy = match stripe.survives {
         None => "currently unreadable".to_owned(),

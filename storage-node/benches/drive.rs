@@ -77,7 +77,7 @@ fn gets(c: &mut Criterion) {
     let runtime = Runtime::new().expect("a runtime");
     let _inside = runtime.enter();
     let (_dir, drive) = drive();
-    // Position 0 uses the small blocks of packed objects, and position 1 the blocks of large objects.
+    // Position 0 uses the small blocks of small objects, and position 1 the blocks of large objects.
     let blocks = [4096, 65_536];
     runtime.block_on(async {
         for counter in 0..CHUNKS {

@@ -1,4 +1,4 @@
-//! Repeated SIGKILL while small objects are stored inline and while they are packed into stripes.
+//! Repeated SIGKILL while small objects are stored inline and while they are moved into stripes.
 //!
 //! ```text
 //! small PUTs --> inline in the metadata --(a stripe's worth)--> written as chunks --> committed

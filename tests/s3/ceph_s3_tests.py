@@ -74,8 +74,8 @@ class CannotRun(Exception):
 def environment(out, checkout):
     """Returns a Python with the suite's dependencies, installed below `out` and reinstalled when a pin changes."""
     wanted = (ROOT / "tests/s3/requirements.txt").read_text() + "\n".join(PINNED) + "\n"
-    python, stamp = out / "venv/bin/python", out / "installed.txt"
-    if not stamp.exists() or stamp.read_text() != wanted:
+    python, receipt = out / "venv/bin/python", out / "installed.txt"
+    if not receipt.exists() or receipt.read_text() != wanted:
         pins = out / "requirements.txt"
         pins.write_text(wanted)
         run([sys.executable, "-m", "venv", "--clear", out / "venv"])
@@ -83,7 +83,7 @@ def environment(out, checkout):
         suite = [line for line in (checkout / "requirements.txt").read_text().splitlines() if line.strip() != "tox"]
         (out / "suite.txt").write_text("\n".join(suite) + "\n")
         run([python, "-m", "pip", "install", "--quiet", "-r", pins, "-r", out / "suite.txt"])
-        stamp.write_text(wanted)
+        receipt.write_text(wanted)
     return python
 
 

@@ -46,12 +46,12 @@ fn make_tree(root: &Path, test: &str) {
 /// A Python interpreter with the clients, which are installed on first use.
 fn python() -> Command {
     let (dir, wanted) = (installed().join("python"), sources().join("python.txt"));
-    let stamp = dir.join("installed.txt");
+    let receipt = dir.join("installed.txt");
     let pins = fs::read_to_string(&wanted).unwrap();
-    if !fs::read_to_string(&stamp).is_ok_and(|installed| installed == pins) {
+    if !fs::read_to_string(&receipt).is_ok_and(|installed| installed == pins) {
         run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&dir));
         run(Command::new(dir.join("bin/python")).args(["-m", "pip", "install", "--quiet", "-r"]).arg(&wanted));
-        fs::write(stamp, pins).unwrap();
+        fs::write(receipt, pins).unwrap();
     }
     Command::new(dir.join("bin/python"))
 }

@@ -22,7 +22,7 @@ use crate::fresh;
 
 const PARENT: &str = "00000000000000b2";
 
-/// Too large for the packer.
+/// Too large for the batcher.
 const LARGE: usize = 2 << 20;
 
 /// Packed, and too large to be stored inline.

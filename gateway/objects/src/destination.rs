@@ -48,7 +48,7 @@ pub trait Reauthorize: Send {
     /// Returns a copy for a commit that may outlive its caller.
     fn to_boxed(&self) -> Box<dyn Reauthorize>;
     /// Whether the plan comes from rows that may be stale (ADR 0126). Such a write must have at most
-    /// [`PACKED_BYTES_MAX`](crate::PACKED_BYTES_MAX), because its body may be stored again.
+    /// [`BATCHED_BYTES_MAX`](crate::BATCHED_BYTES_MAX), because its body may be stored again.
     fn is_plan_provisional(&self) -> bool {
         false
     }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use cairn_core::SessionId;
 use cairn_core::units::VERSION_RANGES_MAX;
 use cairn_erasure::Origin;
-use cairn_placement::{Packing, PendingExtent, PlaceError, StripePlacer, UncommittedStripe};
+use cairn_placement::{BlockSize, PendingExtent, PlaceError, StripePlacer, UncommittedStripe};
 use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::{NewContent, NewExtent, Operation};
 use cairn_state_machine::rows::profile::ProfileId;
@@ -132,7 +132,7 @@ pub async fn stream(
         flushes.push_back(spawn_for_request(async move {
             let ExtentData { bytes: data, frames } = ExtentData::new(&stripes.pool, data, compresses).await;
             let pending = PendingExtent { id: None, bucket, key, part, offset, data, cipher, origin, frames };
-            let placed = stripes.place(profile, Packing::Large, &[pending]).await;
+            let placed = stripes.place(profile, BlockSize::Large, &[pending]).await;
             drop((memory, writing));
             placed.map_err(ObjectError::from)
         }));

@@ -1,7 +1,7 @@
 //! The object data path, independent of any protocol. Start with [`ObjectStore`].
 //!
 //! ```text
-//! put:  UploadBody (counted, hashed) -+-> up to 1 MiB: packer, many objects per stripe -+-> stripes -> commit
+//! put:  UploadBody (counted, hashed) -+-> up to 1 MiB: batcher, many objects per stripe -+-> stripes -> commit
 //!                                     +-> larger: one stripe per extent ----------------+
 //! get:  lookup::find -> ObjectVersion -> read (every block verified, then decrypted) -> ObjectBody
 //! copy: commit the extents of the source again, or rewrite them if the profile or the encryption differs
@@ -9,6 +9,7 @@
 //!
 //! [`budget`], [`transfer`] and [`throttle`] limit the memory and time that each client may use (ADR 0056).
 
+mod batcher;
 pub mod budget;
 pub mod checksum;
 pub mod compression;
@@ -21,7 +22,6 @@ mod large;
 pub mod lookup;
 mod manifest;
 mod outcome;
-mod packer;
 mod read;
 pub mod remote;
 pub mod rewrite;
@@ -32,13 +32,13 @@ pub mod transfer;
 mod upload;
 mod write;
 
+pub use batcher::BATCHED_BYTES_MAX;
 pub use destination::{Destination, NewEntry, Reauthorize, WritePlan};
 pub use encryption::keys::{MasterKeys, MasterKeysError};
 pub use error::{BoxError, ObjectError, UploadError};
 pub use lookup::ObjectVersion;
 pub use manifest::{PendingManifest, UploadRef};
 pub use outcome::last_or_first_rejection;
-pub use packer::PACKED_BYTES_MAX;
 pub use read::{ObjectBody, ObjectReader, ObjectStream, PackReadError, PackReader, ReadAborted, ReadSource};
 pub use store::{ObjectStore, StoreConfig};
 pub use upload::{ByteStream, FinishedUpload, TrailerSource, UploadBody};

@@ -42,7 +42,7 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     let required = required.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&profile)))?.geometry;
     let fits = |place: &LocatedRange| {
         let has_enough_parity = match &place.place {
-            // Inline extents are later packed according to their profile.
+            // Inline extents are later moved into stripes according to their profile.
             LocatedPlace::Inline(_) => true,
             LocatedPlace::Remote => false,
             LocatedPlace::Stripe { row, .. } => row.shape.geometry.tolerance() >= required.tolerance(),

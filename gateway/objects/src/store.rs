@@ -16,6 +16,7 @@ use cairn_state_machine::{Operation, Outcome};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 
+use crate::batcher::{self, Batcher, VerifiedObject};
 use crate::budget::MemoryBudget;
 use crate::checksum::ChecksumHasher;
 use crate::checksum::lane_scheduler::LaneScheduler;
@@ -26,7 +27,6 @@ use crate::encryption::keys::MasterKeys;
 use crate::error::ObjectError;
 use crate::in_flight::InFlight;
 use crate::large::pace::EXTENT_BYTES_MIN;
-use crate::packer::{self, Packer, VerifiedObject};
 use crate::read::{ObjectBody, ObjectReader, PackReader, ReadSource};
 use crate::upload::UploadBody;
 use crate::write::{self, Stored};
@@ -34,11 +34,11 @@ use crate::write::{self, Stored};
 #[derive(Debug)]
 pub struct StoreConfig {
     pub read_budget: MemoryBudget,
-    /// For objects and parts that are packed.
+    /// For objects and parts that are batched.
     pub write_budget: MemoryBudget,
     /// For larger ones.
     pub stream_budget: MemoryBudget,
-    /// The largest extent of an object that is not packed.
+    /// The largest extent of an object that is not batched.
     pub extent_bytes_max: u64,
     /// The keys that wrap data keys for server-managed encryption.
     pub master_keys: MasterKeys,
@@ -48,7 +48,7 @@ pub struct StoreConfig {
 #[derive(Debug)]
 pub struct ObjectStore {
     pub(crate) stripes: Arc<StripePlacer>,
-    pub(crate) packer: Packer,
+    pub(crate) batcher: Batcher,
     pub(crate) write_budget: MemoryBudget,
     pub(crate) stream_budget: MemoryBudget,
     pub(crate) hashing: LaneScheduler,
@@ -72,7 +72,7 @@ impl ObjectStore {
         let reader = StripeReader::new(Arc::clone(&drives), pool.clone(), faults);
         let stripes = Arc::new(StripePlacer::new(client.clone(), drives, pool.clone(), reader.clone(), clock));
         Self {
-            packer: Packer::new(Arc::clone(&stripes)),
+            batcher: Batcher::new(Arc::clone(&stripes)),
             stripes,
             write_budget: config.write_budget,
             stream_budget: config.stream_budget,
@@ -139,7 +139,7 @@ impl ObjectStore {
             }
             verified.push(VerifiedObject { to, entry, data, memory: None });
         }
-        packer::store(&self.stripes, operations, verified).await
+        batcher::store(&self.stripes, operations, verified).await
     }
 
     /// Whether a body of up to this length should be compressed. The write was authorized in a view that is no newer than the local rows.

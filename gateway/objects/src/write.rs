@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! empty, or shared with a copy's source --+
-//! up to 1 MiB: held for the packer -------+--> attempt --> should_repeat? -- no --> result
+//! up to 1 MiB: held for the batcher -------+--> attempt --> should_repeat? -- no --> result
 //! larger: one stripe per extent ----------+       ^             | yes
 //!                                                 +-------- reauthorize
 //! ```
 //!
-//! Parts take the same paths as objects. A small part is the only or the last part of its upload, and packing it avoids
+//! Parts take the same paths as objects. A small part is the only or the last part of its upload, and batching it avoids
 //! a stripe of tiny chunks.
 //!
 //! A write is acknowledged only with the outcome of a proposal that the state machine has applied. An attempt proposes stripes only
@@ -27,13 +27,13 @@ use cairn_state_machine::operation::{Conditions, NewContent};
 use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, Etag};
 use cairn_state_machine::{Outcome, Rejection};
 
+use crate::batcher::{BATCHED_BYTES_MAX, SmallObject};
 use crate::budget::Reservation;
 use crate::checksum::BodyHasher;
 use crate::compression::ExtentData;
 use crate::destination::{Destination, NewEntry, Reauthorize, WritePlan};
 use crate::error::ObjectError;
 use crate::large::{self, StreamedObject};
-use crate::packer::{PACKED_BYTES_MAX, SmallObject};
 use crate::store::ObjectStore;
 use crate::transfer::spawn_for_request;
 use crate::upload::{FinishedUpload, UploadBody};
@@ -123,7 +123,7 @@ impl Body<'_> {
                     expected: expected.clone(),
                     memory: Arc::clone(memory),
                 };
-                store.packer.put(object).await
+                store.batcher.put(object).await
             }
             Self::Streamed(object, etag, checksum) => {
                 let (etag, checksum) = plan.to.stored_digests(*etag, checksum.clone());
@@ -152,7 +152,7 @@ pub async fn store(
     }
     let body = match upload.left() {
         0 => receive_empty(upload).await?,
-        1..=PACKED_BYTES_MAX => receive_small(store, upload, &plan.to).await?,
+        1..=BATCHED_BYTES_MAX => receive_small(store, upload, &plan.to).await?,
         _ => return Box::pin(store_streamed(store, authorization, upload, plan)).await,
     };
     commit(&store.stripes, authorization, body, plan).await
@@ -189,7 +189,7 @@ async fn receive_small<'a>(
 ) -> Result<Body<'a>, ObjectError> {
     upload.wait_for_data().await?;
     let size = upload.left();
-    // Packing copies the data into the chunks of a shared stripe, and compression and encryption each need another copy.
+    // Batching copies the data into the chunks of a shared stripe, and compression and encryption each need another copy.
     let compresses = store.compresses(to, size)?;
     let copies = 1 + u64::from(compresses) + u64::from(to.cipher.is_some());
     let bytes = copies * size + store.stripes.memory_footprint(to.profile, size)?;

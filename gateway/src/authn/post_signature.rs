@@ -44,10 +44,10 @@ pub fn from_form(form: &Form) -> S3Result<Option<PostSignature<'_>>> {
             if required("x-amz-algorithm")? != SIGV4_ALGORITHM {
                 return Err(s3_error!(InvalidArgument, "x-amz-algorithm only supports {SIGV4_ALGORITHM}"));
             }
-            let (credential, stamp) = (required("x-amz-credential")?, required("x-amz-date")?);
+            let (credential, timestamp) = (required("x-amz-credential")?, required("x-amz-date")?);
             let scope: Vec<_> = credential.rsplitn(5, '/').collect();
             match scope[..] {
-                ["aws4_request", "s3", region, date, access_key] if is_day_of(date, stamp) => {
+                ["aws4_request", "s3", region, date, access_key] if is_day_of(date, timestamp) => {
                     Key::Version4 { access_key, date, region }
                 }
                 _ => return Err(s3_error!(InvalidArgument, "x-amz-credential is malformed.")),
@@ -59,8 +59,8 @@ pub fn from_form(form: &Form) -> S3Result<Option<PostSignature<'_>>> {
     Ok(Some(PostSignature { policy: required("policy")?, key, signature }))
 }
 
-fn is_day_of(date: &str, stamp: &str) -> bool {
-    date.len() == 8 && date.bytes().all(|byte| byte.is_ascii_digit()) && stamp.starts_with(date)
+fn is_day_of(date: &str, timestamp: &str) -> bool {
+    date.len() == 8 && date.bytes().all(|byte| byte.is_ascii_digit()) && timestamp.starts_with(date)
 }
 
 impl PostSignature<'_> {

@@ -246,9 +246,9 @@ pub fn fill_date_header(headers: &mut HeaderMap) {
         return;
     }
     let sent = headers.get(header::DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
-    let stamp = sent.and_then(|date| OffsetDateTime::from(date).format(TIMESTAMP_FORMAT).ok());
-    if let Some(stamp) = stamp.and_then(|stamp| HeaderValue::try_from(stamp).ok()) {
-        headers.insert(DATE_HEADER, stamp);
+    let timestamp = sent.and_then(|date| OffsetDateTime::from(date).format(TIMESTAMP_FORMAT).ok());
+    if let Some(timestamp) = timestamp.and_then(|timestamp| HeaderValue::try_from(timestamp).ok()) {
+        headers.insert(DATE_HEADER, timestamp);
     }
 }
 

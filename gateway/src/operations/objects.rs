@@ -133,7 +133,7 @@ table! {
         .serves_alias()
     => {
         fn get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput;
-        |_, Read(decision), _| ok(object::lock::get_hold(&decision)?)
+        |_, Read(decision), _| ok(object::lock::get_legal_hold(&decision)?)
     }
     PutObjectLegalHold: requires(PUT_LEGAL_HOLD)
         .subresource("legal-hold")
@@ -144,7 +144,7 @@ table! {
         .existing_object(Modified)
     => {
         fn put_object_legal_hold(PutObjectLegalHoldInput) -> PutObjectLegalHoldOutput;
-        |_, Write(write), request| empty(object::lock::put_hold(write, request.input).await.map(drop))
+        |_, Write(write), request| empty(object::lock::put_legal_hold(write, request.input).await.map(drop))
     }
     DeleteObjects: requires(DELETE)
         .subresource("delete")

@@ -24,7 +24,7 @@ use crate::support::client::{TestResponse, as_user};
 use crate::support::{ACCESS_KEY, OTHER_ACCOUNT, OTHER_KEY, Server, md5};
 
 /// One request for each operation: `name | method | target | headers | body`. `{b}` is the bucket, `{u}` an upload of the key
-/// `k`, and `{large}` a body that is too large to be packed.
+/// `k`, and `{large}` a body that is too large to be batched.
 const REQUESTS: &str = r#"
 ListBuckets | GET | / | |
 CreateBucket | PUT | /{b}-new | | <CreateBucketConfiguration></CreateBucketConfiguration>

@@ -204,9 +204,9 @@ async fn form_accepts_sigv4() {
     let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     let credential = http.signer.credential();
-    let (stamp, algorithm) = (http.signer.timestamp(), "AWS4-HMAC-SHA256");
+    let (timestamp, algorithm) = (http.signer.timestamp(), "AWS4-HMAC-SHA256");
     let policy = policy(&format!(
-        r#"[{{"bucket": "bucket"}}, {{"key": "k"}}, {{"x-amz-credential": "{credential}"}}, {{"x-amz-date": "{stamp}"}},
+        r#"[{{"bucket": "bucket"}}, {{"key": "k"}}, {{"x-amz-credential": "{credential}"}}, {{"x-amz-date": "{timestamp}"}},
             {{"x-amz-algorithm": "{algorithm}"}}]"#
     ));
     let signature = http.signer.sign(&policy);
@@ -214,7 +214,7 @@ async fn form_accepts_sigv4() {
         [
             ("key", "k"),
             ("x-amz-credential", credential.as_str()),
-            ("x-amz-date", &stamp),
+            ("x-amz-date", &timestamp),
             ("x-amz-algorithm", algorithm),
             ("policy", &policy),
             ("x-amz-signature", signature),

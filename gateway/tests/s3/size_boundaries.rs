@@ -11,7 +11,7 @@ use crate::support::Server;
 const EXTENT: u64 = MIB;
 
 /// Sizes at which behavior changes: the coding unit, a small block and a row of them, the inline limit, a row of large
-/// blocks, a read step, the packing limit, two extents, and the most extents without a manifest.
+/// blocks, a read step, the batching limit, two extents, and the most extents without a manifest.
 const BOUNDARIES: &[u64] = &[0, 64, 4 * KIB, 16 * KIB, 64 * KIB, 256 * KIB, 512 * KIB, MIB, 2 * EXTENT, 8 * EXTENT];
 
 /// The table of contents is part of a stripe, which shifts its boundaries by a few hundred bytes.

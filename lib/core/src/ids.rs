@@ -236,7 +236,7 @@ impl fmt::Debug for StripeId {
 pub struct ExtentId {
     #[n(0)]
     pub write: WriteId,
-    /// Distinguishes the extents packed by one write.
+    /// Distinguishes the extents stored by one write.
     #[n(1)]
     pub ordinal: u16,
 }

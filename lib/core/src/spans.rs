@@ -33,7 +33,7 @@ pub enum Step {
     ChunkWrite(ChunkAccess),
     /// A decode from other chunks that races the read of a slow drive.
     HedgedRead,
-    /// The packer's write of a batch of small objects.
+    /// The batcher's write of a batch of small objects.
     Flush {
         objects: usize,
     },

@@ -18,8 +18,8 @@ use crate::geometry::Geometry;
 /// Chunk lengths are a multiple of this, as the SIMD erasure code requires.
 pub const CHUNK_ALIGNMENT: u32 = 64;
 
-/// Checksum block size for packed small objects, so that a small read verifies little extra data.
-pub const PACKED_BLOCK_BYTES: u32 = 4 * 1024;
+/// Checksum block size for stripes of small objects, so that a small read verifies little extra data.
+pub const SMALL_BLOCK_BYTES: u32 = 4 * 1024;
 
 /// Checksum block size for stripes with one large extent. 4 KiB blocks hash at half the speed; larger blocks are no
 /// faster and make small range reads verify more data.

@@ -5,7 +5,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
+use cairn_core::stripe::{LARGE_BLOCK_BYTES, SMALL_BLOCK_BYTES};
 use cairn_core::{
     BucketId, ChunkHeader, ChunkName, DriveId, ExtentId, Geometry, NodeId, ObjectKey, Ring, RingDrive, SessionId,
     StripeId, WallTime, WriteId,
@@ -93,7 +93,7 @@ fn building(c: &mut Criterion) {
     let large = [seeded_bytes(1, 16 * MIB)];
     let small: Vec<Bytes> = (0..64).map(|number| seeded_bytes(number, 4 * KIB)).collect();
     for (name, extents, block_bytes) in
-        [("16 MiB", &large[..], LARGE_BLOCK_BYTES), ("64 x 4 KiB", &small[..], PACKED_BLOCK_BYTES)]
+        [("16 MiB", &large[..], LARGE_BLOCK_BYTES), ("64 x 4 KiB", &small[..], SMALL_BLOCK_BYTES)]
     {
         group.throughput(Throughput::Bytes(extents.iter().map(|extent| extent.len() as u64).sum()));
         group.bench_function(name, |b| b.iter(|| black_box(builder(extents, block_bytes).build())));

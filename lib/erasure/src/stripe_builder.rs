@@ -23,7 +23,7 @@ use crate::toc::{Origin, TRAILER_BYTES, TocEntry, TocWriter};
 /// boundaries than the copy costs.
 const SLICE_BYTES_MIN: usize = 16 * 1024;
 
-/// A packed stripe is padded to whole blocks per chunk if that adds at most 1/16 to its length. Block-sized extents
+/// A shared stripe is padded to whole blocks per chunk if that adds at most 1/16 to its length. Block-sized extents
 /// then stay block-aligned, and reading one verifies no extra block.
 const PADDING_DIVISOR: u64 = 16;
 
@@ -153,8 +153,8 @@ impl StripeBuilder {
 
     fn shape_for(&self, data_bytes: u64) -> Option<StripeShape> {
         let whole_blocks = data_bytes.next_multiple_of(u64::from(self.block_bytes) * self.geometry.k() as u64);
-        let packed = self.extents.len() > 1;
-        if packed && whole_blocks - data_bytes <= data_bytes / PADDING_DIVISOR {
+        let is_shared = self.extents.len() > 1;
+        if is_shared && whole_blocks - data_bytes <= data_bytes / PADDING_DIVISOR {
             let shape = StripeShape::for_data(whole_blocks, self.geometry, self.block_bytes);
             if shape.is_some() {
                 return shape;

@@ -16,7 +16,7 @@
 //!
 //! Where to start:
 //! - [`OpLog`]: the public interface
-//! - `recover`: the recovery decision, a pure function, with `quorum`, `scan`, `rejection`, `lineage` and `salvage`
+//! - `recover`: the recovery decision, a pure function, with `quorum`, `scan`, `rejection`, `lineage` and `damaged_structure`
 //! - `epoch`, `group`, `record`: the on-disk format, specified in `docs/formats/oplog.md`
 //! - `start`, `pipeline` and `in_flight`: the order of writes at startup and during operation
 //! - `contents`: the logical state that results from the records
@@ -34,6 +34,7 @@
 
 mod cache;
 mod contents;
+mod damaged_structure;
 mod drive_log;
 mod drive_mask;
 mod epoch;
@@ -54,7 +55,6 @@ mod recovered;
 mod rejection;
 mod rereplication;
 mod rewrite;
-mod salvage;
 mod scan;
 mod scrub;
 mod segments;

@@ -55,13 +55,13 @@ pub enum RecoveryRejection {
         missing: Vec<DriveId>,
         missing_max: usize,
     },
-    /// The log can be opened read-only if a loss is accepted. See `salvage`.
+    /// The log can be opened read-only if a loss is accepted. See `damaged_structure`.
     #[error(
         "the operation log is damaged on {}. No entry appears to be missing there, but that cannot be proven, and a drive that is \
          absent may have later ones",
         DriveList(drives)
     )]
-    Salvageable { drives: Vec<DriveId> },
+    DamagedStructure { drives: Vec<DriveId> },
     /// Initialization needs the drives that it was given, because logs initialized on disjoint drives could not detect
     /// each other.
     #[error(

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use cairn_core::{DriveId, Entropy, EpochId};
 use cairn_journal::{Append, JournalError, WriterMode};
 
+use crate::damaged_structure::overlook_damage;
 use crate::drive_log::{DriveLog, ScanError, StoredGroup};
 use crate::drive_mask::DriveMask;
 use crate::epoch::{EpochRecord, LogIdentity};
@@ -25,7 +26,6 @@ use crate::group::{GroupDigest, GroupHead, GroupName, GroupNumber, StoredName};
 use crate::options::{LogDrive, Options};
 use crate::recover::{Decision, GroupCopy, KeptGroups, RecoveryParams, StartPlan, decide};
 use crate::rejection::RecoveryRejection;
-use crate::salvage::salvage;
 use crate::scan::{DriveScan, ScannedGroup};
 use crate::witness::{LogState, Witness, WitnessRecord, check_returning_drives};
 
@@ -96,8 +96,8 @@ fn decide_and_start(
             directives: options.directives.clone(),
         };
         let mut decision = decide(&recovery.scans, &params);
-        let salvaged = recovery.salvage(&decision, &params);
-        if salvaged.is_some() {
+        let overlooked = recovery.overlook_damage(&decision, &params);
+        if overlooked.is_some() {
             decision = decide(&recovery.scans, &params);
         }
         let base = recovery.base_of(&decision);
@@ -111,11 +111,11 @@ fn decide_and_start(
         let read_only = options.read_only || (options.bypasses_witness && base.as_ref().is_some_and(may_discard));
         decision = require_end(decision, options);
         // If the log is rejected even without its damage, that known loss is reported instead of the possible one.
-        if let Some(drives) = salvaged
+        if let Some(drives) = overlooked
             && !matches!(decision, Decision::Reject(_))
             && !(options.directives.accept_loss && read_only)
         {
-            decision = Decision::Reject(RecoveryRejection::Salvageable { drives });
+            decision = Decision::Reject(RecoveryRejection::DamagedStructure { drives });
         }
         match decision {
             Decision::Reject(rejection) => return Err(OpLogError::Rejected { rejection, failed: recovery.failed }),
@@ -237,10 +237,10 @@ impl Recovery {
         }
     }
 
-    /// Replaces the scans if a rejected log can be salvaged, and returns the damaged drives.
-    fn salvage(&mut self, decision: &Decision, params: &RecoveryParams) -> Option<Vec<DriveId>> {
+    /// Replaces the scans if a rejected log has only a damaged structure, and returns the damaged drives.
+    fn overlook_damage(&mut self, decision: &Decision, params: &RecoveryParams) -> Option<Vec<DriveId>> {
         let Decision::Reject(rejection) = decision else { return None };
-        let scans = salvage(&self.scans, |position| self.logs[position].has_intact_end, rejection, params)?;
+        let scans = overlook_damage(&self.scans, |position| self.logs[position].has_intact_end, rejection, params)?;
         let damaged = scans.iter().zip(&self.scans).filter(|(new, old)| new != old).map(|(new, _)| new.drive).collect();
         self.scans = scans;
         Some(damaged)

@@ -667,5 +667,5 @@ pub enum Operation {
     SetLeaderZone(#[n(0)] Option<String>),
     /// Records that a start need not import MinIO's identities and buckets again.
     #[n(290)]
-    RecordTakeover(#[n(0)] crate::rows::takeover::UsageStamps),
+    RecordTakeover(#[n(0)] crate::rows::takeover::UsageDigests),
 }

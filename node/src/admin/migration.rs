@@ -180,7 +180,7 @@ pub(super) async fn start(deps: Deps, request: StartMigrationRequest) -> Result<
         Source::Files(source) => {
             let address = target::find(&deps.0.read().await?, &target)?.address;
             let is_takeover = address == TAKEOVER_ADDRESS;
-            Some(FileSource { stamps: from_source(source.usage_stamps()).await?, is_takeover, address })
+            Some(FileSource { digests: from_source(source.usage_digests()).await?, is_takeover, address })
         }
     };
     let (id, row) = find_bucket(&deps.0.read().await?, &bucket)?;

@@ -42,7 +42,7 @@ impl StoreError {
             Some(
                 RecoveryRejection::LogLost { .. }
                 | RecoveryRejection::TooManyMissing { .. }
-                | RecoveryRejection::Salvageable { .. }
+                | RecoveryRejection::DamagedStructure { .. }
                 | RecoveryRejection::Shortened { .. },
             ) => true,
             Some(RecoveryRejection::Hole { missing, .. } | RecoveryRejection::Damaged { missing, .. }) => {

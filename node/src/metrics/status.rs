@@ -131,7 +131,7 @@ fn usage(registry: &mut Registry, status: &ClusterStatus) {
     let help = "Buckets that refuse writes because their history has reached its limit";
     gauge(registry, "history_limits_reached", help, usage.history_limits_reached);
     gauge(registry, "history_jobs", "Running rewinds and forks", usage.history_jobs);
-    let help = "Bytes of small objects stored inline in the metadata until they are packed into a stripe";
+    let help = "Bytes of small objects stored inline in the metadata until they are moved into a stripe";
     gauge(registry, "stored_in_metadata_bytes", help, usage.bytes_in_metadata);
 }
 
@@ -188,7 +188,7 @@ fn repair(registry: &mut Registry, status: &ClusterStatus) {
     counter(registry, "repair_stripes_reencoded", "Stripes re-encoded", repair.stripes_reencoded);
     counter(registry, "repair_chunks_rebuilt", "Chunks rebuilt", repair.chunks_rebuilt);
     counter(registry, "repair_bytes_rebuilt", "Bytes rebuilt", repair.bytes_rebuilt);
-    counter(registry, "repair_objects_packed", "Small objects packed into stripes", repair.objects_packed);
+    counter(registry, "repair_objects_packed", "Small objects moved into stripes", repair.objects_packed);
     counter(
         registry,
         "repair_stripes_compacted",

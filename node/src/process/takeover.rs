@@ -14,7 +14,7 @@ use cairn_apply::{BucketCopy, MinioImport, admin, omitted_quota};
 use cairn_core::{BucketName, WallTime};
 use cairn_migration::{Files, OpenDrives};
 use cairn_minio_drives::Drives;
-use cairn_state_machine::rows::takeover::{TakeoverRow, UsageStamps};
+use cairn_state_machine::rows::takeover::{TakeoverRow, UsageDigests};
 use cairn_state_machine::rows::target::TargetRow;
 use cairn_state_machine::{Operation, Outcome, Row};
 
@@ -66,7 +66,7 @@ impl Plan {
             self.drives.layout(),
             counted(self.buckets.len(), "bucket")
         ));
-        let stamps = UsageStamps(self.drives.usage_stamps()?);
+        let digests = UsageDigests(self.drives.usage_digests()?);
         // The store is new, so any identity in it is from an interrupted takeover. One of release 0.2.0 has not marked it.
         self.identities.setup.adopt_identities();
         let report = self.identities.setup.apply(runtime, false).await.context("cannot import the identities")?;
@@ -97,7 +97,7 @@ impl Plan {
             }
         }
         if let Some(Outcome::Rejected(rejection)) =
-            runtime.client().propose(vec![Operation::RecordTakeover(stamps)]).await?.pop()
+            runtime.client().propose(vec![Operation::RecordTakeover(digests)]).await?.pop()
         {
             return Err(rejection.into());
         }
@@ -134,8 +134,8 @@ pub(super) async fn complete(runtime: &NodeRuntime) -> anyhow::Result<()> {
 }
 
 fn warnings(drives: &Drives, recorded: Option<TakeoverRow>) -> Result<Vec<String>, cairn_minio_drives::Error> {
-    let stamps = UsageStamps(drives.usage_stamps()?);
-    let has_run = recorded.is_some_and(|recorded| stamps.is_used_since(&recorded.stamps));
+    let digests = UsageDigests(drives.usage_digests()?);
+    let has_run = recorded.is_some_and(|recorded| digests.is_used_since(&recorded.digests));
     let later_writes = has_run.then(|| {
         "MinIO has run on these drives since the takeover, and its changes since then may not be served".to_owned()
     });

@@ -161,7 +161,10 @@ fn standalone_without_log(evidence: &Evidence, error: &StoreError) -> Rule<Decis
     let accepts_loss = evidence.policy.directives.accept_loss;
     if accepts_loss && !evidence.round.is_copy && error.has_remainder() {
         // An operator who accepts damage to the log has not agreed to give up the changes on a drive that is absent or unreadable.
-        if matches!(error.rejection(), Some(RecoveryRejection::Salvageable { .. } | RecoveryRejection::Hole { .. })) {
+        if matches!(
+            error.rejection(),
+            Some(RecoveryRejection::DamagedStructure { .. } | RecoveryRejection::Hole { .. })
+        ) {
             let declared_lost = evidence.declared_lost();
             let absent = observed(&evidence.round.absent, Fact::Absent)?;
             if !absent.is_subset(&declared_lost) {

@@ -254,7 +254,7 @@ fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>
         waiting_for_a_drive: progress.waiting_for_a_drive,
         chunks_rebuilt: progress.positions_moved,
         bytes_rebuilt: progress.bytes_moved,
-        objects_packed: progress.extents_packed,
+        objects_packed: progress.inline_extents_moved,
         stripes_compacted: progress.stripes_compacted,
         bytes_compacted: progress.bytes_compacted,
         chunks_collected: progress.chunks_collected,

@@ -9,7 +9,7 @@ use cairn_state_machine::Row;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 
 use crate::error::RepairError;
-use crate::execute::pack;
+use crate::execute::inline;
 use crate::execute::rewrite::RewriteContext;
 use crate::status::jobs::{Amount, RepairJobKind};
 
@@ -23,7 +23,7 @@ impl Job for Packing {
     }
 
     async fn wait(&mut self) {
-        self.0.stripes.client.idle().sleep(self.0.config.pack_interval).await;
+        self.0.stripes.client.idle().sleep(self.0.config.inline_interval).await;
     }
 }
 
@@ -32,19 +32,19 @@ impl Packing {
         let RewriteContext { stripes, status, clock, rewriter, .. } = &self.0;
         let rows = stripes.client.read_stale();
         let paused = RepairSettingsRow::get(&rows, &())?.unwrap_or_default().paused;
-        status.jobs().set_remaining(RepairJobKind::Pack, pack::due(&rows)?, clock.elapsed());
+        status.jobs().set_remaining(RepairJobKind::Pack, inline::due(&rows)?, clock.elapsed());
         drop(rows);
         if paused {
             return Ok(Step::Idle);
         }
         let mut step = Step::Idle;
         let mut failures = Vec::new();
-        for done in pack::pack_stripes(rewriter).await? {
+        for done in inline::fill_stripes(rewriter).await? {
             // This is zero if all extents were moved or deleted concurrently. The local rows will catch up.
             if done.extents > 0 {
                 let packed = Amount { chunks: done.extents, bytes: done.bytes };
                 status.jobs().record_done(RepairJobKind::Pack, packed, clock.elapsed());
-                status.update(|progress| progress.extents_packed += done.extents);
+                status.update(|progress| progress.inline_extents_moved += done.extents);
                 step = Step::More;
             }
             failures.extend(done.failures);

@@ -1,6 +1,6 @@
 //! Stripe compaction: rewrites intact stripes that are mostly dead, and merges small ones.
 //!
-//! An object deleted from a packed stripe occupies space until every other object in that stripe is deleted too.
+//! An object deleted from a shared stripe occupies space until every other object in that stripe is deleted too.
 //! Compaction copies the live extents into new, full stripes by the same steps as re-encoding
 //! ([`crate::execute::rewriter`]), with the same crash safety and validation. An old stripe is released with its last
 //! live extent.
@@ -62,7 +62,7 @@ pub const MANY_SMALL_STRIPES: usize = 1024;
 
 const MERGED_MIN: usize = 4;
 
-/// While there are few small stripes, only packed ones of this size are worth merging, and only in longer batches.
+/// While there are few small stripes, only shared ones of this size are worth merging, and only in longer batches.
 const TINY_BYTES_MAX: u64 = 512 * KIB;
 
 const TINY_MERGED_MIN: usize = 16;
@@ -105,7 +105,7 @@ impl Candidates {
 
     fn add(&mut self, id: StripeId, row: StripeRow, live: StripeLiveRow) {
         // A single large extent is either entirely live or entirely dead.
-        if is_packed(&row) && is_sparse(row.shape.data_bytes(), live.bytes) {
+        if is_shared(&row) && is_sparse(row.shape.data_bytes(), live.bytes) {
             self.sparse.push(candidate(id, row, live));
         } else if is_small(live.extents, live.bytes) {
             self.small.push(candidate(id, row, live));
@@ -123,7 +123,7 @@ fn candidate(stripe: StripeId, row: StripeRow, live: StripeLiveRow) -> Reshape {
     Reshape { stripe, row, margin, extents: live.extents, bytes: live.bytes, to }
 }
 
-fn is_packed(row: &StripeRow) -> bool {
+fn is_shared(row: &StripeRow) -> bool {
     row.shape.block_bytes != LARGE_BLOCK_BYTES
 }
 
@@ -135,7 +135,7 @@ fn is_small(extents: u32, bytes: u64) -> bool {
 /// The batches of small stripes that are worth merging.
 fn merges(mut small: Vec<Reshape>) -> Vec<Vec<Reshape>> {
     let are_many = small.len() >= MANY_SMALL_STRIPES;
-    small.retain(|stripe| are_many || (stripe.bytes <= TINY_BYTES_MAX && is_packed(&stripe.row)));
+    small.retain(|stripe| are_many || (stripe.bytes <= TINY_BYTES_MAX && is_shared(&stripe.row)));
     small.sort_by_key(|stripe| (stripe.row.profile(), stripe.to.k(), stripe.to.positions(), stripe.stripe));
     let mut batches = batches_except(small, |_| false);
     batches.retain(|batch| batch.len() >= if are_many { MERGED_MIN } else { TINY_MERGED_MIN });

@@ -13,7 +13,7 @@ use cairn_core::{ChunkName, DriveId, ExtentId, LogIndex, StripeId};
 use cairn_erasure::{ChunkLocation, FoundStripe, StripeWalk, TocEntry};
 use cairn_jobs::{Context, Step};
 use cairn_metadata::View;
-use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
+use cairn_placement::{BlockSize, PendingExtent, StripePlacer, placement_of};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::quarantine::quarantine_reason;
@@ -325,7 +325,7 @@ impl Adopter {
             pending.push(PendingExtent::moved(entry, bytes));
         }
         let is_large = shape.block_bytes == LARGE_BLOCK_BYTES && pending.len() == 1;
-        let placed = self.stripes.place(profile, if is_large { Packing::Large } else { Packing::Packed }, &pending);
+        let placed = self.stripes.place(profile, if is_large { BlockSize::Large } else { BlockSize::Small }, &pending);
         let placed = placed.await?;
         // Invariant 10.
         try_join_all(placed.chunks().map(|(drive, chunk)| async move {

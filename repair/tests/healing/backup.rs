@@ -20,7 +20,7 @@ use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::Client;
 use cairn_metadata::restore::{RestoreTarget, Restored, restore};
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::{RepairConfig, RepairDaemon};
 use cairn_state_machine::operation::{BackupChange, NewContent};
 use cairn_state_machine::rows::backup::{BackupDestination, BackupProgress, BackupRow, BackupTarget};
@@ -140,7 +140,7 @@ pub async fn shipped(cluster: &TestCluster, target: BackupTarget) {
 async fn write_for(cluster: &mut TestCluster, rounds: u64) {
     for _ in 0..rounds {
         let key = format!("key-{}", cluster.client.applied_index().0);
-        cluster.put(Packing::Packed, &[(&key, 5 * KIB)]).await;
+        cluster.put(BlockSize::Small, &[(&key, 5 * KIB)]).await;
         sleep(CONFIG.interval).await;
     }
 }
@@ -235,7 +235,7 @@ fn history_and_a_running_fork_survive_a_restore_and_wait_until_it_is_finished() 
         history::configure(cluster, HistorySettings { window: 60, ..HistorySettings::default() }).await;
         cluster.fill().await;
         let snapshot = history::snapshot(cluster, "kept").await;
-        cluster.put(Packing::Packed, &[("small-1", KIB)]).await;
+        cluster.put(BlockSize::Small, &[("small-1", KIB)]).await;
         let recent = history::State::now(cluster);
         cluster.delete("small-1").await;
         let fork = history::start_fork(cluster, &snapshot).await;
@@ -308,7 +308,7 @@ fn deleted_objects_are_kept_for_the_window_and_then_collected() {
         let external = External::enable(cluster, window.as_secs()).await;
         change(cluster, BackupChange::SetDrives(false)).await;
         let daemons = Daemons::start(cluster, &external, CONFIG).await;
-        cluster.put(Packing::Large, &[("a", 300 * KIB)]).await;
+        cluster.put(BlockSize::Large, &[("a", 300 * KIB)]).await;
         shipped(cluster, BackupTarget::External).await;
         cluster.delete("a").await;
         sleep(window - Duration::from_secs(60)).await;
@@ -469,7 +469,7 @@ fn forged_or_damaged_end_of_the_log_is_written_again() {
 
 /// The second cluster has the same id and first entries, as if all drives had been reverted to a snapshot.
 #[test]
-fn reverted_cluster_stops_until_a_takeover_and_keeps_the_old_timeline() {
+fn reverted_cluster_stops_until_a_change_of_owner_and_keeps_the_old_timeline() {
     for later_writes in [0, 30] {
         let mut saved = None;
         run(async |cluster| {
@@ -483,7 +483,7 @@ fn reverted_cluster_stops_until_a_takeover_and_keeps_the_old_timeline() {
             External::enable(cluster, 0).await;
             let external = External::on(cluster, FaultyFs::from_snapshot(5, FaultPlan::default(), saved.unwrap()));
             for number in 0..later_writes {
-                cluster.put(Packing::Packed, &[(&format!("other-{number}"), KIB)]).await;
+                cluster.put(BlockSize::Small, &[(&format!("other-{number}"), KIB)]).await;
             }
             let (old_log, timeline) = (external.names("log-").await, LogIndex(1000));
             let daemons = Daemons::start(cluster, &external, CONFIG).await;

@@ -25,7 +25,7 @@ use cairn_metadata::restore::{RestoreError, RestoreTarget, next_generation, rest
 use cairn_metadata::{BlockingMode, Client, MetadataNode, StartError, View, query};
 use cairn_offsite::{Offsite, OffsiteConfig};
 use cairn_oplog::{LogIdentity, VoterId};
-use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
+use cairn_placement::{BlockSize, PendingExtent, StripePlacer, placement_of};
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::{
     FaultQueue, LivenessMap, MoveWorker, NodeLiveness, RateLimiter, Redundancy, RepairConfig, RepairDaemon,
@@ -169,7 +169,7 @@ impl TestCluster {
     }
 
     /// Writes objects together in one stripe, as a gateway does.
-    pub async fn put(&mut self, packing: Packing, named: &[(&str, u64)]) {
+    pub async fn put(&mut self, block_size: BlockSize, named: &[(&str, u64)]) {
         let bodies: Vec<Bytes> = named.iter().map(|(_, length)| self.body(*length)).collect();
         let pending: Vec<PendingExtent> = named
             .iter()
@@ -186,7 +186,7 @@ impl TestCluster {
                 frames: None,
             })
             .collect();
-        let placed = self.stripes.place(ProfileId::STANDARD, packing, &pending).await.unwrap();
+        let placed = self.stripes.place(ProfileId::STANDARD, block_size, &pending).await.unwrap();
         let puts = pending.iter().zip(placed.extents()).map(|(pending, extent)| Operation::PutObject {
             bucket: self.bucket,
             key: pending.key.clone(),
@@ -207,10 +207,10 @@ impl TestCluster {
         for batch in names.chunks(5) {
             let named: Vec<(&str, u64)> =
                 batch.iter().zip(1..).map(|(key, n)| (key.as_str(), n * 3 * KIB + 3)).collect();
-            self.put(Packing::Packed, &named).await;
+            self.put(BlockSize::Small, &named).await;
         }
         for (key, length) in [("large-0", MIB), ("large-1", 700 * KIB + 1), ("large-2", 300 * KIB + 77)] {
-            self.put(Packing::Large, &[(key, length)]).await;
+            self.put(BlockSize::Large, &[(key, length)]).await;
         }
     }
 

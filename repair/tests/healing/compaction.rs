@@ -10,7 +10,7 @@ use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::units::KIB;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
 use cairn_erasure::testing::{MemoryDrive, seeded_bytes};
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::execute::compact::{Candidates, MANY_SMALL_STRIPES};
 use cairn_repair::plan::{Reshape, batches};
 use cairn_repair::status::jobs::RepairJobKind;
@@ -44,7 +44,7 @@ fn space_is_reclaimed_after_deleting_a_random_half() {
         for stripe in 0..STRIPES {
             let names: Vec<String> = (0..EACH).map(|n| format!("{stripe}/{n}")).collect();
             let named: Vec<(&str, u64)> = names.iter().map(|name| (name.as_str(), 16 * KIB)).collect();
-            cluster.put(Packing::Packed, &named).await;
+            cluster.put(BlockSize::Small, &named).await;
         }
         let (before, stripes) = (stored_bytes(cluster), cluster.rows().len());
         assert_eq!(stripes, STRIPES);
@@ -86,7 +86,7 @@ fn interrupted_compaction_can_be_repeated_safely() {
             for stripe in 0..6 {
                 let names: Vec<String> = (0..10).map(|n| format!("{stripe}/{n}")).collect();
                 let named: Vec<(&str, u64)> = names.iter().map(|name| (name.as_str(), 16 * KIB)).collect();
-                cluster.put(Packing::Packed, &named).await;
+                cluster.put(BlockSize::Small, &named).await;
                 for name in &names[..6] {
                     cluster.delete(name).await;
                 }
@@ -115,7 +115,7 @@ fn small_stripes_are_merged() {
     run(async |cluster| {
         for stripe in 0..40 {
             let name = format!("small-{stripe}");
-            cluster.put(Packing::Packed, &[(&name, 70 * KIB)]).await;
+            cluster.put(BlockSize::Small, &[(&name, 70 * KIB)]).await;
         }
         let daemon = cluster.daemon().await;
         let started = Instant::now();
@@ -139,8 +139,8 @@ fn small_stripes_stay_bounded_under_steady_writes() {
         let daemon = RepairDaemon::start(deps, RepairConfig::default());
         let mut most = 0;
         for number in 0..4 * MANY_SMALL_STRIPES {
-            let packing = if number % 2 == 0 { Packing::Packed } else { Packing::Large };
-            cluster.put(packing, &[(&format!("small-{number}"), KIB)]).await;
+            let block_size = if number % 2 == 0 { BlockSize::Small } else { BlockSize::Large };
+            cluster.put(block_size, &[(&format!("small-{number}"), KIB)]).await;
             // 25 stripes per second, which is 90,000 per hour.
             tokio::time::sleep(Duration::from_millis(40)).await;
             if number % 50 == 0 {
@@ -209,7 +209,7 @@ fn full_drives_are_compacted_promptly_in_the_space_that_is_left() {
         for stripe in 0..6 {
             let names: Vec<String> = (0..8).map(|n| format!("{stripe}/{n}")).collect();
             let named: Vec<(&str, u64)> = names.iter().map(|name| (name.as_str(), 100 * KIB)).collect();
-            cluster.put(Packing::Packed, &named).await;
+            cluster.put(BlockSize::Small, &named).await;
             for name in &names[..6] {
                 cluster.delete(name).await;
             }

@@ -7,7 +7,7 @@ use cairn_core::latency::ClientLatencyReport;
 use cairn_core::{ChunkError, ChunkName, DriveId, NodeId, StripeId};
 use cairn_erasure::FaultReporter;
 use cairn_erasure::testing::DriveFault;
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BatchReport, MoveTask};
 use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
@@ -147,7 +147,7 @@ fn damage_found_while_paused_is_rebuilt_after_resume() {
 #[test]
 fn only_missing_or_corrupt_chunks_count_as_damage() {
     run(async |cluster| {
-        cluster.put(Packing::Large, &[("large", 900_000)]).await;
+        cluster.put(BlockSize::Large, &[("large", 900_000)]).await;
         order(cluster, RepairCommand::Pause(true)).await;
         let (daemon, readers, damage) = daemon(cluster, None).await;
         let (stripe, row) = cluster.rows().pop_first().unwrap();

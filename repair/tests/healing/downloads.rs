@@ -9,7 +9,7 @@ use cairn_erasure::testing::DriveFault;
 use cairn_metadata::query;
 use cairn_objects::budget::MemoryBudget;
 use cairn_objects::{ObjectBody, ObjectReader, ReadAborted, ReadSource};
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::NodeLiveness;
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -48,7 +48,7 @@ async fn until_collected(cluster: &TestCluster, chunk: ChunkName) {
 #[test]
 fn download_outlasts_re_encoding_and_an_hour() {
     run(async |cluster| {
-        cluster.put(Packing::Large, &[("k", LENGTH)]).await;
+        cluster.put(BlockSize::Large, &[("k", LENGTH)]).await;
         let (body, old) = (download(cluster).await, cluster.drives.drive(DriveId(1)).names());
         let started = Instant::now();
         let daemon = cluster.daemon().await;
@@ -65,11 +65,11 @@ fn download_outlasts_re_encoding_and_an_hour() {
 #[test]
 fn overwritten_version_is_served_for_ten_minutes() {
     run(async |cluster| {
-        cluster.put(Packing::Large, &[("k", LENGTH)]).await;
+        cluster.put(BlockSize::Large, &[("k", LENGTH)]).await;
         let (early, late, expected) = (download(cluster).await, download(cluster).await, cluster.objects["k"].clone());
         let old = cluster.drives.drive(DriveId(1)).names();
         let _daemon = cluster.daemon().await;
-        cluster.put(Packing::Large, &[("k", LENGTH)]).await;
+        cluster.put(BlockSize::Large, &[("k", LENGTH)]).await;
         sleep(9 * MINUTE).await;
         assert!(collect(early).await.unwrap() == expected);
         until_collected(cluster, old[0]).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_core::DriveId;
 use cairn_erasure::testing::DriveFault;
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::plan::drain::{Devices, DrainPlanError, plan};
 use cairn_repair::status::jobs::RepairJobKind;
 use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Lost, Removed};
@@ -34,7 +34,7 @@ fn drive_is_drained_and_removed_during_writes() {
         let daemon = cluster.daemon().await;
         cluster.until(&daemon, "the first scan", |_, found| found.stripes_degraded == 0).await;
         cluster.set_drive_state(&[2], Active, Draining).await;
-        cluster.put(Packing::Packed, &[("meanwhile", 70_000), ("small-3", 9)]).await;
+        cluster.put(BlockSize::Small, &[("meanwhile", 70_000), ("small-3", 9)]).await;
         cluster.delete("small-9").await;
         until_removed(cluster, &daemon, 2).await;
         cluster.read_all().await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_core::NodeId;
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::NodeLiveness;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::{Operation, Row};
@@ -22,7 +22,7 @@ fn report_of_a_full_node_is_withdrawn_when_it_is_dead() {
             let row = ClusterRow::get(&cluster.client.read_stale(), &()).unwrap().unwrap();
             assert_eq!(row.full_nodes().contains(&NodeId(2)), is_reported, "{liveness:?}");
         }
-        cluster.put(Packing::Packed, &[("key", 5000)]).await;
+        cluster.put(BlockSize::Small, &[("key", 5000)]).await;
         daemon.daemon.stop().await;
     });
 }

@@ -8,7 +8,7 @@ use cairn_core::latency::ClientLatency;
 use cairn_core::{ChunkName, ChunkRecord, ChunkStore as _, DriveId, ObjectKey};
 use cairn_erasure::testing::{DriveFault, MemoryDrive};
 use cairn_metadata::query;
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::{RepairConfig, RepairDaemon};
 use cairn_state_machine::rows::topology::DriveState;
 
@@ -61,7 +61,7 @@ fn chunk_restored_by_power_failure_is_collected_again() {
 /// Leaves garbage that is due on every drive: several batches each.
 async fn make_garbage(cluster: &mut TestCluster) {
     for _ in 0..600 {
-        cluster.put(Packing::Large, &[("again", 100)]).await;
+        cluster.put(BlockSize::Large, &[("again", 100)]).await;
     }
     cluster.delete("again").await;
     tokio::time::sleep(GC_TIMEOUT).await;
@@ -133,7 +133,7 @@ fn gc_yields_to_clients_unless_space_is_low() {
 #[test]
 fn view_of_rows_only_does_not_hold_back_gc() {
     run(async |cluster| {
-        cluster.put(Packing::Large, &[("gone", 100)]).await;
+        cluster.put(BlockSize::Large, &[("gone", 100)]).await;
         let (view, daemon) = (cluster.client.read().await.unwrap(), cluster.daemon().await);
         cluster.delete("gone").await;
         tokio::time::sleep(GC_TIMEOUT).await;
@@ -159,7 +159,7 @@ fn rebuild_does_not_wait_for_slow_gc_step() {
 fn check_rebuild_during_gc(chunks: usize, each: Duration) {
     run(async |cluster| {
         for _ in 0..chunks {
-            cluster.put(Packing::Large, &[("again", 100)]).await;
+            cluster.put(BlockSize::Large, &[("again", 100)]).await;
         }
         cluster.add_nodes(1).await;
         tokio::time::sleep(GC_TIMEOUT).await;

@@ -11,7 +11,7 @@ use cairn_core::{BucketId, BucketName, DriveId, LogIndex, NodeId, ObjectKey, Wal
 use cairn_erasure::testing::DriveFault;
 use cairn_metadata::query::{self, ListRequest, Moment, StoredAs, VersionEntry, VersionRequest};
 use cairn_objects::encryption::rewrap::KeyScan;
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::status::health::walk::VersionWalk;
 use cairn_repair::{Health, NodeLiveness, Unavailable};
 use cairn_state_machine::operation::{
@@ -138,7 +138,7 @@ async fn finish_with_many_daemons(cluster: &TestCluster, bucket: BucketId) -> Jo
 async fn put_many(cluster: &mut TestCluster, prefix: &str, count: usize, length: u64) {
     let names: Vec<String> = (0..count).map(|number| format!("{prefix}{number}")).collect();
     for names in names.chunks(600) {
-        cluster.put(Packing::Packed, &names.iter().map(|name| (name.as_str(), length)).collect::<Vec<_>>()).await;
+        cluster.put(BlockSize::Small, &names.iter().map(|name| (name.as_str(), length)).collect::<Vec<_>>()).await;
     }
 }
 
@@ -204,7 +204,7 @@ fn history_yields_to_full_drives_except_for_its_guaranteed_age() {
         let daemon = cluster.daemon().await;
         let mut overwritten = Vec::new();
         for pause in [120, 0] {
-            cluster.put(Packing::Packed, &[("key", KIB)]).await;
+            cluster.put(BlockSize::Small, &[("key", KIB)]).await;
             overwritten.push(State::now(cluster));
             cluster.delete("key").await;
             sleep(Duration::from_secs(pause)).await;
@@ -225,7 +225,7 @@ fn history_yields_to_full_drives_except_for_its_guaranteed_age() {
 fn fork_waits_while_metadata_is_full_and_an_administrators_rewind_does_not() {
     run(async |cluster| {
         configure(cluster, NO_WINDOW).await;
-        cluster.put(Packing::Packed, &[("key", KIB)]).await;
+        cluster.put(BlockSize::Small, &[("key", KIB)]).await;
         let good = snapshot(cluster, "good").await;
         cluster.delete("key").await;
         let fork = start_fork(cluster, &good).await;
@@ -270,7 +270,7 @@ fn interrupted_rewind_resumes_within_a_full_quota_and_can_be_undone() {
     run(async |cluster| {
         configure(cluster, NO_WINDOW).await;
         put_many(cluster, "a/", 1100, 10).await;
-        cluster.put(Packing::Packed, &[("deleted", 5000)]).await;
+        cluster.put(BlockSize::Small, &[("deleted", 5000)]).await;
         let good = snapshot(cluster, "good").await;
         cluster.delete("deleted").await;
         put_many(cluster, "a/", 1100, 20).await;
@@ -294,7 +294,7 @@ fn interrupted_rewind_resumes_within_a_full_quota_and_can_be_undone() {
 fn interrupted_fork_resumes_writes_no_chunk_and_outlives_its_source() {
     run(async |cluster| {
         configure(cluster, NO_WINDOW).await;
-        cluster.put(Packing::Large, &[("large", 2048 * KIB)]).await;
+        cluster.put(BlockSize::Large, &[("large", 2048 * KIB)]).await;
         propose(cluster, vec![Operation::SetVersioning { id: cluster.bucket, versioning: Versioning::Enabled }]).await;
         // Steps end within the versions of this key.
         propose(cluster, vec![put_empty(cluster, "dir/hot", None); 1200]).await;
@@ -393,7 +393,7 @@ fn commit_token_is_removed_after_more_than_an_hour() {
 fn profile_change_and_health_walk_include_history() {
     run(async |cluster| {
         configure(cluster, HistorySettings { window: DAY, ..NO_WINDOW }).await;
-        cluster.put(Packing::Large, &[("gone", 300 * KIB)]).await;
+        cluster.put(BlockSize::Large, &[("gone", 300 * KIB)]).await;
         let before = State::now(cluster);
         cluster.delete("gone").await;
 

@@ -7,7 +7,7 @@ use cairn_core::units::{KIB, MIB};
 use cairn_jobs::{JobSpec, JobState, JobStatus, Jobs, SAVE_INTERVAL, catalog};
 use cairn_lifecycle::PAGE;
 use cairn_metadata::query::{self, VersionEntry, VersionRequest};
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::execute::profile_change;
 use cairn_repair::{RepairConfig, RepairDaemon};
 use cairn_state_machine::rows::background::JobCursorRow;
@@ -60,7 +60,7 @@ impl Node {
 async fn put_pages(cluster: &mut TestCluster) {
     for page in 0..PAGES {
         let keys: Vec<_> = (0..PAGE).map(|number| format!("key/{page:02}/{number}")).collect();
-        cluster.put(Packing::Packed, &keys.iter().map(|key| (key.as_str(), 1)).collect::<Vec<_>>()).await;
+        cluster.put(BlockSize::Small, &keys.iter().map(|key| (key.as_str(), 1)).collect::<Vec<_>>()).await;
     }
 }
 
@@ -68,7 +68,7 @@ async fn create_work(cluster: &mut TestCluster, job: &JobSpec) {
     add_profile(cluster, COLD, "COLD", "3+3").await;
     if job.name == catalog::PROFILE_CHANGE.name {
         for page in 0..PAGES {
-            cluster.put(Packing::Large, &[(&format!("key/{page:02}"), MIB + 1)]).await;
+            cluster.put(BlockSize::Large, &[(&format!("key/{page:02}"), MIB + 1)]).await;
         }
         let profile = BucketProfile { profile: COLD, reencoded: false, allow_lower_redundancy: false };
         return propose(
@@ -119,7 +119,7 @@ fn bucket_walks_resume_after_a_panic_a_pause_a_restart_and_a_change_of_leader() 
             let mut examined = first.advances(cluster, 0).await;
 
             first.jobs.inject_panic(job);
-            cluster.put(Packing::Packed, &[(BEHIND, 1)]).await;
+            cluster.put(BlockSize::Small, &[(BEHIND, 1)]).await;
             assert_eq!((first.status().state, first.status().panics), (JobState::Failing, 1));
             first.advances(cluster, examined).await;
 
@@ -162,7 +162,7 @@ fn compaction_continues_at_the_cursor_of_its_predecessor() {
     run(async |cluster| {
         for stripe in 0..4 {
             let dead = format!("dead/{stripe}");
-            cluster.put(Packing::Packed, &[(&format!("live/{stripe}"), 16 * KIB), (&dead, 64 * KIB)]).await;
+            cluster.put(BlockSize::Small, &[(&format!("live/{stripe}"), 16 * KIB), (&dead, 64 * KIB)]).await;
             cluster.delete(&dead).await;
         }
         let stripes: Vec<_> = cluster.rows().into_keys().collect();
@@ -191,7 +191,7 @@ fn changed_rules_discard_the_stored_cursor() {
         node.advances(cluster, 0).await;
         node.daemon.stop().await;
         assert!(has_stored_cursor(cluster, catalog::EXPIRATION));
-        cluster.put(Packing::Packed, &[(BEHIND, 1)]).await;
+        cluster.put(BlockSize::Small, &[(BEHIND, 1)]).await;
         let left = standard_keys(cluster);
         configure(cluster, vec![LifecycleRule { expiration: Some(Expiration::Date(WallTime(0))), ..rule(BEHIND) }])
             .await;

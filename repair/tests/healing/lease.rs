@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_erasure::testing::DriveFault;
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::{Leadership, NodeLiveness, Redundancy};
 use cairn_state_machine::rows::topology::DriveState::Active;
 
@@ -47,7 +47,7 @@ fn new_leader_does_not_restart_reshape_delay() {
         while cluster.state(6) == Active {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        cluster.put(Packing::Packed, &[("meanwhile", 5000)]).await;
+        cluster.put(BlockSize::Small, &[("meanwhile", 5000)]).await;
         tokio::time::sleep(Duration::from_secs(8)).await;
         assert_eq!(cluster.geometries()["4+2"], 15);
         first.daemon.stop().await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_core::units::KIB;
 use cairn_core::{ObjectKey, WallTime};
 use cairn_metadata::query::{self, UploadsRequest, VersionEntry, VersionRequest};
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::{RepairConfig, RepairDaemon};
 use cairn_state_machine::operation::Operation;
 use cairn_state_machine::rows::bucket::Versioning;
@@ -71,11 +71,11 @@ async fn days(count: u32) {
 #[test]
 fn objects_expire_after_their_days() {
     run(async |cluster| {
-        cluster.put(Packing::Packed, &[("logs/old", KIB), ("kept", KIB)]).await;
+        cluster.put(BlockSize::Small, &[("logs/old", KIB), ("kept", KIB)]).await;
         configure(cluster, vec![LifecycleRule { expiration: Some(Expiration::Days(3)), ..rule("logs/") }]).await;
         let daemon = daemon(cluster).await;
         days(2).await;
-        cluster.put(Packing::Packed, &[("logs/young", 2 * KIB)]).await;
+        cluster.put(BlockSize::Small, &[("logs/young", 2 * KIB)]).await;
         assert_eq!(versions(cluster).await.len(), 3, "nothing expires early");
         days(2).await;
         assert_eq!(versions(cluster).await, listed(&[("kept", Some(KIB)), ("logs/young", Some(2 * KIB))]));
@@ -91,12 +91,12 @@ fn objects_expire_after_their_days() {
 fn files_of_tables_are_exempt_only_in_a_bucket_with_a_catalog() {
     run(async |cluster| {
         let tables = [(".iceberg/catalog/sales/@namespace", KIB), (".iceberg/files/sales/data", KIB)];
-        cluster.put(Packing::Packed, &[(".iceberg/file", KIB)]).await;
+        cluster.put(BlockSize::Small, &[(".iceberg/file", KIB)]).await;
         configure(cluster, vec![LifecycleRule { expiration: Some(Expiration::Days(1)), ..rule("") }]).await;
         let daemon = daemon(cluster).await;
         days(3).await;
         assert_eq!(versions(cluster).await, []);
-        cluster.put(Packing::Packed, &[tables[0], tables[1], ("file", KIB)]).await;
+        cluster.put(BlockSize::Small, &[tables[0], tables[1], ("file", KIB)]).await;
         days(3).await;
         assert_eq!(versions(cluster).await, listed(&tables.map(|(key, size)| (key, Some(size)))));
         cluster.objects.retain(|key, _| tables.iter().any(|(kept, _)| kept == key));
@@ -109,7 +109,7 @@ fn versions_expire_in_stages() {
     run(async |cluster| {
         propose(cluster, Operation::SetVersioning { id: cluster.bucket, versioning: Versioning::Enabled }).await;
         for size in 1..=3 {
-            cluster.put(Packing::Packed, &[("a", size)]).await;
+            cluster.put(BlockSize::Small, &[("a", size)]).await;
         }
         let noncurrent = Some(NoncurrentExpiration { days: Some(4), newer_versions: Some(1) });
         let rules = vec![LifecycleRule { expiration: Some(Expiration::Days(1)), noncurrent, ..rule("") }];

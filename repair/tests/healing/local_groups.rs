@@ -76,7 +76,7 @@ fn four_lost_drives_are_rebuilt_so_that_a_zone_can_still_fail() {
     run(async |cluster| {
         add_zones(cluster).await;
         change_to(cluster, "12+2+2").await;
-        cluster.put(cairn_placement::Packing::Large, &[("object", 300_000)]).await;
+        cluster.put(cairn_placement::BlockSize::Large, &[("object", 300_000)]).await;
         let row = cluster.rows().into_values().next().unwrap();
         // One in each zone, and more than the guaranteed three.
         let lost = [0, 8, 4, 14].map(|position| row.positions[position].drive).map(|DriveId(number)| number);

@@ -11,11 +11,11 @@ use cairn_core::{
     ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, ExtentId, ObjectKey, StripeId,
 };
 use cairn_erasure::FaultReporter;
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::error::RepairError;
+use cairn_repair::execute::inline::fill_stripes;
 use cairn_repair::execute::move_position::Mover;
-use cairn_repair::execute::pack::pack_stripes;
 use cairn_repair::plan::relocation::{PositionMove, Priority, StripeMove};
 use cairn_repair::{RepairConfig, RepairDaemon, StatusTracker};
 use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace, Operation};
@@ -224,7 +224,7 @@ fn continuous_fault_reports_do_not_starve_a_drain() {
 fn rebuild_skips_drives_that_drop_writes() {
     run(async |cluster| {
         cluster.add_nodes(2).await;
-        cluster.put(Packing::Large, &[("large", 900_000)]).await;
+        cluster.put(BlockSize::Large, &[("large", 900_000)]).await;
         let (stripe, row) = cluster.rows().pop_first().unwrap();
         assert!(cluster.drives.drive(row.positions[0].drive).lose(row.chunk(stripe, 0).unwrap()));
         make_faulty(cluster, |drive| row.positions.iter().all(|placed| placed.drive != drive));
@@ -264,7 +264,7 @@ pub async fn put_inline(cluster: &TestCluster, count: u16) {
 
 /// Returns the number of packed extents.
 pub async fn pack(cluster: &TestCluster, status: &StatusTracker) -> u64 {
-    let packed = pack_stripes(&rewriter(&cluster.stripes, status)).await.unwrap();
+    let packed = fill_stripes(&rewriter(&cluster.stripes, status)).await.unwrap();
     assert!(packed.iter().all(|done| done.failures.is_empty()), "{packed:?}");
     packed.iter().map(|done| done.extents).sum()
 }

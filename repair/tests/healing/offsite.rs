@@ -12,7 +12,7 @@ use cairn_erasure::testing::DriveFault;
 use cairn_metadata::query;
 use cairn_metadata::restore::RestoreTarget;
 use cairn_offsite::Copies;
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::operation::{BackupChange, NewContent, ProfileChange};
 use cairn_state_machine::rows::backup::{BackupOptions, BackupRow, BackupTarget};
@@ -127,7 +127,7 @@ fn pack_of(cluster: &TestCluster, key: &str) -> PackFile {
 }
 
 async fn put(cluster: &mut TestCluster, key: &str) {
-    cluster.put(Packing::Large, &[(key, OBJECT_BYTES)]).await;
+    cluster.put(BlockSize::Large, &[(key, OBJECT_BYTES)]).await;
 }
 
 async fn complete_point(cluster: &TestCluster) {
@@ -173,7 +173,7 @@ fn idle_cluster_uploads_nothing() {
 #[test]
 fn compaction_recoding_and_fork_upload_no_pack() {
     run(async |cluster| {
-        cluster.put(Packing::Packed, &[("a", OBJECT_BYTES), ("b", 4 * OBJECT_BYTES)]).await;
+        cluster.put(BlockSize::Small, &[("a", OBJECT_BYTES), ("b", 4 * OBJECT_BYTES)]).await;
         let backup = Backup::with_data(cluster).await;
         let before = backup.packs().await;
         let place = extent(cluster, "a").place;
@@ -230,7 +230,7 @@ fn kept_extents_are_freed_beyond_the_limit_or_when_space_is_low() {
             let capacity = limit_drives(cluster, 58 * MIB);
             let backup = Backup::with_data(cluster).await;
             for key in ["large-0", "large-1"] {
-                cluster.put(Packing::Large, &[(key, 12 * MIB)]).await;
+                cluster.put(BlockSize::Large, &[(key, 12 * MIB)]).await;
             }
             keep_for_cut(cluster, &backup).await;
             cluster.delete("large-0").await;
@@ -328,7 +328,7 @@ fn sparse_and_small_packs_are_rewritten_after_thirty_days() {
         let backup = Backup::with_data(cluster).await;
         for objects in [&[("sparse", KIB), ("dead", MIB)][..], &[("small", KIB)], &[("remote", KIB)], &[("full", MIB)]]
         {
-            cluster.put(Packing::Packed, objects).await;
+            cluster.put(BlockSize::Small, objects).await;
             complete_point(cluster).await;
         }
         cluster.delete("dead").await;
@@ -361,7 +361,7 @@ fn local_copy_stays_until_a_pack_is_read_back() {
 #[test]
 fn intact_remote_extent_is_moved_out_of_a_damaged_pack() {
     run(async |cluster| {
-        cluster.put(Packing::Packed, &[("a", OBJECT_BYTES), ("ab", OBJECT_BYTES)]).await;
+        cluster.put(BlockSize::Small, &[("a", OBJECT_BYTES), ("ab", OBJECT_BYTES)]).await;
         let backup = Backup::enable(cluster, Duration::ZERO, false).await;
         offload(cluster, "a").await;
         offload(cluster, "ab").await;

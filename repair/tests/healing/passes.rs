@@ -6,7 +6,7 @@ use cairn_core::WallTime;
 use cairn_core::units::{KIB, MIB};
 use cairn_erasure::testing::DriveFault;
 use cairn_metadata::Client;
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::bucket::BucketLedgerRow;
@@ -42,7 +42,7 @@ fn rows_read(objects: u64, stripes: u64, rules: &[LifecycleRule], after: Duratio
         add_profile(cluster, COLD, "COLD", "3+3").await;
         put_empty_objects(cluster, 0..objects).await;
         for stripe in 0..stripes {
-            cluster.put(Packing::Large, &[(&format!("large/{stripe}"), MIB + 1)]).await;
+            cluster.put(BlockSize::Large, &[(&format!("large/{stripe}"), MIB + 1)]).await;
         }
         configure(cluster, rules.to_vec()).await;
         let (daemon, client) = start(cluster, day).await;
@@ -103,7 +103,7 @@ fn change_ends_the_skipping_of_a_bucket() {
 fn unresponsive_drive_causes_no_repeated_count_of_versions() {
     run(async |cluster| {
         put_empty_objects(cluster, 0..4000).await;
-        cluster.put(Packing::Large, &[("a", 300 * KIB)]).await;
+        cluster.put(BlockSize::Large, &[("a", 300 * KIB)]).await;
         cluster.set_fault(&[6], Some(DriveFault::Unavailable));
         let (daemon, _) = start(cluster, Duration::from_secs(24 * 3600)).await;
         let report = || daemon.status.health_report().unwrap_or_default();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_core::units::MIB;
 use cairn_core::{Geometry, WallTime};
 use cairn_erasure::testing::DriveFault;
-use cairn_placement::{Packing, StripePlacer};
+use cairn_placement::{BlockSize, StripePlacer};
 use cairn_repair::execute::rewriter::{Rewrite, Rewriter, Rewritten};
 use cairn_repair::plan::{Plan, Reshape, batches, check};
 use cairn_repair::scan::drive_timers::DriveStateTimers;
@@ -99,11 +99,11 @@ fn concurrent_overwrites_and_deletes_survive_reshape() {
             let mut reshaping = pin!(reshape_all(stripes, &plan));
             let ended = advance(reshaping.as_mut(), polls).await.is_some();
             cluster.delete("small-0").await;
-            cluster.put(Packing::Packed, &[("small-1", 3), ("small-7", 70_000), ("small-59", 10)]).await;
+            cluster.put(BlockSize::Small, &[("small-1", 3), ("small-7", 70_000), ("small-59", 10)]).await;
             for key in ["small-20", "small-21", "small-22", "small-23", "small-24", "large-1"] {
                 cluster.delete(key).await;
             }
-            cluster.put(Packing::Large, &[("large-0", 1_200_000)]).await;
+            cluster.put(BlockSize::Large, &[("large-0", 1_200_000)]).await;
             if !ended {
                 overtaken += 1;
                 reshaping.await;

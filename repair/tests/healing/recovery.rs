@@ -12,7 +12,7 @@ use cairn_erasure::testing::seeded_bytes;
 use cairn_erasure::{CodingPool, Origin};
 use cairn_metadata::export::Export;
 use cairn_metadata::restore::RestoreTarget;
-use cairn_placement::{Packing, PendingExtent, placement_of};
+use cairn_placement::{BlockSize, PendingExtent, placement_of};
 use cairn_repair::execute::remove_drive;
 use cairn_repair::recovery::AdoptionReport;
 use cairn_repair::recovery::assembler::{Assembled, Assembler, Fragment};
@@ -115,7 +115,7 @@ fn pending(bucket: BucketId, key: &str, offset: u64, data: Bytes, origin: Option
 async fn put_backup_file(cluster: &TestCluster, name: &str) -> StripeId {
     let placer = cluster.placer(cluster.node.client(SessionKind::Repair).await.unwrap());
     let file = [pending(BACKUP_BUCKET, name, 0, seeded_bytes(99, 5000), None)];
-    let placed = placer.place(ProfileId::STANDARD, Packing::Packed, &file).await.unwrap();
+    let placed = placer.place(ProfileId::STANDARD, BlockSize::Small, &file).await.unwrap();
     let put = placed.extents().map(|extent| Operation::Backup(BackupChange::PutFile(name.into(), extent))).collect();
     let stripe = placed.stripe();
     assert_eq!(placer.commit(&mut [placed], put).await.unwrap(), [Outcome::Done]);
@@ -128,7 +128,7 @@ async fn write_sparse_stripes(cluster: &mut TestCluster) {
     for stripe in 0..4 {
         let names: Vec<String> = (0..10).map(|n| format!("{stripe}/{n}")).collect();
         let named: Vec<(&str, u64)> = names.iter().map(|name| (name.as_str(), 16 * KIB)).collect();
-        cluster.put(Packing::Packed, &named).await;
+        cluster.put(BlockSize::Small, &named).await;
         for name in &names[2..] {
             cluster.delete(name).await;
         }
@@ -231,7 +231,7 @@ async fn stream(cluster: &TestCluster, key: &str, extents: &[usize], is_encrypte
             Origin { is_last: nth == 2, is_encrypted, write, logical_length: None },
         );
         let extent = pending(cluster.bucket, key, (nth * length) as u64, data, Some(origin));
-        cluster.stripes.place(ProfileId::STANDARD, Packing::Large, &[extent]).await.unwrap();
+        cluster.stripes.place(ProfileId::STANDARD, BlockSize::Large, &[extent]).await.unwrap();
     }
     body
 }
@@ -271,7 +271,7 @@ fn only_complete_objects_from_after_the_recovered_point_are_salvaged() {
         write_sparse_stripes(cluster).await;
         let point = Point::take(cluster).await;
         // Compaction puts these two into one stripe with the older objects, and their first stripe stays too.
-        cluster.put(Packing::Packed, &[("new", 100), ("deleted", 60 * KIB), ("../new", 7000)]).await;
+        cluster.put(BlockSize::Small, &[("new", 100), ("deleted", 60 * KIB), ("../new", 7000)]).await;
         let deleted = cluster.objects["deleted"].clone();
         cluster.delete("deleted").await;
         let daemon = cluster.daemon().await;
@@ -286,7 +286,7 @@ fn only_complete_objects_from_after_the_recovered_point_are_salvaged() {
         stream(cluster, "secret", &[0, 1, 2], true).await;
         put_backup_file(cluster, "log").await;
         point.recover(cluster).await;
-        cluster.put(Packing::Packed, &[("after the recovery", 100)]).await;
+        cluster.put(BlockSize::Small, &[("after the recovery", 100)]).await;
 
         let salvager = Salvager::new(cluster.client.clone(), cluster.drives.drives.clone(), CodingPool::inline());
         let (objects, incomplete) = salvage(&salvager).await;
@@ -310,11 +310,11 @@ fn only_complete_objects_from_after_the_recovered_point_are_salvaged() {
 fn nothing_is_deleted_or_rewritten_until_the_recovery_is_finished() {
     run(async |cluster| {
         write_sparse_stripes(cluster).await;
-        cluster.put(Packing::Large, &[("garbage", 9000)]).await;
+        cluster.put(BlockSize::Large, &[("garbage", 9000)]).await;
         cluster.delete("garbage").await;
-        cluster.put(Packing::Large, &[("expired", 9000)]).await;
+        cluster.put(BlockSize::Large, &[("expired", 9000)]).await;
         let orphan = [pending(cluster.bucket, "orphan", 0, seeded_bytes(5, 100), None)];
-        cluster.stripes.place(ProfileId::STANDARD, Packing::Packed, &orphan).await.unwrap();
+        cluster.stripes.place(ProfileId::STANDARD, BlockSize::Small, &orphan).await.unwrap();
         let rule = LifecycleRule {
             id: "old".to_owned(),
             enabled: true,
@@ -327,7 +327,7 @@ fn nothing_is_deleted_or_rewritten_until_the_recovery_is_finished() {
         let config = BucketConfig::Lifecycle(vec![rule]);
         propose(cluster, vec![Operation::PutBucketConfig { id: cluster.bucket, config }]).await;
         let point = Point::take(cluster).await;
-        cluster.put(Packing::Large, &[("unknown", 9000)]).await;
+        cluster.put(BlockSize::Large, &[("unknown", 9000)]).await;
         point.recover(cluster).await;
         cluster.add_nodes(2).await;
         propose(cluster, vec![Operation::ControlRepair(RepairCommand::Rebalance)]).await;
@@ -355,7 +355,7 @@ fn nothing_is_deleted_or_rewritten_until_the_recovery_is_finished() {
 #[test]
 fn lost_file_of_the_old_backup_is_not_reported_as_lost_data() {
     run(async |cluster| {
-        cluster.put(Packing::Packed, &[("object", 100)]).await;
+        cluster.put(BlockSize::Small, &[("object", 100)]).await;
         put_backup_file(cluster, "log").await;
         let point = Point::take(cluster).await;
         propose(cluster, vec![Operation::Backup(BackupChange::RemoveFile("log".into()))]).await;
@@ -400,7 +400,7 @@ fn backup_stripe_gets_more_parity_as_soon_as_the_drives_allow() {
 #[test]
 fn removal_of_a_replaced_drive_does_not_wait_for_its_garbage() {
     run(async |cluster| {
-        cluster.put(Packing::Large, &[("garbage", 9000)]).await;
+        cluster.put(BlockSize::Large, &[("garbage", 9000)]).await;
         cluster.delete("garbage").await;
         // Drive 3 is not replaced, and so is kept.
         cluster.set_drive_state(&[3], Active, Lost).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_core::DriveId;
 use cairn_erasure::testing::DriveFault;
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::status::jobs::RepairJobKind;
 use cairn_repair::{NodeLiveness, Redundancy, RepairConfig, RepairDaemon};
 use cairn_state_machine::operation::RepairCommand;
@@ -43,7 +43,7 @@ fn losing_two_of_six_narrows_stripes_until_they_return() {
         assert_eq!((before.stripes, before.stripes_reshaped), (15, 0));
 
         kill(cluster, &[5, 6]);
-        cluster.put(Packing::Packed, &[("meanwhile", 90_000)]).await;
+        cluster.put(BlockSize::Small, &[("meanwhile", 90_000)]).await;
         let found = cluster.until(&daemon, "all stripes are 2+2", all("2+2")).await;
         assert_eq!(found.stripes_by_margin, BTreeMap::from([(2, found.stripes)]), "it tolerates two again");
         assert_eq!(found.stripes_reshaped, found.stripes, "the stripes are reported as narrow");
@@ -100,7 +100,7 @@ fn suspect_nodes_are_reported_but_cause_no_moves() {
             "unreachable positions do not count toward redundancy"
         );
         // Writes continue in a narrower geometry.
-        cluster.put(Packing::Packed, &[("meanwhile", 200_000)]).await;
+        cluster.put(BlockSize::Small, &[("meanwhile", 200_000)]).await;
         tokio::time::sleep(Duration::from_secs(900)).await;
         let after = cluster.rows();
         assert!(rows.iter().all(|(id, row)| after.get(id) == Some(row)), "nothing was moved");
@@ -193,7 +193,7 @@ fn operators_request_ends_the_delay_only_for_earlier_changes() {
     for request in [RepairCommand::Run, RepairCommand::Rebalance] {
         run(async move |cluster| {
             cluster.set_fault(&[6], UNAVAILABLE);
-            cluster.put(Packing::Packed, &[("narrow", 90_000)]).await;
+            cluster.put(BlockSize::Small, &[("narrow", 90_000)]).await;
             cluster.set_fault(&[6], None);
             let deps = cluster.deps().await;
             let daemon =
@@ -213,7 +213,7 @@ fn operators_request_ends_the_delay_only_for_earlier_changes() {
 fn delayed_reshape_reports_its_wait_reason() {
     run(async |cluster| {
         cluster.set_fault(&[6], UNAVAILABLE);
-        cluster.put(Packing::Packed, &[("narrow", 90_000)]).await;
+        cluster.put(BlockSize::Small, &[("narrow", 90_000)]).await;
         cluster.set_fault(&[6], None);
         let deps = cluster.deps().await;
         let daemon = Daemon { status: deps.status.clone(), daemon: RepairDaemon::start(deps, RepairConfig::default()) };

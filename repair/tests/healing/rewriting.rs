@@ -5,14 +5,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use cairn_core::stripe::PACKED_BLOCK_BYTES;
+use cairn_core::stripe::SMALL_BLOCK_BYTES;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{BucketName, ChunkStore, DriveId, ExtentId, NodeId, ObjectKey, StripeId, WallTime, WriteId};
 use cairn_erasure::testing::{DriveFault, seeded_bytes};
 use cairn_erasure::{EncodedStripe, StripeBuilder, StripeExtent};
 use cairn_jobs::catalog;
 use cairn_metadata::Client;
-use cairn_placement::{Packing, placement_of};
+use cairn_placement::{BlockSize, placement_of};
 use cairn_repair::RepairConfig;
 use cairn_repair::execute::profile_change;
 use cairn_repair::execute::worker::rewrite::{RewriteTask, Source};
@@ -54,7 +54,7 @@ async fn prepare(cluster: &mut TestCluster, nodes: u64, objects: u64) -> Arc<Net
 
 async fn put(cluster: &mut TestCluster, objects: u64) {
     for number in 0..objects {
-        cluster.put(Packing::Large, &[(&format!("{number:05}"), OBJECT_BYTES)]).await;
+        cluster.put(BlockSize::Large, &[(&format!("{number:05}"), OBJECT_BYTES)]).await;
     }
 }
 
@@ -291,7 +291,7 @@ async fn write_stripe(cluster: &TestCluster, write: WriteId, geometry: &str) -> 
         origin: None,
         data: vec![seeded_bytes(write.counter, 1)],
     };
-    let mut builder = StripeBuilder::new(StripeId(write), geometry.parse().unwrap(), PACKED_BLOCK_BYTES, WallTime(0));
+    let mut builder = StripeBuilder::new(StripeId(write), geometry.parse().unwrap(), SMALL_BLOCK_BYTES, WallTime(0));
     builder.push(extent.clone());
     let encoded = builder.build();
     for (drive, chunk) in cluster.drives.each.iter().zip(&encoded.chunks) {
@@ -386,7 +386,7 @@ fn compaction_reads_only_the_stripes_that_have_changed() {
         let mut rows = 0;
         run(async |cluster| {
             put(cluster, stripes).await;
-            cluster.put(Packing::Packed, &[("live", 1000 * KIB), ("too", 100 * KIB), ("dead", 600 * KIB)]).await;
+            cluster.put(BlockSize::Small, &[("live", 1000 * KIB), ("too", 100 * KIB), ("dead", 600 * KIB)]).await;
             let (leader, client) = start(cluster, None).await;
             sleep(interval * 3 / 2).await;
             let before = client.rows_read();
@@ -405,7 +405,7 @@ fn compaction_reads_only_the_stripes_that_have_changed() {
 #[test]
 fn impossible_tasks_are_refused() {
     run(async |cluster| {
-        cluster.put(Packing::Packed, &[("a", KIB), ("b", KIB)]).await;
+        cluster.put(BlockSize::Small, &[("a", KIB), ("b", KIB)]).await;
         let (stripe, row) = cluster.rows().pop_first().unwrap();
         let toc = cluster.stripes.reader.read_toc(&placement_of(stripe, &row)).await.unwrap();
         let is_valid = |sources, targets| {

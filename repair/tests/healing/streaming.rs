@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_core::DriveId;
 use cairn_erasure::testing::DriveFault;
 use cairn_metadata::Client;
-use cairn_placement::Packing;
+use cairn_placement::BlockSize;
 use cairn_repair::scan::damage::DamageRecord;
 use cairn_repair::{NodeLiveness, RepairConfig, RepairDaemon};
 use cairn_state_machine::Row;
@@ -27,7 +27,7 @@ const TASKS_IN_MEMORY: u64 = 16;
 async fn prepare(cluster: &mut TestCluster, nodes: u64, chunks: u64) -> Arc<Network> {
     cluster.add_nodes(nodes - 6).await;
     for number in 0..nodes * chunks / 6 {
-        cluster.put(Packing::Large, &[(&format!("{number:05}"), 1000)]).await;
+        cluster.put(BlockSize::Large, &[(&format!("{number:05}"), 1000)]).await;
     }
     Network::new(cluster, TASKS_IN_MEMORY * (5 * chunk_bytes(cluster)).next_multiple_of(1024))
 }

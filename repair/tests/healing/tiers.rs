@@ -7,7 +7,7 @@ use cairn_core::units::KIB;
 use cairn_core::{DriveId, NodeId, ObjectKey};
 use cairn_erasure::testing::{DriveFault, seeded_bytes};
 use cairn_metadata::query::{self, LocatedPlace, VersionEntry, VersionRequest};
-use cairn_placement::{Packing, PendingExtent, PlaceError};
+use cairn_placement::{BlockSize, PendingExtent, PlaceError};
 use cairn_repair::RepairConfig;
 use cairn_repair::execute::profile_change;
 use cairn_repair::status::jobs::RepairJobKind;
@@ -165,7 +165,7 @@ fn rebalance_narrows_stripes_to_a_small_class_and_they_widen_only_with_it() {
 fn transition_to_a_class_without_a_profile_changes_only_the_name() {
     run(async |cluster| {
         tiers(cluster, "4+2").await;
-        cluster.put(Packing::Packed, &[("a", KIB)]).await;
+        cluster.put(BlockSize::Small, &[("a", KIB)]).await;
         let to = |class: &str, days| Transition { class: class.into(), time: TransitionTime::Days(days), bytes_min: 0 };
         let transitions = Some(vec![to("STANDARD_IA", 1), to("COLD", 5), to("GLACIER_IR", 10)]);
         configure(cluster, vec![LifecycleRule { transitions, ..rule("") }]).await;
@@ -190,10 +190,10 @@ fn insufficient_class_does_not_cost_redundancy() {
     run(async |cluster| {
         classify(cluster, "flash", 1..=2).await;
         confine(cluster, "STANDARD", "flash").await;
-        cluster.put(Packing::Packed, &[("too few", KIB)]).await;
+        cluster.put(BlockSize::Small, &[("too few", KIB)]).await;
         classify(cluster, "flash", 3..=4).await;
         cluster.set_fault(&[1, 2], Some(DriveFault::Unavailable));
-        cluster.put(Packing::Packed, &[("too few respond", KIB)]).await;
+        cluster.put(BlockSize::Small, &[("too few respond", KIB)]).await;
         assert_eq!(Vec::from_iter(cluster.geometries()), [("2+2".into(), 1), ("4+2".into(), 1)]);
         cluster.set_fault(&[1, 2], None);
         for node in 1..=6 {
@@ -228,9 +228,9 @@ fn transitions_move_due_versions_and_a_profile_change_leaves_them() {
         .await;
         // More than a page of versions.
         let names: Vec<String> = (0..300).map(|number| format!("logs/{number}")).collect();
-        cluster.put(Packing::Packed, &names.iter().map(|name| (name.as_str(), 100)).collect::<Vec<_>>()).await;
+        cluster.put(BlockSize::Small, &names.iter().map(|name| (name.as_str(), 100)).collect::<Vec<_>>()).await;
         for _ in 0..3 {
-            cluster.put(Packing::Large, &[("doc", 1100 * KIB)]).await;
+            cluster.put(BlockSize::Large, &[("doc", 1100 * KIB)]).await;
         }
         let noncurrent = TransitionTime::Noncurrent { days: 1, newer_versions: Some(1) };
         configure(cluster, vec![to_cold("logs/", TransitionTime::Days(3)), to_cold("doc", noncurrent)]).await;
@@ -284,9 +284,9 @@ fn full_class_refuses_writes_and_leaves_the_other_drives_alone() {
     run(async |cluster| {
         tiers(cluster, "4+2").await;
         cluster.set_fault(&[7, 8, 9, 10], Some(DriveFault::OutOfSpace));
-        let refused = cluster.stripes.place(COLD, Packing::Packed, &[extent(cluster, "cold")]).await;
+        let refused = cluster.stripes.place(COLD, BlockSize::Small, &[extent(cluster, "cold")]).await;
         assert!(matches!(refused, Err(PlaceError::Full)), "{refused:?}");
-        cluster.put(Packing::Packed, &[("hot", KIB)]).await;
+        cluster.put(BlockSize::Small, &[("hot", KIB)]).await;
         assert_eq!(placement(cluster, ""), ["STANDARD on flash"]);
     });
 }
@@ -295,7 +295,7 @@ fn full_class_refuses_writes_and_leaves_the_other_drives_alone() {
 async fn put_with_manifest(cluster: &mut TestCluster, name: &str) {
     let extent = extent(cluster, name);
     let PendingExtent { bucket, key, data, .. } = extent.clone();
-    let placed = cluster.stripes.place(ProfileId::STANDARD, Packing::Large, &[extent]).await.unwrap();
+    let placed = cluster.stripes.place(ProfileId::STANDARD, BlockSize::Large, &[extent]).await.unwrap();
     let (manifest, session, profile) = (ManifestId(placed.write()), placed.write().session, ProfileId::STANDARD);
     let page = Operation::AddManifestPage { manifest, page: 0, extents: placed.extents().collect(), profile };
     let (attributes, content) = (attributes(&data), NewContent::Manifest(manifest));
@@ -308,7 +308,7 @@ async fn put_with_manifest(cluster: &mut TestCluster, name: &str) {
 fn shared_data_does_not_move_to_a_weaker_class() {
     run(async |cluster| {
         tiers(cluster, "5+1").await;
-        cluster.put(Packing::Packed, &[("old/alone", KIB), ("old/ranges", KIB)]).await;
+        cluster.put(BlockSize::Small, &[("old/alone", KIB), ("old/ranges", KIB)]).await;
         put_with_manifest(cluster, "old/manifest").await;
         let (bucket, session) = (cluster.bucket, cluster.client.begin_write().id().session);
         for name in ["manifest", "ranges"] {
@@ -336,7 +336,7 @@ fn shared_data_does_not_move_to_a_weaker_class() {
 
         propose(cluster, Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled }).await;
         propose(cluster, Operation::LockBucket { id: bucket, lock: BucketLock { default: None } }).await;
-        cluster.put(Packing::Packed, &[("old/lockable", KIB)]).await;
+        cluster.put(BlockSize::Small, &[("old/lockable", KIB)]).await;
         days(3).await;
         assert_eq!(placement(cluster, "old/lockable"), ["STANDARD on flash"]);
         cluster.read_all().await;
@@ -349,7 +349,7 @@ fn transitions_wait_for_the_drives_of_their_class() {
     run(async |cluster| {
         tiers(cluster, "4+2").await;
         classify(cluster, "spare", 9..=12).await;
-        cluster.put(Packing::Packed, &[("key", KIB)]).await;
+        cluster.put(BlockSize::Small, &[("key", KIB)]).await;
         configure(cluster, vec![to_cold("", TransitionTime::Days(0))]).await;
         let daemon = daemon(cluster).await;
         days(3).await;

@@ -13,7 +13,7 @@
 //! - a **pack** holds object data, and a **point** marks an index whose data is all in packs. `cairn_offsite` decides what they hold.
 //!
 //! A base and the unbroken sequence of segments after it can be restored to any index that they cover. Each recovery, rollback
-//! or takeover starts a new **timeline**, so that the entries of two histories are never mixed.
+//! or change of owner starts a new **timeline**, so that the entries of two histories are never mixed.
 //!
 //! Modules:
 //! - `name`, `envelope`, `pack`: the names and the encoding of the files (`docs/formats/backup.md`)

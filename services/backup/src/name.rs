@@ -30,7 +30,7 @@ pub(crate) fn parse_pack_name(name: &str, bytes: u64) -> Option<PackFile> {
     (pack_name(&file) == name).then_some(file)
 }
 
-/// Identifies a history: 0, the log index of the latest recovery or rollback, or the number that a takeover chose.
+/// Identifies a history: 0, the log index of the latest recovery or rollback, or the number that a change of owner chose.
 pub(crate) type Timeline = LogIndex;
 
 /// The first half of a run's hash.

@@ -50,7 +50,7 @@ impl Ownership {
         self.claims.iter().rev().take_while(move |claim| Some(rank(claim)) == self.claims.last().map(rank))
     }
 
-    /// Whether a cluster may write. A finished recovery into `generation`, like a takeover, supersedes all earlier timelines.
+    /// Whether a cluster may write. A finished recovery into `generation`, like a change of owner, supersedes all earlier timelines.
     /// Read `row` after the listing, so that it has every token that this cluster has written.
     pub fn admits(&self, row: &BackupRow, generation: LogIndex) -> bool {
         let owner = row.owner.clone().unwrap_or_default();
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn takeover_and_recovery_supersede_only_earlier_timelines() {
+    fn change_of_owner_and_recovery_supersede_only_earlier_timelines() {
         assert!(admits(&[(4, 8, 9)], 0) && admits(&[(6, 8, 9)], 7));
         assert!(!admits(&[(5, 8, 1), (6, 0, 9)], 0) && !admits(&[(7, 0, 9)], 7));
     }

@@ -43,9 +43,9 @@ pub struct PackToc {
     /// In the order of their offsets, which are those in the pack.
     #[n(0)]
     pub entries: Vec<TocEntry>,
-    /// The timeline of the writer's latest takeover, or 0. A clone that has taken over may use the same extent ids for other bytes.
+    /// The timeline of the writer's latest change of owner, or 0. A clone that has taken over may use the same extent ids for other bytes.
     #[n(1)]
-    pub takeover: LogIndex,
+    pub owner_timeline: LogIndex,
 }
 
 #[derive(Debug)]
@@ -63,8 +63,8 @@ pub struct PackCodec {
 
 impl PackCodec {
     /// Sets the offsets of the entries. It takes about a millisecond for each MiB.
-    pub fn encode(&self, id: WriteId, takeover: LogIndex, extents: Vec<(TocEntry, Bytes)>) -> EncodedPack {
-        let mut toc = PackToc { entries: Vec::new(), takeover };
+    pub fn encode(&self, id: WriteId, owner_timeline: LogIndex, extents: Vec<(TocEntry, Bytes)>) -> EncodedPack {
+        let mut toc = PackToc { entries: Vec::new(), owner_timeline };
         let mut parts = Vec::new();
         let mut offset = 0;
         for (entry, data) in extents {

@@ -12,7 +12,7 @@ use cairn_objects::encryption::{CustomerKey, EncryptionMode};
 use cairn_s3_client::{Bandwidth, ErrorKind, Listed, ObjectHead, ObjectRef, S3Error};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::migration::MigrationSettings;
-use cairn_state_machine::rows::takeover::{PruneRow, UsageStamps};
+use cairn_state_machine::rows::takeover::{PruneRow, UsageDigests};
 use futures::{StreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tokio::sync::Semaphore;
@@ -111,8 +111,8 @@ impl FileBucket {
         self.files.run(&self.address, move |drives| work(drives, &name)).await
     }
 
-    pub async fn usage_stamps(&self) -> Result<UsageStamps, S3Error> {
-        self.run(|drives, _| drives.usage_stamps().map(UsageStamps)).await
+    pub async fn usage_digests(&self) -> Result<UsageDigests, S3Error> {
+        self.run(|drives, _| drives.usage_digests().map(UsageDigests)).await
     }
 
     /// Fails unless these are the files that a migration has copied, rather than a backup of them at another path.

@@ -181,7 +181,7 @@ impl Importer {
         if let (Source::Files(bucket), Some(files)) = (&self.source, &self.migration.settings.files)
             && local.state.changed
             && source.first().is_some_and(|newest| newest.modified > self.migration.started)
-            && bucket.usage_stamps().await?.is_used_since(&files.stamps)
+            && bucket.usage_digests().await?.is_used_since(&files.digests)
         {
             return Err(ImportError::Refused(
                 "both a client here and MinIO have changed it since the migration began".into(),

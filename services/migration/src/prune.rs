@@ -161,16 +161,16 @@ impl Round<'_> {
 
     /// Prunes a batch, and moves the cursor to `last`.
     async fn prune(&mut self, keys: Vec<String>, last: Option<ObjectKey>) -> Result<(), WorkerError> {
-        let stamps = self.source.usage_stamps().await.map_err(unavailable)?;
+        let digests = self.source.usage_digests().await.map_err(unavailable)?;
         let mut progress = PruneProgress { error: None, ..self.row.progress.clone() };
         let is_resumed = !progress.pending.is_empty();
-        let is_partly_deleted = is_resumed && stamps.is_unused_since(&progress.stamps);
+        let is_partly_deleted = is_resumed && digests.is_unused_since(&progress.digests);
         let checker = &Checker {
             deps: self.deps,
             bucket: self.bucket,
             source: &self.source,
             migration: &self.migration,
-            stamps: &stamps,
+            digests: &digests,
         };
         let checks = stream::iter(keys).map(|key| async move { checker.check(&key).await.map(|it| (key, it)) });
         let mut removals = Vec::new();
@@ -190,7 +190,7 @@ impl Round<'_> {
         if !is_resumed {
             progress.pending = removals.iter().filter_map(|(key, _)| ObjectKey::new(key.as_str()).ok()).collect();
             progress.cursor = last.max(progress.cursor);
-            progress.stamps = stamps;
+            progress.digests = digests;
             self.save(progress.clone(), false).await?;
         }
         let progress = self.remove(removals, progress).await.map_err(unavailable)?;

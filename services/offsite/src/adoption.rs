@@ -76,7 +76,7 @@ impl Copies {
             let page = Page::read(&self.repository, &self.view().await?.into_rows_only(), after).await?;
             let mut tables = read_tables(&self.repository, page.unknown);
             while let Some((file, toc)) = tables.try_next().await? {
-                let Some(toc) = toc.filter(|toc| toc.takeover == self.takeover()) else { continue };
+                let Some(toc) = toc.filter(|toc| toc.owner_timeline == self.owner_timeline()) else { continue };
                 let toc = needed_part(&self.client.read_stale(), toc)?;
                 if !toc.entries.is_empty() {
                     self.commit(addition(file, &toc, None, false)).await?;

@@ -30,7 +30,7 @@ impl Copies {
         Ok(repository.map(|repository| Self { client: client.clone(), repository, backup }))
     }
 
-    pub(crate) fn takeover(&self) -> LogIndex {
+    pub(crate) fn owner_timeline(&self) -> LogIndex {
         self.backup.owner.as_ref().map_or(LogIndex(0), |owner| owner.timeline)
     }
 

@@ -49,8 +49,8 @@ pub(crate) struct Maintenance {
     next_collection: Instant,
     /// What the last collection depended on.
     collected: Option<Retention>,
-    /// The last loss after which the remote extents were salvaged.
-    salvaged: Option<LogIndex>,
+    /// The last loss after which the remote extents were evacuated.
+    evacuated: Option<LogIndex>,
 }
 
 /// Decides which dead packs can be deleted.
@@ -104,7 +104,7 @@ impl Maintenance {
             next_search: now,
             next_collection: now,
             collected: None,
-            salvaged: None,
+            evacuated: None,
         }
     }
 
@@ -126,7 +126,7 @@ impl Maintenance {
         } else if totals.lost_bytes > 0 && now >= self.next_search {
             self.next_search = now + self.offsite.interval * INTERVALS_PER_SEARCH;
             copies.compare_listing(false).await?;
-            self.salvage_remote(copies).await?;
+            self.evacuate_remote(copies).await?;
         }
         if totals.dead_packs > 0 && now >= self.next_collection {
             self.collect(copies).await?;
@@ -136,11 +136,11 @@ impl Maintenance {
     }
 
     /// Moves the intact remote extents out of lost packs. If all data is backed up, the sweep does that.
-    async fn salvage_remote(&mut self, copies: &Copies) -> Result<(), BackupError> {
+    async fn evacuate_remote(&mut self, copies: &Copies) -> Result<(), BackupError> {
         let ledger = self.offsite.ledger()?;
         let is_due = !ledger.is_enabled && ledger.totals.lost_remote_bytes > 0 && copies.has_shipped(LogIndex(0));
         let mut after = None;
-        while is_due && self.salvaged != ledger.last_loss {
+        while is_due && self.evacuated != ledger.last_loss {
             let view = copies.view().await?;
             let mut extents = Vec::new();
             after = Offsite::walk_extents(&view, after, |id, row| {
@@ -150,7 +150,7 @@ impl Maintenance {
             })?;
             drop(view);
             self.offsite.upload(copies, extents).await?;
-            self.salvaged = ledger.last_loss.filter(|_| after.is_none());
+            self.evacuated = ledger.last_loss.filter(|_| after.is_none());
             tokio::task::yield_now().await;
         }
         Ok(())

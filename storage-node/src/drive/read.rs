@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use cairn_core::chunk::BLOCK_HASH_BYTES;
 use cairn_core::chunk_store::ChunkStat;
-use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
+use cairn_core::stripe::{LARGE_BLOCK_BYTES, SMALL_BLOCK_BYTES};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkSlice};
 use cairn_journal::{JournalError, Record, RecordHeader, RecordLocation, WriterMode};
 use tokio_util::task::AbortOnDropHandle;
@@ -30,8 +30,8 @@ const INLINE_BYTES_MAX: u32 = 1024 * 1024;
 /// The journal's envelope and the fixed part of a chunk's header are shorter than this.
 const FIXED_HEADER_BYTES_MAX: u64 = 256;
 
-/// Longer chunks rarely hold packed objects.
-const PACKED_CHUNK_BYTES: u64 = 2 * 1024 * 1024;
+/// Longer chunks rarely hold small objects.
+const SHARED_CHUNK_BYTES: u64 = 2 * 1024 * 1024;
 
 /// How often an unreadable location is tried before it counts as damaged. A single error may be transient.
 const READ_ATTEMPTS_MAX: usize = 2;
@@ -323,8 +323,8 @@ impl DriveInner {
 
 /// The length of a record's headers depends on its block size, which only they record. This is enough for nearly all chunks.
 fn likely_header_bytes(location: RecordLocation) -> u64 {
-    let packed_blocks = location.length.min(PACKED_CHUNK_BYTES).div_ceil(PACKED_BLOCK_BYTES.into());
-    let blocks = packed_blocks.max(location.length.div_ceil(LARGE_BLOCK_BYTES.into()));
+    let small_blocks = location.length.min(SHARED_CHUNK_BYTES).div_ceil(SMALL_BLOCK_BYTES.into());
+    let blocks = small_blocks.max(location.length.div_ceil(LARGE_BLOCK_BYTES.into()));
     FIXED_HEADER_BYTES_MAX + blocks * BLOCK_HASH_BYTES as u64
 }
 

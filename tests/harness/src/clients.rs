@@ -37,15 +37,15 @@ impl Clients {
         let lock = fs::File::create(dir.join("lock")).map_err(stringify)?;
         lock.lock().map_err(stringify)?;
         let clients = Self { bin: dir.join("venv/bin") };
-        let stamp = dir.join("installed.txt");
-        if fs::read_to_string(&stamp).is_ok_and(|installed| installed == requirements) {
+        let receipt = dir.join("installed.txt");
+        if fs::read_to_string(&receipt).is_ok_and(|installed| installed == requirements) {
             return Ok(clients);
         }
         let wanted = dir.join("requirements.txt");
         fs::write(&wanted, requirements).map_err(stringify)?;
         run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(dir.join("venv")))?;
         run(Command::new(clients.bin.join("python")).args(["-m", "pip", "install", "--quiet", "-r"]).arg(&wanted))?;
-        fs::write(&stamp, requirements).map_err(stringify)?;
+        fs::write(&receipt, requirements).map_err(stringify)?;
         Ok(clients)
     }
 

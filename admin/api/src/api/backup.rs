@@ -80,7 +80,7 @@ pub struct EnabledExternal {
     pub unchecked_nodes: Vec<String>,
     /// Whether the location is only read, because of a restore.
     pub read_only: bool,
-    /// Whether nothing is written until a takeover, because the location is an outdated copy or has another writer.
+    /// Whether nothing is written until a change of owner, because the location is an outdated copy or has another writer.
     pub needs_takeover: bool,
     /// Whether object data is backed up too.
     pub data: bool,
@@ -240,7 +240,7 @@ pub struct BackupContents {
 /// Consecutive log indexes, to any of which the metadata can be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupRange {
-    /// The history that they belong to. Each recovery, rollback or takeover begins one with a higher number.
+    /// The history that they belong to. Each recovery, rollback or change of owner begins one with a higher number.
     pub timeline: u64,
     /// The oldest point.
     pub first: BackupPoint,

@@ -161,7 +161,7 @@ pub struct Usage {
     pub versions: u64,
     /// The total size of all versions.
     pub bytes: u64,
-    /// The size of small objects that are stored inline until they are packed into a stripe.
+    /// The size of small objects that are stored inline until they are moved into a stripe.
     pub bytes_in_metadata: u64,
     /// The number of buckets with a quota.
     pub quotas: u64,

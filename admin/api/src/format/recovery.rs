@@ -112,9 +112,9 @@ pub fn cautions(recovery: &Recovery) -> Vec<String> {
         recovery.recovered_at
     );
     let last_chance = salvage(&recovery.unknown).filter(|_| recovery.unknown.complete_objects > 0);
-    let takeover = "This cluster then writes to the external backup and the targets, if it has any. Do not finish a rehearsal \
+    let ownership = "This cluster then writes to the external backup and the targets, if it has any. Do not finish a rehearsal \
                     beside production.";
-    [undone, takeover.to_owned()]
+    [undone, ownership.to_owned()]
         .into_iter()
         .chain(last_chance.map(|line| format!("Before you finish, {line}.")))
         .collect()

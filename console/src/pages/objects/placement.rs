@@ -58,7 +58,7 @@ fn render(target: Target<'_>, placement: &Placement, from: u64) -> Markup {
         @if placement.extents.iter().any(|extent| extent.stripe.is_none() && extent.pack.is_none()) {
             p.muted {
                 @if stripes.is_empty() { "This object" } @else { "A part of this object" }
-                " is stored inline: it is replicated with the metadata until it is packed into a stripe."
+                " is stored inline: it is replicated with the metadata until it is moved into a stripe."
             }
         }
         @if !is_whole {

@@ -49,7 +49,7 @@ pub struct SigV4Signature<'r> {
 
 struct SignatureFields<'r> {
     credential: &'r str,
-    stamp: &'r str,
+    timestamp: &'r str,
     valid_for_seconds: i64,
     header_names: &'r str,
     payload: &'r str,
@@ -78,18 +78,19 @@ impl<'r> SigV4Signature<'r> {
         let [day, region, SERVICE, TERMINAL] = pieces(scope, '/')? else { return None };
         let region_matches =
             context.region.map_or_else(|| Region::new(region.into()).is_ok(), |expected| expected == region);
-        let age_ms =
-            i64::try_from(context.now.as_millis()).ok()?.checked_sub(1000 * unix_seconds(signature_fields.stamp)?)?;
+        let age_ms = i64::try_from(context.now.as_millis())
+            .ok()?
+            .checked_sub(1000 * unix_seconds(signature_fields.timestamp)?)?;
         let is_current =
             (-1000 * i64::from(SKEW_SECONDS_MAX)..1000 * signature_fields.valid_for_seconds).contains(&age_ms);
-        if !region_matches || signature_fields.stamp.get(..8) != Some(day) {
+        if !region_matches || signature_fields.timestamp.get(..8) != Some(day) {
             return None;
         }
         let signature = signature(signature_fields.signature)?;
         let mut text = canonical_request(head, pairs, &signature_fields)?;
         let hash = Sha256::digest(&text);
         text.clear();
-        [ALGORITHM, signature_fields.stamp, scope].into_iter().for_each(|part| line(&mut text, part));
+        [ALGORITHM, signature_fields.timestamp, scope].into_iter().for_each(|part| line(&mut text, part));
         hex_simd::encode_append(hash, &mut text, AsciiCase::Lower);
         let is_eligible = is_current && signature_fields.is_eligible;
         Some(Self { access_key, day, region, signed: text, is_eligible, signature })
@@ -119,7 +120,7 @@ impl<'r> SignatureFields<'r> {
         let [credential, header_names, signature] = pieces(components, ',')?;
         Some(Self {
             credential: credential.strip_prefix(" Credential=")?,
-            stamp: single_header(headers, DATE_HEADER)?,
+            timestamp: single_header(headers, DATE_HEADER)?,
             valid_for_seconds: i64::from(SKEW_SECONDS_MAX),
             header_names: header_names.trim_ascii_start().strip_prefix("SignedHeaders=")?,
             payload,
@@ -136,7 +137,7 @@ impl<'r> SignatureFields<'r> {
         let expires = value("X-Amz-Expires")?.parse::<u32>().ok().map(i64::from);
         Some(Self {
             credential: value("X-Amz-Credential")?,
-            stamp: value("X-Amz-Date")?,
+            timestamp: value("X-Amz-Date")?,
             valid_for_seconds: expires.filter(|unix_seconds| *unix_seconds <= EXPIRES_MAX)?,
             header_names: value("X-Amz-SignedHeaders")?,
             payload: UNSIGNED,
@@ -264,9 +265,9 @@ fn signature(digits: &str) -> Option<[u8; 32]> {
 }
 
 /// Converts `yyyyMMddTHHmmssZ` to Unix time.
-fn unix_seconds(stamp: &str) -> Option<i64> {
-    let stamp @ [_, _, _, _, _, _, _, _, b'T', _, _, _, _, _, _, b'Z'] = stamp.as_bytes() else { return None };
-    let digit = |at: usize| stamp[at].is_ascii_digit().then(|| stamp[at] - b'0');
+fn unix_seconds(timestamp: &str) -> Option<i64> {
+    let timestamp @ [_, _, _, _, _, _, _, _, b'T', _, _, _, _, _, _, b'Z'] = timestamp.as_bytes() else { return None };
+    let digit = |at: usize| timestamp[at].is_ascii_digit().then(|| timestamp[at] - b'0');
     let two = |at: usize| Some(10 * digit(at)? + digit(at + 1)?);
     let year = 100 * i32::from(two(0)?) + i32::from(two(2)?);
     let date = Date::from_calendar_date(year, Month::try_from(two(4)?).ok()?, two(6)?).ok()?;

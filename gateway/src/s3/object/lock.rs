@@ -29,7 +29,7 @@ pub fn mode_to_s3(mode: RetentionMode) -> ObjectLockRetentionMode {
     ObjectLockRetentionMode::from_static(names::retention_mode_name(mode))
 }
 
-fn parse_hold(status: Option<&str>) -> Option<bool> {
+fn parse_legal_hold(status: Option<&str>) -> Option<bool> {
     match status {
         Some(ObjectLockLegalHoldStatus::ON) => Some(true),
         Some(ObjectLockLegalHoldStatus::OFF) => Some(false),
@@ -37,7 +37,7 @@ fn parse_hold(status: Option<&str>) -> Option<bool> {
     }
 }
 
-pub fn hold_to_s3(held: bool) -> ObjectLockLegalHoldStatus {
+pub fn legal_hold_to_s3(held: bool) -> ObjectLockLegalHoldStatus {
     ObjectLockLegalHoldStatus::from_static(if held {
         ObjectLockLegalHoldStatus::ON
     } else {
@@ -62,7 +62,7 @@ pub fn from_headers(mode: Option<&str>, until: Option<Timestamp>, hold: Option<&
     };
     let legal_hold = match hold {
         None => None,
-        Some(_) => Some(parse_hold(hold).ok_or_else(|| invalid("Legal Hold must be either of 'ON' or 'OFF'"))?),
+        Some(_) => Some(parse_legal_hold(hold).ok_or_else(|| invalid("Legal Hold must be either of 'ON' or 'OFF'"))?),
     };
     let lock = VersionLock { retention, legal_hold };
     Ok((lock != VersionLock::default()).then_some(lock))
@@ -103,10 +103,10 @@ pub fn get_retention(decision: &Decision) -> Result<GetObjectRetentionOutput, Ga
     })
 }
 
-pub fn get_hold(decision: &Decision) -> Result<GetObjectLegalHoldOutput, GatewayError> {
+pub fn get_legal_hold(decision: &Decision) -> Result<GetObjectLegalHoldOutput, GatewayError> {
     let lock = lock_of(decision)?;
     let held = lock.legal_hold.ok_or_else(no_lock_error)?;
-    Ok(GetObjectLegalHoldOutput { legal_hold: Some(ObjectLockLegalHold { status: Some(hold_to_s3(held)) }) })
+    Ok(GetObjectLegalHoldOutput { legal_hold: Some(ObjectLockLegalHold { status: Some(legal_hold_to_s3(held)) }) })
 }
 
 fn no_lock_error() -> S3Error {
@@ -146,12 +146,12 @@ pub async fn put_retention(
 }
 
 /// Sets or removes the legal hold of a version.
-pub async fn put_hold(
+pub async fn put_legal_hold(
     mut authorized: AuthorizedWrite,
     input: PutObjectLegalHoldInput,
 ) -> Result<Option<String>, GatewayError> {
     let status = input.legal_hold.ok_or_else(|| s3_error!(MissingRequestBodyError))?.status;
-    let held = parse_hold(status.as_ref().map(ObjectLockLegalHoldStatus::as_str));
+    let held = parse_legal_hold(status.as_ref().map(ObjectLockLegalHoldStatus::as_str));
     let held = held.ok_or_else(|| s3_error!(MalformedXML))?;
     authorized.body_lock = Some(VersionLock { retention: None, legal_hold: Some(held) });
     let decision = authorized.peek().await?;

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use cairn_core::{BucketId, VersionId};
 use cairn_objects::encryption::digests::DigestView;
 use cairn_objects::encryption::{EncryptionStatus, WrappedDataKey};
-use cairn_objects::{Destination, NewEntry, ObjectError, PACKED_BYTES_MAX, Reauthorize, Stored, UploadBody, WritePlan};
+use cairn_objects::{
+    BATCHED_BYTES_MAX, Destination, NewEntry, ObjectError, Reauthorize, Stored, UploadBody, WritePlan,
+};
 use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::{Conditions, VersionChoice};
 use cairn_state_machine::rows::encryption::Encryption;
@@ -53,7 +55,7 @@ pub async fn put(
             (upload, size)
         }
     };
-    if upload.left() > PACKED_BYTES_MAX {
+    if upload.left() > BATCHED_BYTES_MAX {
         authorized.confirm().await?;
     }
     let mut request = PutRequest { context, authorized, headers, object_headers, conditions, chosen: None };

@@ -82,7 +82,7 @@ impl ResponseHeaders {
 
     fn lock(&mut self, stored: VersionLock) -> S3Result<()> {
         if let Some(held) = stored.legal_hold {
-            self.text(header::X_AMZ_OBJECT_LOCK_LEGAL_HOLD, Some(lock::hold_to_s3(held).as_str()))?;
+            self.text(header::X_AMZ_OBJECT_LOCK_LEGAL_HOLD, Some(lock::legal_hold_to_s3(held).as_str()))?;
         }
         let Some(retention) = stored.retention else { return Ok(()) };
         self.text(header::X_AMZ_OBJECT_LOCK_MODE, Some(lock::mode_to_s3(retention.mode).as_str()))?;

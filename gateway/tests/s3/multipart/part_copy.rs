@@ -12,7 +12,7 @@ use crate::commit::{apply, bucket_id};
 async fn any_source_range_becomes_part() {
     let server = server_with_small_extents().await;
     let http = &server.http;
-    // The source has a part with a manifest, one with a few extents, and a packed one.
+    // The source has a part with a manifest, one with a few extents, and a batched one.
     let bodies = [seeded_bytes(1, 40 << 20), seeded_bytes(2, PART_BYTES_MIN + 77), seeded_bytes(3, 5000)];
     let source = Upload::create(http, "/bucket/source").await;
     for (body, number) in bodies.iter().zip(1..) {

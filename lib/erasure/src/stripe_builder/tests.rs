@@ -1,6 +1,6 @@
 //! Tests of stripe layout.
 
-use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
+use cairn_core::stripe::{LARGE_BLOCK_BYTES, SMALL_BLOCK_BYTES};
 use cairn_core::{LogIndex, SessionId};
 use proptest::prelude::*;
 
@@ -78,11 +78,11 @@ proptest! {
     fn extents_are_at_reported_offsets(
         k in 1u8..9,
         m in 0u8..4,
-        packed: bool,
+        is_shared: bool,
         lengths in proptest::collection::vec(prop_oneof![1..200usize, 4000..5000usize, 60_000..140_000usize], 1..20),
         pieces in 1..5usize,
     ) {
-        let mut builder = builder(k, m, if packed { PACKED_BLOCK_BYTES } else { LARGE_BLOCK_BYTES });
+        let mut builder = builder(k, m, if is_shared { SMALL_BLOCK_BYTES } else { LARGE_BLOCK_BYTES });
         let extents: Vec<StripeExtent> = lengths.iter().enumerate().map(|(ordinal, &length)| {
             let bytes = seeded_bytes(ordinal as u64, length);
             let parts = (0..pieces).map(|at| bytes.slice(at * length / pieces..(at + 1) * length / pieces)).collect();
@@ -117,14 +117,14 @@ fn large_extent_is_not_copied() {
 #[test]
 fn block_sized_extents_are_block_aligned() {
     let extents: Vec<StripeExtent> = (0..64).map(|at| extent(at, vec![seeded_bytes(at.into(), 4096)])).collect();
-    let mut builder = builder(4, 2, PACKED_BLOCK_BYTES);
+    let mut builder = builder(4, 2, SMALL_BLOCK_BYTES);
     extents.iter().for_each(|extent| builder.push(extent.clone()));
     let encoded = builder.build();
     check(&encoded, &extents);
     for place in &encoded.extents {
         let runs: Vec<_> = encoded.shape.chunk_ranges(place.offset..place.offset + place.length).collect();
         assert_eq!(runs.len(), 1, "a small read touches one drive");
-        assert_eq!(runs[0].range.start % PACKED_BLOCK_BYTES, 0, "a small read touches one block");
+        assert_eq!(runs[0].range.start % SMALL_BLOCK_BYTES, 0, "a small read touches one block");
     }
     assert!(encoded.chunks.iter().all(|chunk| chunk.body.len() == 1), "small slices are coalesced");
 }
@@ -132,7 +132,7 @@ fn block_sized_extents_are_block_aligned() {
 #[test]
 fn builder_enforces_capacity_limits() {
     let small = |ordinal: u16| extent(ordinal, vec![Bytes::from_static(b"x")]);
-    let mut full = builder(2, 1, PACKED_BLOCK_BYTES);
+    let mut full = builder(2, 1, SMALL_BLOCK_BYTES);
     for ordinal in 0..STRIPE_EXTENTS_MAX as u16 {
         assert!(full.can_fit(&small(ordinal)));
         full.push(small(ordinal));
@@ -152,7 +152,7 @@ fn builder_enforces_capacity_limits() {
 
 #[test]
 fn new_attempt_has_same_data_and_new_checksums() {
-    let mut builder = builder(2, 1, PACKED_BLOCK_BYTES);
+    let mut builder = builder(2, 1, SMALL_BLOCK_BYTES);
     builder.push(extent(0, vec![seeded_bytes(1, 10_000)]));
     let encoded = builder.build();
     let again = encoded.chunk_for_attempt(2, write(99));
@@ -165,5 +165,5 @@ fn new_attempt_has_same_data_and_new_checksums() {
 #[test]
 #[should_panic(expected = "at least one extent")]
 fn building_empty_stripe_panics() {
-    builder(2, 1, PACKED_BLOCK_BYTES).build();
+    builder(2, 1, SMALL_BLOCK_BYTES).build();
 }

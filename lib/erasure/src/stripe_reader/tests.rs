@@ -1,6 +1,6 @@
 //! Tests of healthy and degraded reads.
 
-use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
+use cairn_core::stripe::{LARGE_BLOCK_BYTES, SMALL_BLOCK_BYTES};
 use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey};
 use futures::executor::block_on;
 use proptest::prelude::*;
@@ -129,13 +129,13 @@ proptest! {
             Just("1+0"), Just("1+1"), Just("1+2"), Just("2+1"), Just("2+2"), Just("4+2"), Just("6+3"), Just("8+4"),
             Just("6+2+2"), Just("6+3+1"),
         ],
-        packed: bool,
+        is_shared: bool,
         lengths in proptest::collection::vec(any_length(), 1..4),
         order in proptest::collection::vec(any::<u32>(), 12),
         fault_kinds in proptest::collection::vec(any_fault_kind(), 4),
         ranges in proptest::collection::vec((any::<u32>(), any::<u32>()), 1..5),
     ) {
-        let block = if packed { PACKED_BLOCK_BYTES } else { LARGE_BLOCK_BYTES };
+        let block = if is_shared { SMALL_BLOCK_BYTES } else { LARGE_BLOCK_BYTES };
         let stripe = Fixture::new(geometry, block, &lengths);
         let shape = stripe.places.shape;
         let length = stripe.data.len() as u64;
@@ -169,7 +169,7 @@ proptest! {
         order in proptest::collection::vec(any::<u32>(), 12),
         fault_kinds in proptest::collection::vec(any_fault_kind(), 3),
     ) {
-        let stripe = Fixture::new(geometry, PACKED_BLOCK_BYTES, &[length]);
+        let stripe = Fixture::new(geometry, SMALL_BLOCK_BYTES, &[length]);
         let mut positions: Vec<u8> = (0..stripe.places.positions.len() as u8).collect();
         positions.sort_by_key(|&position| order[position as usize]);
         positions.truncate(stripe.places.shape.geometry.tolerance());
@@ -201,7 +201,7 @@ fn reads(stripe: &Fixture) -> Vec<(u64, u64)> {
 
 #[test]
 fn small_healthy_read_touches_one_block() {
-    let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[4096; 64]);
+    let stripe = Fixture::new("4+2", SMALL_BLOCK_BYTES, &[4096; 64]);
     assert_eq!(stripe.read(4096 * 20..4096 * 21).unwrap(), stripe.data[4096 * 20..4096 * 21]);
     let touched: Vec<(u64, u64)> = reads(&stripe).into_iter().filter(|read| read.0 > 0).collect();
     assert_eq!(touched, [(1, 4096)]);
@@ -212,7 +212,7 @@ fn small_healthy_read_touches_one_block() {
 
 #[test]
 fn small_degraded_read_touches_one_block_of_k_chunks() {
-    let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[4096; 64]);
+    let stripe = Fixture::new("4+2", SMALL_BLOCK_BYTES, &[4096; 64]);
     stripe.fail(1, FaultKind::Missing);
     assert_eq!(stripe.read(4096 * 20..4096 * 21).unwrap(), stripe.data[4096 * 20..4096 * 21]);
     let touched: Vec<(u64, u64)> = reads(&stripe).into_iter().filter(|read| read.1 > 0).collect();
@@ -222,7 +222,7 @@ fn small_degraded_read_touches_one_block_of_k_chunks() {
 
 #[test]
 fn failed_chunk_is_not_read_again() {
-    let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[200_000]);
+    let stripe = Fixture::new("4+2", SMALL_BLOCK_BYTES, &[200_000]);
     stripe.fail(0, FaultKind::Missing);
     stripe.fail(1, FaultKind::Missing);
     // The end of one chunk and the start of the next have no column in common, so they are decoded separately.
@@ -247,7 +247,7 @@ fn long_degraded_read_reads_nothing_twice() {
 
 #[test]
 fn too_many_losses_report_failed_positions() {
-    let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[100_000]);
+    let stripe = Fixture::new("4+2", SMALL_BLOCK_BYTES, &[100_000]);
     stripe.fail(0, FaultKind::Missing);
     stripe.fail(3, FaultKind::Unavailable);
     stripe.fail(5, FaultKind::Missing);
@@ -263,7 +263,7 @@ fn too_many_losses_report_failed_positions() {
         stripe.reader.rebuild_chunk(&stripe.places, 0, ChunkSource::Decode, stripe.memory.next_write_id(), WallTime(0));
     assert!(block_on(rebuild).is_err());
 
-    let alone = Fixture::new("1+0", PACKED_BLOCK_BYTES, &[100]);
+    let alone = Fixture::new("1+0", SMALL_BLOCK_BYTES, &[100]);
     alone.fail(0, FaultKind::FirstBlock);
     let error = alone.read(0..100).unwrap_err();
     assert!(!error.may_have_moved(), "corruption does not suggest a stale row");
@@ -272,7 +272,7 @@ fn too_many_losses_report_failed_positions() {
 #[test]
 fn scattered_corruption_is_decoded_by_row() {
     // Every chunk is corrupt somewhere, but no row of blocks has more than two corrupt blocks.
-    let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[400_000]);
+    let stripe = Fixture::new("4+2", SMALL_BLOCK_BYTES, &[400_000]);
     for position in 0..6 {
         stripe.damage(position, u32::from(position) * 2);
         stripe.damage(position, u32::from(position) * 2 + 1);
@@ -303,7 +303,7 @@ fn scattered_corruption_is_decoded_by_row() {
 
 #[test]
 fn stale_and_misdirected_chunks_are_rejected() {
-    let stripe = Fixture::new("2+1", PACKED_BLOCK_BYTES, &[30_000]);
+    let stripe = Fixture::new("2+1", SMALL_BLOCK_BYTES, &[30_000]);
     let (first, second) = (stripe.places.chunk(0), stripe.places.chunk(1));
     // The drive returns a different attempt's chunk for position 0.
     let drive = stripe.drive_of(0);
@@ -326,7 +326,7 @@ fn stale_and_misdirected_chunks_are_rejected() {
 
 #[test]
 fn long_table_of_contents_is_read_completely() {
-    let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[100; 700]);
+    let stripe = Fixture::new("4+2", SMALL_BLOCK_BYTES, &[100; 700]);
     stripe.fail(3, FaultKind::Unavailable);
     let toc = block_on(stripe.reader.read_toc(&stripe.places)).unwrap();
     assert_eq!(toc.len(), 700);

@@ -1,6 +1,6 @@
 //! Tests that failing drives are replaced and that every attempt is accounted for.
 
-use cairn_core::stripe::PACKED_BLOCK_BYTES;
+use cairn_core::stripe::SMALL_BLOCK_BYTES;
 use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, WallTime};
 
 use super::*;
@@ -11,7 +11,7 @@ use crate::testing::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
 fn encoded(memory: &MemoryDrives, geometry: &str, length: usize) -> EncodedStripe {
     let write = memory.next_write_id();
     let geometry: Geometry = geometry.parse().unwrap();
-    let mut builder = StripeBuilder::new(StripeId(write), geometry, PACKED_BLOCK_BYTES, WallTime(0));
+    let mut builder = StripeBuilder::new(StripeId(write), geometry, SMALL_BLOCK_BYTES, WallTime(0));
     builder.push(StripeExtent {
         id: ExtentId { write, ordinal: 0 },
         bucket: BucketId(1),

@@ -28,10 +28,10 @@ pub struct Signed<'a> {
 pub struct CachedSigner {
     key: Key,
     region: String,
-    stamp: Option<Stamp>,
+    time: Option<SigningTime>,
 }
 
-struct Stamp {
+struct SigningTime {
     second: u64,
     date: AmzDate,
     signing_key: [u8; 32],
@@ -41,39 +41,39 @@ cairn_core::opaque_debug!(CachedSigner, key, region);
 
 impl CachedSigner {
     pub fn new(key: Key, region: &str) -> Self {
-        Self { key, region: region.to_owned(), stamp: None }
+        Self { key, region: region.to_owned(), time: None }
     }
 
     /// Returns the values of the `x-amz-date` and `authorization` headers.
     pub fn sign(&mut self, request: Signed<'_>, now: WallTime) -> (String, String) {
         let second = now.as_millis() / 1000;
-        let stamp = match self.stamp.take() {
-            Some(stamp) if stamp.second == second => stamp,
-            _ => self.stamp_at(second),
+        let time = match self.time.take() {
+            Some(time) if time.second == second => time,
+            _ => self.time_at(second),
         };
         let Signed { method, host, path, query, body } = request;
-        let date = stamp.date.fmt_date();
-        let timestamp = stamp.date.fmt_iso8601().to_string();
+        let date = time.date.fmt_date();
+        let timestamp = time.date.fmt_iso8601().to_string();
         // The path and query are already canonical; the library's builder would need them decoded first.
         let headers = "host;x-amz-content-sha256;x-amz-date";
         let canonical = format!(
             "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{body}\nx-amz-date:{timestamp}\n\n{headers}\n{body}"
         );
         let scope = format!("{date}/{}/s3/aws4_request", self.region);
-        let string_to_sign = create_string_to_sign(&canonical, &stamp.date, &self.region, "s3");
-        let signature = hex::encode(calculate_signature_with_key(&string_to_sign, &stamp.signing_key));
+        let string_to_sign = create_string_to_sign(&canonical, &time.date, &self.region, "s3");
+        let signature = hex::encode(calculate_signature_with_key(&string_to_sign, &time.signing_key));
         let access_key = &self.key.access_key;
         let authorization =
             format!("AWS4-HMAC-SHA256 Credential={access_key}/{scope},SignedHeaders={headers},Signature={signature}");
-        self.stamp = Some(stamp);
+        self.time = Some(time);
         (timestamp, authorization)
     }
 
-    fn stamp_at(&self, second: u64) -> Stamp {
+    fn time_at(&self, second: u64) -> SigningTime {
         let timestamp = super::timestamp(WallTime(second * 1000));
         let date = AmzDate::parse(&timestamp).expect("the timestamp is well-formed");
         let signing_key = derive_signing_key(&self.key.secret_key, &date, &self.region, "s3");
-        Stamp { second, date, signing_key }
+        SigningTime { second, date, signing_key }
     }
 }
 

@@ -374,8 +374,8 @@ async fn rewrite_after_a_start_survives_a_crash_at_any_point() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_drive_with_any_damaged_block_is_salvaged_completely_or_not_at_all() {
-    let mut salvaged = 0;
+async fn only_drive_with_any_damaged_block_is_read_completely_or_not_at_all() {
+    let mut overlooked = 0;
     for damaged_block in 0.. {
         let mut fixture = Fixture::new(14, 1);
         for indexes in [0..12, 12..16, 16..20] {
@@ -395,16 +395,16 @@ async fn only_drive_with_any_damaged_block_is_salvaged_completely_or_not_at_all(
         file.sync_data().unwrap();
 
         let held_group = block.starts_with(b"CAIRNREC") && block[80] == b'g';
-        // The first attempt replaces a damaged footer, after which nothing needs to be salvaged.
+        // The first attempt replaces a damaged footer, after which nothing is damaged.
         let mut opened = fixture.open().await;
         if opened.is_err() {
             opened = fixture.open().await;
         }
         let (log, _) = match opened {
-            Err(OpLogError::Rejected { rejection: RecoveryRejection::Salvageable { .. }, .. }) => {
-                salvaged += 1;
+            Err(OpLogError::Rejected { rejection: RecoveryRejection::DamagedStructure { .. }, .. }) => {
+                overlooked += 1;
                 fixture.options.directives.accept_loss = true;
-                assert!(fixture.open().await.is_err(), "a salvaged log is never written");
+                assert!(fixture.open().await.is_err(), "such a log is never written");
                 fixture.options.read_only = true;
                 fixture.open().await.unwrap()
             }
@@ -413,7 +413,7 @@ async fn only_drive_with_any_damaged_block_is_salvaged_completely_or_not_at_all(
         };
         assert_eq!(log.read(0..20, usize::MAX).await.unwrap().len(), 20, "block {number} of {name}");
     }
-    assert!(salvaged > 3);
+    assert!(overlooked > 3);
 }
 
 #[tokio::test(start_paused = true)]

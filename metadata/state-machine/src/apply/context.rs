@@ -114,7 +114,7 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) fn is_finalized_later(&self, stripe: StripeId) -> bool {
-        // Packed writes finalize at the end of the proposal, so search backward.
+        // Batched writes finalize at the end of the proposal, so search backward.
         let later = &self.proposal.operations[self.position + 1..];
         later.iter().rev().any(|operation| matches!(operation, Operation::FinalizeStripe { id } if *id == stripe))
     }

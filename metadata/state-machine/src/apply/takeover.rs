@@ -9,14 +9,14 @@ use crate::operation::PruneChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::migration::{FileSource, MESSAGE_BYTES_MAX, MigrationRow, MigrationState};
 use crate::rows::takeover::{
-    KEPT_KEYS_MAX, PRUNE_BATCH_KEYS_MAX, PruneProgress, PruneRow, PruneState, TakeoverRow, USAGE_STAMPS_MAX,
-    UsageStamps,
+    KEPT_KEYS_MAX, PRUNE_BATCH_KEYS_MAX, PruneProgress, PruneRow, PruneState, TakeoverRow, USAGE_DIGESTS_MAX,
+    UsageDigests,
 };
 use crate::rows::target::TARGET_ADDRESS_BYTES_MAX;
 
-pub(crate) fn record(rows: &mut Transaction<'_>, stamps: &UsageStamps) -> Result<Outcome, Stop> {
-    validate_stamps(stamps)?;
-    rows.put(&(), TakeoverRow { stamps: stamps.clone() }).map(|()| Outcome::Done)
+pub(crate) fn record(rows: &mut Transaction<'_>, digests: &UsageDigests) -> Result<Outcome, Stop> {
+    validate_digests(digests)?;
+    rows.put(&(), TakeoverRow { digests: digests.clone() }).map(|()| Outcome::Done)
 }
 
 pub(crate) fn prune(
@@ -69,12 +69,12 @@ pub(crate) fn validate_source(source: &FileSource) -> Result<(), Stop> {
     if source.address.len() > TARGET_ADDRESS_BYTES_MAX {
         Err(malformed("the address is too long"))
     } else {
-        validate_stamps(&source.stamps)
+        validate_digests(&source.digests)
     }
 }
 
-fn validate_stamps(stamps: &UsageStamps) -> Result<(), Stop> {
-    if stamps.0.len() > USAGE_STAMPS_MAX { Err(malformed("there are too many usage stamps")) } else { Ok(()) }
+fn validate_digests(digests: &UsageDigests) -> Result<(), Stop> {
+    if digests.0.len() > USAGE_DIGESTS_MAX { Err(malformed("there are too many usage stamps")) } else { Ok(()) }
 }
 
 fn validate(progress: &PruneProgress) -> Result<(), Stop> {
@@ -82,5 +82,5 @@ fn validate(progress: &PruneProgress) -> Result<(), Stop> {
         && progress.error.as_ref().is_none_or(|error| error.len() <= MESSAGE_BYTES_MAX)
         && progress.kept.len() <= KEPT_KEYS_MAX
         && progress.kept.iter().all(|(key, why)| key.len() <= OBJECT_KEY_BYTES_MAX && why.len() <= MESSAGE_BYTES_MAX);
-    if is_valid { validate_stamps(&progress.stamps) } else { Err(malformed("the batch or a message is too long")) }
+    if is_valid { validate_digests(&progress.digests) } else { Err(malformed("the batch or a message is too long")) }
 }

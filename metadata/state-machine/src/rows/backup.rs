@@ -194,7 +194,7 @@ impl BackupProgress {
 /// What distinguishes this history of the cluster from its copies at the external location.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct BackupOwner {
-    /// The timeline that the latest takeover began, or 0.
+    /// The timeline that the latest change of owner began, or 0.
     #[n(0)]
     pub timeline: LogIndex,
     /// The tokens of the latest claims, oldest first.

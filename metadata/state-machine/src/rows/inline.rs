@@ -1,6 +1,6 @@
 //! The index and total size of inline extents.
 //!
-//! A small write commits its data in the metadata, and a rewrite later packs it into full stripes. The index lets the
+//! A small write commits its data in the metadata, and a rewrite later moves it into full stripes. The index lets the
 //! rewrite find these extents without scanning all extents. The total lets writers limit how much data is inline.
 
 use cairn_core::{BucketId, ExtentId, ObjectKey, VersionId};

@@ -17,7 +17,7 @@ use crate::rows::encryption::Encryption;
 use crate::rows::foreign_id::ForeignId;
 use crate::rows::history::{HistoryRow, NEWEST};
 use crate::rows::object::{Etag, ObjectRow, POSITION_BYTES};
-use crate::rows::takeover::UsageStamps;
+use crate::rows::takeover::UsageDigests;
 use crate::source::{RowError, RowSource};
 
 /// The maximum number of versions of one key that can be imported beneath its other versions.
@@ -111,7 +111,7 @@ pub struct MigrationSettings {
 pub struct FileSource {
     /// The state of the source at the start.
     #[n(0)]
-    pub stamps: UsageStamps,
+    pub digests: UsageDigests,
     /// If so, any verification that finds no difference finishes the migration.
     #[n(1)]
     pub is_takeover: bool,

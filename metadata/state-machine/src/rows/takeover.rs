@@ -6,7 +6,7 @@ use minicbor::{Decode, Encode};
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::migration::MESSAGE_BYTES_MAX;
 
-pub const USAGE_STAMPS_MAX: usize = 16;
+pub const USAGE_DIGESTS_MAX: usize = 16;
 
 /// How many keys are deleted from the source at a time.
 pub const PRUNE_BATCH_KEYS_MAX: usize = 256;
@@ -18,17 +18,17 @@ pub const KEPT_KEYS_MAX: usize = 20;
 /// Empty for other files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
-pub struct UsageStamps(#[n(0)] pub Vec<u64>);
+pub struct UsageDigests(#[n(0)] pub Vec<u64>);
 
-impl UsageStamps {
+impl UsageDigests {
     /// Whether it is certain that MinIO has not run in between.
     pub fn is_unused_since(&self, earlier: &Self) -> bool {
         !self.0.is_empty() && self == earlier
     }
 
-    /// Whether it is certain that it has. If only some stamps differ, a drive may have failed or returned.
+    /// Whether it is certain that it has. If only some digests differ, a drive may have failed or returned.
     pub fn is_used_since(&self, earlier: &Self) -> bool {
-        !self.0.is_empty() && self.0.iter().all(|stamp| !earlier.0.contains(stamp))
+        !self.0.is_empty() && self.0.iter().all(|digest| !earlier.0.contains(digest))
     }
 }
 
@@ -36,7 +36,7 @@ impl UsageStamps {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct TakeoverRow {
     #[n(0)]
-    pub stamps: UsageStamps,
+    pub digests: UsageDigests,
 }
 
 impl Row for TakeoverRow {
@@ -44,7 +44,7 @@ impl Row for TakeoverRow {
     type Key = ();
 
     fn weight(&self) -> usize {
-        16 + 9 * self.stamps.0.len()
+        16 + 9 * self.digests.0.len()
     }
 
     cbor_row!();
@@ -72,7 +72,7 @@ pub struct PruneProgress {
     pub pending: Vec<ObjectKey>,
     /// The state of the source in which they were compared.
     #[n(2)]
-    pub stamps: UsageStamps,
+    pub digests: UsageDigests,
     /// This and `freed_bytes` include earlier runs.
     #[n(3)]
     pub pruned_keys: u64,

@@ -155,7 +155,7 @@ impl Harness {
         let stripe = StripeId(self.write(GATEWAY));
         let content = NewContent::Extents(vec![in_stripe(stripe, 0)]);
         let put = put_part(bucket, name, upload, number, u64::from(LENGTH), content);
-        let outcomes = self.propose(GATEWAY, packed(stripe, vec![put]));
+        let outcomes = self.propose(GATEWAY, batched(stripe, vec![put]));
         assert!(matches!(outcomes[..], [Outcome::Done, Outcome::PartPut { .. }, Outcome::Done]), "{outcomes:?}");
         CompletedPart { number, version: VersionId { index: self.index, ordinal: 1 } }
     }
@@ -209,7 +209,7 @@ impl Harness {
     pub(super) fn put(&mut self, bucket: BucketId, key: &str) -> (StripeId, ExtentId) {
         let stripe = StripeId(self.write(GATEWAY));
         let extent = ExtentId { write: stripe.0, ordinal: 0 };
-        let outcomes = self.propose(GATEWAY, packed(stripe, vec![put_in(bucket, key, stripe, 0)]));
+        let outcomes = self.propose(GATEWAY, batched(stripe, vec![put_in(bucket, key, stripe, 0)]));
         assert!(matches!(outcomes[..], [Outcome::Done, Outcome::Put { .. }, Outcome::Done]), "{outcomes:?}");
         (stripe, extent)
     }
@@ -291,7 +291,7 @@ pub(super) fn create_stripe_on(stripe: StripeId, drives: &[u64]) -> Operation {
     Operation::CreateStripe { id: stripe, shape: shape(), positions }
 }
 
-pub(super) fn packed(stripe: StripeId, between: Vec<Operation>) -> Vec<Operation> {
+pub(super) fn batched(stripe: StripeId, between: Vec<Operation>) -> Vec<Operation> {
     let mut operations = vec![create_stripe(stripe)];
     operations.extend(between);
     operations.push(Operation::FinalizeStripe { id: stripe });

@@ -278,7 +278,7 @@ fn log_advice(error: &StoreError, mut advice: Vec<String>, discovery: &Discovery
                 keep_history(drives, discovery, process)
             )];
         }
-        Some(RecoveryRejection::Salvageable { drives }) => {
+        Some(RecoveryRejection::DamagedStructure { drives }) => {
             let name = |drive: &DriveId| {
                 let found = discovery.present.iter().find(|(_, identity)| identity.drive == *drive);
                 found.map_or_else(|| format!("metadata drive {drive}"), |(path, _)| path.display().to_string())

@@ -84,7 +84,7 @@ fn cases() -> Vec<Case> {
             "The log is damaged and a drive is absent, with `--accept-loss`",
             mirror(),
             |e| {
-                reject(e, RecoveryRejection::Salvageable { drives: vec![DriveId(1)] });
+                reject(e, RecoveryRejection::DamagedStructure { drives: vec![DriveId(1)] });
                 e.policy.directives.accept_loss = true;
                 e.round.absent = Some(ids([2]));
             },
@@ -94,7 +94,7 @@ fn cases() -> Vec<Case> {
             "The same, and `--without` names that drive",
             mirror(),
             |e| {
-                reject(e, RecoveryRejection::Salvageable { drives: vec![DriveId(1)] });
+                reject(e, RecoveryRejection::DamagedStructure { drives: vec![DriveId(1)] });
                 e.policy.directives.accept_loss = true;
                 e.round.absent = Some(ids([2]));
                 e.policy.directives.declared_lost = ids([2]);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
+use cairn_core::stripe::{LARGE_BLOCK_BYTES, SMALL_BLOCK_BYTES};
 use cairn_core::units::{EXTENT_BYTES_MAX, MIB, STRIPE_EXTENTS_MAX};
 use cairn_core::{Buffers, ChunkError, ChunkRecord, DriveId, Geometry, NodeId, StripeId, StripeShape, WallTime};
 use cairn_erasure::{StripeBuilder, StripeExtent, TocEntry};
@@ -148,7 +148,7 @@ impl RewriteTask {
     fn block_bytes(&self) -> u32 {
         match &self.sources[..] {
             [only] if only.entries().len() == 1 && is_large(self.bytes(), only.row()) => LARGE_BLOCK_BYTES,
-            _ => PACKED_BLOCK_BYTES,
+            _ => SMALL_BLOCK_BYTES,
         }
     }
 }

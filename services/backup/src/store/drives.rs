@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::{Geometry, ObjectKey, StripeId};
-use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
+use cairn_placement::{BlockSize, PendingExtent, StripePlacer, placement_of};
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{BACKUP_BUCKET, BackupFileRow};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
@@ -92,7 +92,7 @@ impl DriveStore {
 impl BackupStore for DriveStore {
     fn put<'a>(&'a self, name: &'a str, data: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
-            let packing = if data.len() < LARGE_FILE_BYTES { Packing::Packed } else { Packing::Large };
+            let block_size = if data.len() < LARGE_FILE_BYTES { BlockSize::Small } else { BlockSize::Large };
             let key = ObjectKey::new(name).map_err(unavailable)?;
             let pending = PendingExtent {
                 id: None,
@@ -105,7 +105,7 @@ impl BackupStore for DriveStore {
                 origin: None,
                 frames: None,
             };
-            let stripe = self.0.place(ProfileId::STANDARD, packing, &[pending]).await.map_err(unavailable)?;
+            let stripe = self.0.place(ProfileId::STANDARD, block_size, &[pending]).await.map_err(unavailable)?;
             let put = stripe.extents().map(|extent| Operation::Backup(BackupChange::PutFile(name.to_owned(), extent)));
             let put = put.collect();
             require_done(self.0.commit(&mut [stripe], put).await.map_err(unavailable)?)

@@ -1,5 +1,5 @@
 //! Transitions to a remote storage class. It has one copy, so data that another object shares stays on the drives, as for any weaker
-//! profile. So does an inline extent, until it is packed into a stripe.
+//! profile. So does an inline extent, until it is moved into a stripe.
 
 use std::sync::Arc;
 

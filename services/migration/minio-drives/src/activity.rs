@@ -69,8 +69,8 @@ impl Drives {
     /// One value for each of the first 16 drives that is present, sorted. A drive that goes missing removes its value and adds none.
     /// The values change when MinIO starts or writes, because it recreates `.minio.sys/tmp` and stages its writes there.
     /// They also change when a pool is added.
-    pub fn usage_stamps(&self) -> Result<Vec<u64>> {
-        let mut stamps = Vec::new();
+    pub fn usage_digests(&self) -> Result<Vec<u64>> {
+        let mut digests = Vec::new();
         for drive in self.sets.iter().flat_map(|set| &set.drives).take(SET_DRIVES_MAX) {
             let id = drive.id.as_deref().unwrap_or_default();
             // A deletion only moves files into the trash.
@@ -80,11 +80,11 @@ impl Drives {
                 Ok(system.has_file(FORMAT_FILE)?.then(|| String::from_iter(times)))
             })?;
             if let Lookup::Found(times) = times {
-                stamps.push(XxHash64::oneshot(0, format!("{} {id}{times}", self.layout.drives).as_bytes()));
+                digests.push(XxHash64::oneshot(0, format!("{} {id}{times}", self.layout.drives).as_bytes()));
             }
         }
-        stamps.sort_unstable();
-        Ok(stamps)
+        digests.sort_unstable();
+        Ok(digests)
     }
 }
 

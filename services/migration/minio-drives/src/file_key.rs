@@ -32,11 +32,11 @@ pub(crate) struct SourceFile {
     drive: Arc<Drive>,
     bucket: String,
     key: String,
-    stamp: String,
+    size_and_time: String,
 }
 
 /// Changes when a file is written, but not when the tree is copied with its times.
-fn stamp(stat: &Stat) -> String {
+fn size_and_time(stat: &Stat) -> String {
     format!("{} {} {}", stat.st_size, stat.st_mtime, stat.st_mtime_nsec)
 }
 
@@ -65,8 +65,8 @@ pub(crate) fn read(drive: &Arc<Drive>, bucket: &str, key: &str, secrets: &Secret
     })?;
     let mut found = Key::default();
     let Some(stat) = stat else { return Ok(found) };
-    let stamp = stamp(&stat);
-    found.fingerprint.add(stamp.as_bytes());
+    let size_and_time = size_and_time(&stat);
+    found.fingerprint.add(size_and_time.as_bytes());
     let mut version = match FileType::from_raw_mode(stat.st_mode) {
         FileType::Directory => Version {
             etag: EMPTY_MD5.into(),
@@ -89,14 +89,14 @@ pub(crate) fn read(drive: &Arc<Drive>, bucket: &str, key: &str, secrets: &Secret
         }
     };
     if version.etag.is_empty() || version.etag == PLACEHOLDER_ETAG {
-        version.etag = format!("{:032x}-1", XxHash3_128::oneshot(format!("{stamp} {key}").as_bytes()));
+        version.etag = format!("{:032x}-1", XxHash3_128::oneshot(format!("{size_and_time} {key}").as_bytes()));
     }
     if version.headers.is_empty() {
         let guessed = mime_guess::from_path(name).first_raw();
         version.headers.extend(guessed.map(|guessed| ("content-type".to_owned(), guessed.to_owned())));
     }
     version.modified_ms = milliseconds(stat.st_mtime, stat.st_mtime_nsec as u32);
-    let file = SourceFile { drive: drive.clone(), bucket: bucket.to_owned(), key: key.to_owned(), stamp };
+    let file = SourceFile { drive: drive.clone(), bucket: bucket.to_owned(), key: key.to_owned(), size_and_time };
     found.versions.push(Version { location: Some(Location::File(file.into())), ..version });
     Ok(found)
 }
@@ -129,6 +129,6 @@ impl SourceFile {
         let result = file.read_exact_at(block, offset);
         // Checked after the read, so that no block mixes two states of the file.
         let stat = rustix::fs::fstat(file).map_err(|error| failed(error.into()))?;
-        if stamp(&stat) == self.stamp { result.map_err(failed) } else { Err(Error::Changed) }
+        if size_and_time(&stat) == self.size_and_time { result.map_err(failed) } else { Err(Error::Changed) }
     }
 }

@@ -18,7 +18,7 @@ use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::migration::{ImportedVersion, MigrationRow};
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
-use cairn_state_machine::rows::takeover::UsageStamps;
+use cairn_state_machine::rows::takeover::UsageDigests;
 use futures::TryStreamExt;
 
 use crate::compare::{compare, is_same};
@@ -80,7 +80,7 @@ pub struct Checker<'a> {
     pub source: &'a FileBucket,
     pub migration: &'a MigrationRow,
     /// The present state of the source.
-    pub stamps: &'a UsageStamps,
+    pub digests: &'a UsageDigests,
 }
 
 impl Checker<'_> {
@@ -151,7 +151,8 @@ impl Checker<'_> {
         let object = ObjectRef { key: key.as_str(), version: Some(version_id(version)), etag: Some(&version.etag) };
         let (found, mut body) = self.source.get(object, 0..version.size).await?;
         // Otherwise any difference is the work of a client here.
-        let may_have_changed = self.migration.settings.files.as_ref().is_none_or(|files| files.stamps != *self.stamps);
+        let may_have_changed =
+            self.migration.settings.files.as_ref().is_none_or(|files| files.digests != *self.digests);
         if may_have_changed && !has_same_properties(copied, &found, version) {
             return Err(keep("its metadata, tags or lock differ, and MinIO may have changed them since the copy"));
         }

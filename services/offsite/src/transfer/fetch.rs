@@ -8,7 +8,7 @@ use cairn_core::{ExtentId, StripeId};
 use cairn_erasure::TocEntry;
 use cairn_jobs::Context;
 use cairn_metadata::View;
-use cairn_placement::{Packing, PendingExtent};
+use cairn_placement::{BlockSize, PendingExtent};
 use cairn_repair::throttle::Urgency;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::pack::PackFile;
@@ -39,7 +39,7 @@ pub(crate) struct Fetched {
 /// The extents of one new stripe.
 struct Batch {
     profile: ProfileId,
-    packing: Packing,
+    block_size: BlockSize,
     entries: Vec<TocEntry>,
     bytes: u64,
     /// The stripes that they are in now. Remote extents have none.
@@ -107,7 +107,7 @@ impl Offsite {
             return Ok(0);
         }
         let stripes = &self.context.stripes;
-        let stripe = stripes.place(batch.profile, batch.packing, &pending).await.map_err(BackupError::metadata)?;
+        let stripe = stripes.place(batch.profile, batch.block_size, &pending).await.map_err(BackupError::metadata)?;
         let target = stripe.stripe();
         let moves = stripe
             .offsets()
@@ -141,9 +141,9 @@ fn batches(
         if !is_wanted(view, entry.extent, &row)? {
             continue;
         }
-        let packing = if entry.length > SMALL_EXTENT_BYTES_MAX { Packing::Large } else { Packing::Packed };
+        let block_size = if entry.length > SMALL_EXTENT_BYTES_MAX { BlockSize::Large } else { BlockSize::Small };
         let has_room = |batch: &Batch| {
-            (batch.profile, batch.packing, packing) == (row.profile, Packing::Packed, Packing::Packed)
+            (batch.profile, batch.block_size, block_size) == (row.profile, BlockSize::Small, BlockSize::Small)
                 && batch.entries.len() < STRIPE_EXTENTS_MAX
                 && batch.bytes + entry.length <= SHARED_STRIPE_BYTES_MAX
         };
@@ -151,7 +151,7 @@ fn batches(
         if position == batches.len() {
             batches.push(Batch {
                 profile: row.profile,
-                packing,
+                block_size,
                 entries: Vec::new(),
                 bytes: 0,
                 sources: BTreeMap::new(),

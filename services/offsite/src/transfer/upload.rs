@@ -125,10 +125,10 @@ impl Offsite {
         let timeline = current_timeline(&self.client().read_stale(), &copies.backup)?;
         // Until the ticket is dropped, the listing does not take the pack for an unknown one.
         let ticket = self.client().begin_write();
-        let (codec, id, takeover) = (repository.pack_codec()?, ticket.id(), copies.takeover());
+        let (codec, id, owner_timeline) = (repository.pack_codec()?, ticket.id(), copies.owner_timeline());
         let work_bytes = extents.iter().map(|(_, data)| data.len()).sum();
         let EncodedPack { file, toc, bytes } =
-            self.context.stripes.pool.run(work_bytes, move || codec.encode(id, takeover, extents)).await;
+            self.context.stripes.pool.run(work_bytes, move || codec.encode(id, owner_timeline, extents)).await;
         repository.write_pack(&file, bytes).await?;
         let read = if reads_back { repository.verify_pack(&file).await } else { repository.read_toc(&file).await };
         if let Err(error) = read {

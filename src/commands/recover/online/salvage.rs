@@ -208,7 +208,7 @@ fn render(summary: &Summary, dir: &Path) -> String {
         let drives: Vec<&str> = summary.unlisted_drives.iter().map(String::as_str).collect();
         text.field("Unlisted", format!("{}; repeat the salvage when they are back", drives.join(", ")));
     }
-    text.line("Empty objects, and those of up to 64 KiB, after any compression, that were not yet packed into a stripe, leave no trace and are not listed.");
+    text.line("Empty objects, and those of up to 64 KiB, after any compression, that were not yet moved into a stripe, leave no trace and are not listed.");
     text.line("A file may be from a write that was refused, overwritten or deleted: review it before you upload it.");
     text.into()
 }

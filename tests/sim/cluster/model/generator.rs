@@ -419,7 +419,7 @@ impl Generator {
 
     fn data(&mut self) -> Data {
         let size = self.pick(&[0, 40, 700, 4_096, 9_000, 20_000, 70_000]);
-        // Inline data reaches the backup's packs only after it has been packed into a stripe.
+        // Inline data reaches the backup's packs only after it has been moved into a stripe.
         let needs_stripe = (self.has(Kind::Backup) || self.has(Kind::RemoteClass)) && self.one_in(2);
         self.data_of(if needs_stripe { 100_000 } else { size })
     }

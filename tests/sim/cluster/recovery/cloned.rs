@@ -122,7 +122,7 @@ async fn compete(world: &World, clone: &World, files: &FaultyFs, repository: &Re
     }
     let before = repository.catalog().await.unwrap().ranges();
     take_over(world).await;
-    assert!(is_backed_up(world).await, "the takeover has failed");
+    assert!(is_backed_up(world).await, "the change of owner has failed");
     let after = repository.catalog().await.unwrap().ranges();
     let is_kept = |timeline, index| after.iter().any(|it| it.timeline == timeline && it.last.index >= index);
     assert!(before.iter().all(|it| is_kept(it.timeline, it.last.index)), "{before:?} became {after:?}");

@@ -112,7 +112,7 @@ pub(super) fn validate_classes(rules: &[LifecycleRule], decision: &Decision) -> 
     Ok(())
 }
 
-/// Small objects are packed into shared stripes and are cheap to move, so a minimum size applies only on request.
+/// Small objects are stored in shared stripes and are cheap to move, so a minimum size applies only on request.
 pub(super) fn set_minimum_size(rules: &mut [LifecycleRule], requested: Option<&MinimumSize>) {
     if requested.is_some_and(|size| size.as_str() == MinimumSize::ALL_STORAGE_CLASSES_128K) {
         rules.iter_mut().flat_map(|rule| rule.transitions.iter_mut().flatten()).for_each(|it| it.bytes_min = 128 * KIB);

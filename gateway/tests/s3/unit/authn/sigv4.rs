@@ -47,7 +47,7 @@ fn date_header_fills_missing_amz_date() {
         let pair = |&(name, value)| (http::HeaderName::from_static(name), HeaderValue::from_static(value));
         let mut headers: HeaderMap = sent.iter().map(pair).collect();
         fill_date_header(&mut headers);
-        assert_eq!(headers.get(DATE_HEADER).map(|stamp| stamp.to_str().unwrap()), stamped, "{sent:?}");
+        assert_eq!(headers.get(DATE_HEADER).map(|timestamp| timestamp.to_str().unwrap()), stamped, "{sent:?}");
     }
 }
 

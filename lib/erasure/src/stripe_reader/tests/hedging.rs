@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
+use cairn_core::stripe::{LARGE_BLOCK_BYTES, SMALL_BLOCK_BYTES};
 use tokio::time::Instant;
 
 use super::*;
@@ -29,7 +29,7 @@ fn slow(stripe: &Fixture, position: u8, by: Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn short_read_is_hedged_when_drive_hangs() {
-    let stripe = stripe(PACKED_BLOCK_BYTES, &[4096; 64]).await;
+    let stripe = stripe(SMALL_BLOCK_BYTES, &[4096; 64]).await;
     slow(&stripe, 1, FOREVER);
     let elapsed = read(&stripe, 4096 * 20..4096 * 21).await;
     assert!(elapsed > Duration::ZERO && elapsed <= ONE_DELAY, "{elapsed:?}");
@@ -52,7 +52,7 @@ async fn long_read_is_hedged_when_drives_hang() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_survivor_is_hedged_too() {
-    let stripe = stripe(PACKED_BLOCK_BYTES, &[4096; 64]).await;
+    let stripe = stripe(SMALL_BLOCK_BYTES, &[4096; 64]).await;
     slow(&stripe, 1, FOREVER);
     slow(&stripe, 2, FOREVER);
     assert!(read(&stripe, 4096 * 20..4096 * 21).await <= 2 * ONE_DELAY);
@@ -60,7 +60,7 @@ async fn slow_survivor_is_hedged_too() {
 
 #[tokio::test(start_paused = true)]
 async fn first_result_wins() {
-    let stripe = stripe(PACKED_BLOCK_BYTES, &[4096; 64]).await;
+    let stripe = stripe(SMALL_BLOCK_BYTES, &[4096; 64]).await;
     let by = Duration::from_millis(50);
     slow(&stripe, 1, by);
     assert_eq!(read(&stripe, 4096 * 20..4096 * 21).await, by, "a response within the delay is not hedged");
@@ -72,7 +72,7 @@ async fn first_result_wins() {
 
 #[tokio::test(start_paused = true)]
 async fn read_waits_when_more_than_m_drives_are_slow() {
-    let stripe = stripe(PACKED_BLOCK_BYTES, &[4096; 64]).await;
+    let stripe = stripe(SMALL_BLOCK_BYTES, &[4096; 64]).await;
     let late = Duration::from_secs(20);
     (0..3).for_each(|position| slow(&stripe, position, late));
     let elapsed = read(&stripe, 4096 * 20..4096 * 21).await;
@@ -81,7 +81,7 @@ async fn read_waits_when_more_than_m_drives_are_slow() {
 
 #[tokio::test(start_paused = true)]
 async fn persistently_slow_drive_is_only_probed() {
-    let stripe = stripe(PACKED_BLOCK_BYTES, &[4096; 64]).await;
+    let stripe = stripe(SMALL_BLOCK_BYTES, &[4096; 64]).await;
     slow(&stripe, 1, FOREVER);
     let range = 4096 * 20..4096 * 21;
     let mut waited = 0;

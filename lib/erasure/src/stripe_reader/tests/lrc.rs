@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::*;
 
 async fn stripe(geometry: &str) -> Fixture {
-    Fixture::with_pool(geometry, PACKED_BLOCK_BYTES, &[180_000], CodingPool::inline()).await
+    Fixture::with_pool(geometry, SMALL_BLOCK_BYTES, &[180_000], CodingPool::inline()).await
 }
 
 async fn rebuild(stripe: &Fixture, position: u8) -> Result<Vec<u8>, ReadStripeError> {

@@ -28,13 +28,13 @@ proptest! {
     #[test]
     fn sequential_read_survives_m_losses(
         geometry in prop_oneof![Just("1+1"), Just("2+2"), Just("4+2"), Just("8+4")],
-        packed: bool,
+        is_shared: bool,
         length in 1..2_000_000usize,
         order in proptest::collection::vec(any::<u32>(), 12),
         fault_kinds in proptest::collection::vec(any_fault_kind(), 4),
         (a, b) in (any::<u32>(), any::<u32>()),
     ) {
-        let block = if packed { PACKED_BLOCK_BYTES } else { LARGE_BLOCK_BYTES };
+        let block = if is_shared { SMALL_BLOCK_BYTES } else { LARGE_BLOCK_BYTES };
         let stripe = Fixture::new(geometry, block, &[length]);
         let mut positions: Vec<u8> = (0..stripe.places.positions.len() as u8).collect();
         positions.sort_by_key(|&position| order[position as usize]);

@@ -61,7 +61,7 @@ pub(super) fn begin_recovery(harness: &mut Harness, node: NodeId) -> LogIndex {
     harness.index
 }
 
-/// Failed claims never displace the token that is in the location, and a takeover voids the requests from before it.
+/// Failed claims never displace the token that is in the location, and a change of owner voids the requests from before it.
 fn claim_and_take_over(harness: &mut Harness) {
     set_external(harness, Some("/backup"));
     let configured = harness.index;
@@ -91,7 +91,7 @@ pub(super) fn exercise(harness: &Harness, drives: &[u64]) {
     for _ in 0..2 {
         let stripe = StripeId(harness.write(REPAIR));
         let mut operations =
-            packed(stripe, vec![Operation::Backup(BackupChange::PutFile("f".into(), in_stripe(stripe, 0)))]);
+            batched(stripe, vec![Operation::Backup(BackupChange::PutFile("f".into(), in_stripe(stripe, 0)))]);
         operations[0] = create_stripe_on(stripe, drives);
         assert_eq!(harness.propose(REPAIR, operations), [const { Outcome::Done }; 3]);
     }
@@ -201,8 +201,8 @@ fn only_changes_need_a_backup() {
     let stripe = StripeId(WriteId { session: REPAIR, counter: 1 });
     let renewal = Operation::RenewSession { id: GATEWAY, write_watermark: 0, read_watermark: LogIndex(0) };
     let file = Operation::Backup(BackupChange::PutFile("f".into(), in_stripe(stripe, 0)));
-    assert!(!needs_backup(vec![renewal.clone()]) && !needs_backup(packed(stripe, vec![file])));
+    assert!(!needs_backup(vec![renewal.clone()]) && !needs_backup(batched(stripe, vec![file])));
     assert!(needs_backup(vec![renewal, delete(BucketId(1), "a")]));
-    assert!(needs_backup(packed(stripe, vec![put_in(BucketId(1), "a", stripe, 0)])));
+    assert!(needs_backup(batched(stripe, vec![put_in(BucketId(1), "a", stripe, 0)])));
     assert!(needs_backup(vec![Operation::Backup(BackupChange::RemoveFile("f".into()))]), "it creates garbage");
 }

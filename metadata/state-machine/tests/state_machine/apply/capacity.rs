@@ -36,7 +36,7 @@ fn additions_are_rejected_while_a_node_is_full() {
         assert_eq!(rejection(&harness.one(GATEWAY, operation)), Some(&Rejection::InsufficientCapacity));
     }
     let stripe = StripeId(harness.write(GATEWAY));
-    harness.propose(GATEWAY, packed(stripe, vec![put_in(bucket, "d", stripe, 0)]));
+    harness.propose(GATEWAY, batched(stripe, vec![put_in(bucket, "d", stripe, 0)]));
     assert_eq!(harness.garbage().len(), 3, "the chunks of a rejected object are garbage");
     for operation in [tag(None), abort(bucket, "b", upload)] {
         assert_eq!(rejection(&harness.one(GATEWAY, operation)), None);

@@ -77,7 +77,7 @@ fn stripes_after_rejected_first_stripe_can_be_committed_later() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let stale = Guard { access_key: Some("revoked".into()), ..guard(&harness, bucket) };
     let stripes = [StripeId(harness.write(GATEWAY)), StripeId(harness.write(GATEWAY))];
-    let commit = |(stripe, name)| packed(stripe, vec![put_in(bucket, name, stripe, 0)]);
+    let commit = |(stripe, name)| batched(stripe, vec![put_in(bucket, name, stripe, 0)]);
     let proposal: Vec<_> = stripes.into_iter().zip(["a", "b"]).flat_map(commit).collect();
     let mut guarded = proposal.clone();
     guarded[0] = stale.protect(proposal[0].clone());

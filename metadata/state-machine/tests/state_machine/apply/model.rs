@@ -164,7 +164,7 @@ impl Model {
                     });
                 }
                 expected_outcomes.push(Outcome::Done);
-                let mut operations = packed(stripe, between);
+                let mut operations = batched(stripe, between);
                 operations[0] = create_stripe_on(stripe, &self.active()[..3]);
                 (operations, expected_outcomes)
             }
@@ -201,7 +201,7 @@ impl Model {
                 let (mut between, bytes) = uploads::pages_of(manifest, stripe, *pages);
                 let content = NewContent::Manifest(manifest);
                 between.push(put_with(bucket, KEYS[*key], length(&bytes), content, Conditions::default()));
-                let mut operations = packed(stripe, between);
+                let mut operations = batched(stripe, between);
                 operations[0] = create_stripe_on(stripe, &self.active()[..3]);
                 let mut expected_outcomes = vec![Outcome::Done; operations.len()];
                 let at = *pages as usize + 1;
@@ -314,7 +314,7 @@ impl Model {
             Background::Full(key) => {
                 assert_eq!(self.harness.without_session(Operation::ReportFull(NODE, true)), Outcome::Done);
                 let stripe = StripeId(self.harness.write(GATEWAY));
-                let mut operations = packed(stripe, vec![put_in(self.bucket, KEYS[*key], stripe, 0)]);
+                let mut operations = batched(stripe, vec![put_in(self.bucket, KEYS[*key], stripe, 0)]);
                 operations[0] = create_stripe_on(stripe, &self.active()[..3]);
                 assert_eq!(
                     rejection(&self.harness.propose(GATEWAY, operations)[1]),
@@ -325,7 +325,7 @@ impl Model {
             Background::HalfWritten => {
                 let (manifest, stripe) =
                     (ManifestId(self.harness.write(GATEWAY)), StripeId(self.harness.write(GATEWAY)));
-                let mut operations = packed(stripe, vec![page(manifest, 0, vec![in_stripe(stripe, 0)])]);
+                let mut operations = batched(stripe, vec![page(manifest, 0, vec![in_stripe(stripe, 0)])]);
                 operations[0] = create_stripe_on(stripe, &self.active()[..3]);
                 self.harness.propose(GATEWAY, operations);
                 let abandon = Operation::AbandonManifest { manifest, session: GATEWAY };
@@ -385,7 +385,7 @@ impl Model {
         }
         let cold = Operation::Profile(ProfileChange::SetForStripe { stripe, profile: COLD });
         let cold = extents.len().is_multiple_of(2).then_some(cold);
-        let mut operations = packed(stripe, cold.into_iter().chain(moves.into_values()).collect());
+        let mut operations = batched(stripe, cold.into_iter().chain(moves.into_values()).collect());
         operations[0] = create_stripe_on(stripe, &self.active()[..3]);
         let outcomes = self.harness.propose(REPAIR, operations);
         assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done), "{outcomes:?}");

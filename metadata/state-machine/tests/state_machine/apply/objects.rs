@@ -11,7 +11,7 @@ fn put_if(harness: &mut Harness, bucket: BucketId, name: &str, conditions: Condi
     let stripe = StripeId(harness.write(GATEWAY));
     let content = NewContent::Extents(vec![in_stripe(stripe, 0)]);
     let put = put_with(bucket, name, u64::from(LENGTH), content, conditions);
-    harness.propose(GATEWAY, packed(stripe, vec![put])).remove(1)
+    harness.propose(GATEWAY, batched(stripe, vec![put])).remove(1)
 }
 
 fn one_of(tag: u8) -> Option<EtagCondition> {
@@ -50,7 +50,7 @@ fn conditions_are_evaluated_at_apply_time() {
     let (one, two) = (StripeId(harness.write(GATEWAY)), StripeId(harness.write(GATEWAY)));
     let proposals = [one, two].map(|stripe| {
         let content = NewContent::Extents(vec![in_stripe(stripe, 0)]);
-        let operations = packed(stripe, vec![put_with(bucket, "b", 100, content, absent())]);
+        let operations = batched(stripe, vec![put_with(bucket, "b", 100, content, absent())]);
         Proposal { request: Some(harness.request(GATEWAY)), operations, authors: None }
     });
     let outcomes = harness.entry(proposals.to_vec());
@@ -105,7 +105,7 @@ fn malformed_put_is_rejected() {
     let count = wrong.len();
     let mut operations = wrong;
     operations.push(put_in(bucket, "right", stripe, 0));
-    let outcomes = harness.propose(GATEWAY, packed(stripe, operations));
+    let outcomes = harness.propose(GATEWAY, batched(stripe, operations));
     for (at, outcome) in outcomes[1..=count].iter().enumerate() {
         assert!(is_malformed(outcome), "{at}: {outcome:?}");
     }

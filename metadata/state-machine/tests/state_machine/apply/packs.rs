@@ -292,7 +292,7 @@ fn only_a_version_in_a_remote_class_shares_remote_data() {
             let manifest = ManifestId(harness.write(GATEWAY));
             let stripe = StripeId(harness.write(GATEWAY));
             let put = put_with(bucket, "a", LENGTH.into(), NewContent::Manifest(manifest), Conditions::default());
-            harness.propose(GATEWAY, packed(stripe, vec![page(manifest, 0, vec![in_stripe(stripe, 0)]), put]));
+            harness.propose(GATEWAY, batched(stripe, vec![page(manifest, 0, vec![in_stripe(stripe, 0)]), put]));
             extent = in_stripe(stripe, 0).id;
         }
         let version = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap().version;

@@ -17,7 +17,7 @@ fn exceeds(outcome: &Outcome, limit: u64, unit: QuotaUnit) -> bool {
 /// Puts one object of [`LENGTH`] bytes.
 fn put(harness: &mut Harness, bucket: BucketId, name: &str) -> Outcome {
     let stripe = StripeId(harness.write(GATEWAY));
-    harness.propose(GATEWAY, packed(stripe, vec![put_in(bucket, name, stripe, 0)])).remove(1)
+    harness.propose(GATEWAY, batched(stripe, vec![put_in(bucket, name, stripe, 0)])).remove(1)
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn byte_quota_is_exact() {
     // All in one entry: the third fits, the fourth does not.
     let stripe = StripeId(harness.write(GATEWAY));
     let puts = ["a", "b", "c", "d"].iter().zip(0..).map(|(name, at)| put_in(bucket, name, stripe, at)).collect();
-    let outcomes = harness.propose(GATEWAY, packed(stripe, puts));
+    let outcomes = harness.propose(GATEWAY, batched(stripe, puts));
     assert!(matches!(outcomes[3], Outcome::Put { .. }), "{outcomes:?}");
     assert!(exceeds(&outcomes[4], 300, QuotaUnit::Bytes), "{outcomes:?}");
     assert_eq!(harness.get::<BucketLedgerRow>(&bucket).unwrap().bytes, 300, "a rejected write is not counted");
@@ -70,7 +70,7 @@ fn parts_count_once_through_completion() {
     let stripe = StripeId(harness.write(GATEWAY));
     let content = NewContent::Extents(vec![in_stripe(stripe, 0)]);
     let third = put_part(bucket, "long", upload, 3, u64::from(LENGTH), content);
-    assert!(exceeds(&harness.propose(GATEWAY, packed(stripe, vec![third]))[1], 200, QuotaUnit::Bytes));
+    assert!(exceeds(&harness.propose(GATEWAY, batched(stripe, vec![third]))[1], 200, QuotaUnit::Bytes));
     let manifest = ManifestId(harness.write(GATEWAY));
     assert_eq!(harness.one(GATEWAY, parts_page(bucket, "long", upload, manifest, 0, &parts)), Outcome::Done);
     let completed = harness.one(GATEWAY, complete(bucket, "long", upload, manifest, Conditions::default()));

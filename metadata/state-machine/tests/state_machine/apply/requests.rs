@@ -25,7 +25,7 @@ fn duplicate_request_returns_stored_outcomes() {
         lock: None,
         acl: None,
     };
-    let mut operations = packed(stripe, vec![put_in(bucket, "a", stripe, 0), create]);
+    let mut operations = batched(stripe, vec![put_in(bucket, "a", stripe, 0), create]);
     operations.push(delete(bucket, "never"));
     let proposal = numbered(2, 2, operations);
     let first = harness.entry(vec![proposal.clone()]);
@@ -151,7 +151,7 @@ fn operation_over_row_limit_has_no_effect() {
         let mut operations = Vec::new();
         for _ in 0..700 {
             let stripe = StripeId(harness.write(GATEWAY));
-            operations.extend(packed(stripe, vec![]));
+            operations.extend(batched(stripe, vec![]));
         }
         assert!(harness.propose(GATEWAY, operations).iter().all(|outcome| *outcome == Outcome::Done));
     }

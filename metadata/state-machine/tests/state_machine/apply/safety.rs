@@ -16,7 +16,7 @@ fn write_to_draining_drive_is_rejected_and_can_be_retried() {
     assert_eq!(harness.set_state(1, Active, Draining), Outcome::Done);
     let stripe = StripeId(harness.write(GATEWAY));
     let before = harness.rows.clone();
-    let outcomes = harness.propose(GATEWAY, packed(stripe, vec![put_in(bucket, "a", stripe, 0)]));
+    let outcomes = harness.propose(GATEWAY, batched(stripe, vec![put_in(bucket, "a", stripe, 0)]));
     assert_eq!(rejection(&outcomes[0]), Some(&Rejection::DriveNotActive { positions: vec![1] }));
     assert_eq!(rejection(&outcomes[1]), Some(&Rejection::DependencyRejected));
     assert_eq!(rejection(&outcomes[2]), Some(&Rejection::DependencyRejected));
@@ -24,7 +24,7 @@ fn write_to_draining_drive_is_rejected_and_can_be_retried() {
     assert_eq!(harness.rows.0.len(), kept + slot, "only the deduplication slot was added");
     // The same stripe is accepted with that position on another drive.
     let write = harness.write(GATEWAY);
-    let mut again = packed(stripe, vec![put_in(bucket, "a", stripe, 0)]);
+    let mut again = batched(stripe, vec![put_in(bucket, "a", stripe, 0)]);
     let Operation::CreateStripe { positions, .. } = &mut again[0] else { unreachable!() };
     positions[1] = PlacedChunk { drive: DriveId(3), write };
     assert!(harness.propose(GATEWAY, again).iter().all(|outcome| rejection(outcome).is_none()));
@@ -62,7 +62,7 @@ fn ended_session_cannot_commit() {
     );
     // Neither in its own request nor through another session.
     for session in [GATEWAY, REPAIR] {
-        let outcomes = harness.propose(session, packed(stripe, vec![put_in(bucket, "a", stripe, 0)]));
+        let outcomes = harness.propose(session, batched(stripe, vec![put_in(bucket, "a", stripe, 0)]));
         assert_eq!(rejection(&outcomes[0]), Some(&Rejection::SessionEnded));
         assert!(outcomes.iter().all(|outcome| rejection(outcome).is_some()));
     }
@@ -73,7 +73,7 @@ fn ended_session_cannot_commit() {
 fn stripe_with_position_from_ended_session_is_rejected() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let (stripe, unknown_write) = (StripeId(harness.write(GATEWAY)), WriteId { session: SessionId(99), counter: 1 });
-    let mut operations = packed(stripe, vec![put_in(bucket, "a", stripe, 0)]);
+    let mut operations = batched(stripe, vec![put_in(bucket, "a", stripe, 0)]);
     let Operation::CreateStripe { positions, .. } = &mut operations[0] else { unreachable!() };
     positions[2].write = unknown_write;
     assert_eq!(rejection(&harness.propose(GATEWAY, operations)[0]), Some(&Rejection::SessionEnded));
@@ -90,7 +90,7 @@ fn orphan_is_condemned_only_when_uncommittable() {
     // Once the write watermark passes the write, it can be condemned and can no longer be committed.
     harness.renew(GATEWAY, stripe.0.counter + 1);
     assert_eq!(harness.one(REPAIR, condemn), Outcome::Done);
-    let outcomes = harness.propose(GATEWAY, packed(stripe, vec![put_in(bucket, "a", stripe, 0)]));
+    let outcomes = harness.propose(GATEWAY, batched(stripe, vec![put_in(bucket, "a", stripe, 0)]));
     assert_eq!(rejection(&outcomes[0]), Some(&Rejection::StaleWrite));
     assert_eq!(harness.garbage().len(), 1);
     assert_eq!(harness.ledger(0), DriveLedgerRow { garbage_chunks: 1, ..Default::default() });
@@ -169,7 +169,7 @@ fn stripe_with_only_rejected_puts_becomes_garbage() {
         Conditions { if_none_match: Some(cairn_state_machine::operation::EtagCondition::Any), ..Default::default() };
     let content = NewContent::Extents(vec![in_stripe(stripe, 0)]);
     let put = put_with(bucket, "a", u64::from(LENGTH), content, absent);
-    let outcomes = harness.propose(GATEWAY, packed(stripe, vec![put]));
+    let outcomes = harness.propose(GATEWAY, batched(stripe, vec![put]));
     assert_eq!(rejection(&outcomes[1]), Some(&Rejection::PreconditionFailed));
     assert_eq!((&outcomes[0], &outcomes[2]), (&Outcome::Done, &Outcome::Done));
     assert!(harness.get::<StripeRow>(&stripe).is_none());
@@ -183,7 +183,7 @@ fn dropped_stripe_cannot_be_committed_again() {
     let (stripe, _) = harness.put(bucket, "a");
     harness.one(GATEWAY, delete(bucket, "a"));
     assert_eq!(harness.garbage().len(), 3);
-    let again = packed(stripe, vec![put_in(bucket, "a", stripe, 0)]);
+    let again = batched(stripe, vec![put_in(bucket, "a", stripe, 0)]);
     assert_eq!(rejection(&harness.propose(GATEWAY, again.clone())[0]), Some(&Rejection::StaleWrite));
     assert!(harness.get::<SpentWriteRow>(&stripe.0).is_some());
     // Once the write watermark passes the write, the spent-write row is unnecessary.
@@ -257,7 +257,7 @@ fn rewrite_moves_live_extents_and_drops_old_stripe() {
     let full = StripeId(harness.write(REPAIR));
     let move_extent = |extent, from, offset| Operation::MoveExtent { extent, from: Some(from), stripe: full, offset };
     let outcomes =
-        harness.propose(REPAIR, packed(full, vec![move_extent(extent, old, 0), move_extent(dead, gone, 100)]));
+        harness.propose(REPAIR, batched(full, vec![move_extent(extent, old, 0), move_extent(dead, gone, 100)]));
     assert_eq!((&outcomes[1], rejection(&outcomes[2])), (&Outcome::Done, Some(&Rejection::Conflict)));
     let row = harness.get::<ExtentRow>(&extent).unwrap();
     assert_eq!(row.place, ExtentPlace::Stripe { stripe: full, offset: 0 });
@@ -266,7 +266,7 @@ fn rewrite_moves_live_extents_and_drops_old_stripe() {
     // Rewriting an extent that has already moved changes nothing.
     let late = StripeId(harness.write(REPAIR));
     let again = Operation::MoveExtent { extent, from: Some(old), stripe: late, offset: 0 };
-    let outcomes = harness.propose(REPAIR, packed(late, vec![again]));
+    let outcomes = harness.propose(REPAIR, batched(late, vec![again]));
     assert_eq!(rejection(&outcomes[1]), Some(&Rejection::Conflict));
     assert!(harness.get::<StripeRow>(&late).is_none());
 }
@@ -281,7 +281,7 @@ fn inline_extent_moves_into_stripe() {
     assert!(matches!(harness.get::<ExtentRow>(&extent).unwrap().place, ExtentPlace::Inline { .. }));
     let stripe = StripeId(harness.write(REPAIR));
     let rewrite = Operation::MoveExtent { extent, from: None, stripe, offset: 0 };
-    assert_eq!(harness.propose(REPAIR, packed(stripe, vec![rewrite]))[1], Outcome::Done);
+    assert_eq!(harness.propose(REPAIR, batched(stripe, vec![rewrite]))[1], Outcome::Done);
     assert_eq!(harness.get::<StripeLiveRow>(&stripe).unwrap().extents, 1);
     harness.one(GATEWAY, delete(bucket, "a"));
     assert!(harness.get::<ExtentRow>(&extent).is_none());
@@ -294,7 +294,7 @@ fn large_object_is_built_and_retired_in_steps() {
     for pages in 0..3 {
         let stripe = StripeId(harness.write(GATEWAY));
         let extents = (0..64).map(|ordinal| in_stripe(stripe, ordinal)).collect();
-        let outcomes = harness.propose(GATEWAY, packed(stripe, vec![page(manifest, pages, extents)]));
+        let outcomes = harness.propose(GATEWAY, batched(stripe, vec![page(manifest, pages, extents)]));
         assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done), "{outcomes:?}");
     }
     let put = |size| put_with(bucket, "long", size, NewContent::Manifest(manifest), Conditions::default());
@@ -328,7 +328,7 @@ fn large_object_is_built_and_retired_in_steps() {
 fn pending_manifest_of_ended_session_can_be_abandoned() {
     let (mut harness, _) = Harness::bootstrapped();
     let (manifest, stripe) = (ManifestId(harness.write(GATEWAY)), StripeId(harness.write(GATEWAY)));
-    harness.propose(GATEWAY, packed(stripe, vec![page(manifest, 0, vec![in_stripe(stripe, 0)])]));
+    harness.propose(GATEWAY, batched(stripe, vec![page(manifest, 0, vec![in_stripe(stripe, 0)])]));
     let abandon = Operation::AbandonManifest { manifest, session: REPAIR };
     assert_eq!(rejection(&harness.one(REPAIR, abandon.clone())), Some(&Rejection::Conflict), "its session is alive");
     assert_eq!(harness.one(GATEWAY, Operation::EndSession { id: GATEWAY, last_renewal: None }), Outcome::Done);
@@ -344,7 +344,7 @@ fn rejected_page_rejects_dependent_operations() {
     harness.set_state(0, Active, Draining);
     let (manifest, stripe) = (ManifestId(harness.write(GATEWAY)), StripeId(harness.write(GATEWAY)));
     let put = put_with(bucket, "a", 100, NewContent::Manifest(manifest), Conditions::default());
-    let outcomes = harness.propose(GATEWAY, packed(stripe, vec![page(manifest, 0, vec![in_stripe(stripe, 0)]), put]));
+    let outcomes = harness.propose(GATEWAY, batched(stripe, vec![page(manifest, 0, vec![in_stripe(stripe, 0)]), put]));
     assert!(
         outcomes[1..].iter().all(|outcome| rejection(outcome) == Some(&Rejection::DependencyRejected)),
         "{outcomes:?}"
@@ -367,7 +367,7 @@ fn unfinalized_or_duplicate_stripe_is_rejected() {
     assert!(is_malformed(&outcomes[4]), "already finalized");
     assert_eq!((&outcomes[0], &outcomes[3]), (&Outcome::Done, &Outcome::Done));
     assert_eq!(harness.ledger(0).chunks, 1);
-    let finalized = packed(stripe, vec![put_in(bucket, "a", stripe, 0)]);
+    let finalized = batched(stripe, vec![put_in(bucket, "a", stripe, 0)]);
     assert!(is_malformed(&harness.propose(GATEWAY, finalized)[0]), "already exists");
     assert!(is_malformed(&harness.one(GATEWAY, put_in(bucket, "b", stripe, 1))), "already finalized");
 }
@@ -377,7 +377,7 @@ fn stripe_survives_overwrite_within_its_proposal() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let stripe = StripeId(harness.write(GATEWAY));
     let twice = vec![put_in(bucket, "a", stripe, 0), put_in(bucket, "a", stripe, 1)];
-    assert!(harness.propose(GATEWAY, packed(stripe, twice)).iter().all(|outcome| rejection(outcome).is_none()));
+    assert!(harness.propose(GATEWAY, batched(stripe, twice)).iter().all(|outcome| rejection(outcome).is_none()));
     assert_eq!(harness.get::<StripeLiveRow>(&stripe).unwrap(), StripeLiveRow { extents: 1, bytes: 100, copied: None });
     let garbage: Option<GarbageRow> = harness.garbage().first().and_then(|key| harness.get(key));
     assert!(garbage.is_none());
@@ -388,7 +388,7 @@ fn open_stripe_survives_without_live_extents() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let stripe = StripeId(harness.write(GATEWAY));
     let between = vec![put_in(bucket, "a", stripe, 0), delete(bucket, "a"), put_in(bucket, "b", stripe, 1)];
-    assert!(harness.propose(GATEWAY, packed(stripe, between)).iter().all(|outcome| rejection(outcome).is_none()));
+    assert!(harness.propose(GATEWAY, batched(stripe, between)).iter().all(|outcome| rejection(outcome).is_none()));
     assert_eq!(harness.get::<StripeLiveRow>(&stripe).unwrap(), StripeLiveRow { extents: 1, bytes: 100, copied: None });
     assert!(harness.garbage().is_empty());
 }

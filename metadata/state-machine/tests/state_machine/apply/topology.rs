@@ -147,7 +147,7 @@ fn buckets_created_in_one_entry_have_distinct_ids() {
     let again = harness.bucket("one");
     assert_ne!(again, *one);
     let stripe = StripeId(harness.write(GATEWAY));
-    let outcomes = harness.propose(GATEWAY, packed(stripe, vec![put_in(*one, "a", stripe, 0)]));
+    let outcomes = harness.propose(GATEWAY, batched(stripe, vec![put_in(*one, "a", stripe, 0)]));
     assert_eq!(rejection(&outcomes[1]), Some(&Rejection::NoSuchBucket));
 }
 

@@ -245,7 +245,7 @@ fn parts_manifest_belongs_to_one_upload() {
     let (stripe, extents) = (StripeId(harness.write(GATEWAY)), ManifestId(harness.write(GATEWAY)));
     let outcomes = harness.propose(
         GATEWAY,
-        packed(
+        batched(
             stripe,
             vec![
                 page(manifest, 1, vec![in_stripe(stripe, 0)]),
@@ -324,7 +324,7 @@ fn source_deleted_during_copy_is_detected() {
     let (manifest, stripe) = (ManifestId(harness.write(GATEWAY)), StripeId(harness.write(GATEWAY)));
     let extents = (0..20).map(|ordinal| in_stripe(stripe, ordinal)).collect();
     let put = put_with(bucket, "long", 2000, NewContent::Manifest(manifest), Conditions::default());
-    harness.propose(GATEWAY, packed(stripe, vec![page(manifest, 0, extents), put]));
+    harness.propose(GATEWAY, batched(stripe, vec![page(manifest, 0, extents), put]));
     let version = newest(&harness, bucket, "long").version;
     let copy = ManifestId(harness.write(GATEWAY));
     let shared = |page, from, length| {

@@ -26,7 +26,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("set_quota", Operation::SetQuota(BucketId(9 << 16), Quota { bytes: Some(1 << 40), objects: None })),
         ("set_bucket_limit", Operation::SetBucketLimit("AKIA".into(), Some(100))),
         ("remove_node", Operation::RemoveNode(NodeId(11))),
-        ("record_takeover", Operation::RecordTakeover(super::migration::prune_progress().stamps)),
+        ("record_takeover", Operation::RecordTakeover(super::migration::prune_progress().digests)),
         ("set_leader_zone", Operation::SetLeaderZone(Some("east".into()))),
         ("set_zone", Operation::SetZone(NodeId(11), "east".into())),
         ("report_full", Operation::ReportFull(NodeId(11), true)),

@@ -12,7 +12,7 @@ use cairn_state_machine::rows::migration::{
     MigrationRow, MigrationSettings, MigrationState, RemovedImportRow, Settled, Verification, Volume,
 };
 use cairn_state_machine::rows::object::Etag;
-use cairn_state_machine::rows::takeover::{PruneProgress, PruneRow, PruneState, TakeoverRow, UsageStamps};
+use cairn_state_machine::rows::takeover::{PruneProgress, PruneRow, PruneState, TakeoverRow, UsageDigests};
 
 use super::{Examples, key, version};
 
@@ -67,7 +67,7 @@ pub(crate) fn prune_progress() -> PruneProgress {
     PruneProgress {
         cursor: Some(key()),
         pending: vec![key()],
-        stamps: UsageStamps(vec![1, 2]),
+        digests: UsageDigests(vec![1, 2]),
         pruned_keys: 3,
         freed_bytes: 4,
         kept_keys: 5,
@@ -79,12 +79,12 @@ pub(crate) fn prune_progress() -> PruneProgress {
 pub(super) fn rows(on: &mut impl Examples) {
     let mut from_files = migration();
     from_files.settings.files =
-        Some(FileSource { stamps: UsageStamps(vec![1, 2]), is_takeover: true, address: "/old".into() });
+        Some(FileSource { digests: UsageDigests(vec![1, 2]), is_takeover: true, address: "/old".into() });
     from_files.progress.counted = from_files.settings.expected;
     on.row("migration_from_files", &BUCKET, from_files);
     on.row("migration_leftover", &BUCKET, MigrationReportRow { findings: vec![("a".into(), Finding::Leftover)] });
     on.row("prune", &BUCKET, PruneRow { state: PruneState::Stopped, step: version(), progress: prune_progress() });
-    on.row("takeover", &(), TakeoverRow { stamps: UsageStamps(vec![1, 2]) });
+    on.row("takeover", &(), TakeoverRow { digests: UsageDigests(vec![1, 2]) });
     on.row("migration", &BUCKET, migration());
     let changed = MigrationKeyRow { changed: true, next_rank: 3, ..MigrationKeyRow::default() };
     on.row("migration_key", &(BUCKET, key()), changed);

@@ -59,12 +59,12 @@ fn interrupted_removal_is_completed() {
 }
 
 #[test]
-fn usage_stamps_change_through_minio_but_not_through_a_removal() {
+fn usage_digests_change_through_minio_but_not_through_a_removal() {
     let source = Source::fixture("2025");
     let drives = source.open();
-    let stamps = drives.usage_stamps();
+    let digests = drives.usage_digests();
     drives.remove("bucket", "parts", None).unwrap();
-    assert_eq!(drives.usage_stamps(), stamps);
+    assert_eq!(drives.usage_digests(), digests);
     source.write("d1/.minio.sys/tmp/upload", b"");
-    assert_ne!(drives.usage_stamps(), stamps);
+    assert_ne!(drives.usage_digests(), digests);
 }

@@ -26,15 +26,15 @@ const PLACEHOLDER: &str = "ababababababababababababababababababababababababababa
 
 /// Typical requests with a placeholder for the signature: the target, then one line per header.
 fn requests(now: WallTime) -> [String; 2] {
-    let stamp = OffsetDateTime::from(now.to_system()).format(sigv4::TIMESTAMP_FORMAT).unwrap();
-    let credential = format!("KEY/{}/north-1/s3/aws4_request", &stamp[..8]);
+    let timestamp = OffsetDateTime::from(now.to_system()).format(sigv4::TIMESTAMP_FORMAT).unwrap();
+    let credential = format!("KEY/{}/north-1/s3/aws4_request", &timestamp[..8]);
     let by_header = format!(
-        "/bucket/a%20b/c~?versionId=v%2F1&x-id=GetObject&v\nhost:here\nx-amz-content-sha256:{EMPTY_SHA256}\nx-amz-date:{stamp}\n\
+        "/bucket/a%20b/c~?versionId=v%2F1&x-id=GetObject&v\nhost:here\nx-amz-content-sha256:{EMPTY_SHA256}\nx-amz-date:{timestamp}\n\
          x-amz-meta-a:b c\nauthorization:{ALGORITHM} Credential={credential}, \
          SignedHeaders=host;x-amz-content-sha256;x-amz-date;x-amz-meta-a, Signature={PLACEHOLDER}"
     );
     let by_query = format!(
-        "/bucket/k?a-b=1&a=2&X-Amz-Algorithm={ALGORITHM}&X-Amz-Credential={}&X-Amz-Date={stamp}&X-Amz-Expires=604800\
+        "/bucket/k?a-b=1&a=2&X-Amz-Algorithm={ALGORITHM}&X-Amz-Credential={}&X-Amz-Date={timestamp}&X-Amz-Expires=604800\
          &X-Amz-SignedHeaders=host%3Brange&X-Amz-Signature={PLACEHOLDER}\nhost:here\nrange:bytes=0-1",
         credential.replace('/', "%2F")
     );

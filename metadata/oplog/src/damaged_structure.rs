@@ -1,7 +1,7 @@
 //! Reads a log whose groups are intact although the structure around them is damaged on too many drives: an epoch record, or a header or
 //! footer of the journal.
 //!
-//! Nothing proves that the damaged blocks held no later group. A salvaged log is therefore opened only for an operator who accepts a
+//! Nothing proves that the damaged blocks held no later group. Such a log is therefore opened only for an operator who accepts a
 //! loss, and only to be copied into a new generation. It is never written.
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use crate::scan::DriveScan;
 
 /// The scans as they would be without the damage that caused `rejection`. Returns `None` unless they then have every group from the floor
 /// to the newest. `has_intact_end` tells whether all damage on the drive at a position precedes its newest group.
-pub(crate) fn salvage(
+pub(crate) fn overlook_damage(
     found: &[DriveScan],
     has_intact_end: impl Fn(usize) -> bool,
     rejection: &RecoveryRejection,

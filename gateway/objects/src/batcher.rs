@@ -1,4 +1,4 @@
-//! Packs small objects into shared stripes, with group commit.
+//! Batches small objects into shared stripes, with group commit.
 //!
 //! ```text
 //! put --+                                  +--> result
@@ -10,13 +10,13 @@
 //!
 //! A flush computes the ETags of its batch with multi-buffer MD5 and drops the objects that fail verification. It
 //! encodes the rest as one stripe, waits until that is durable, and commits all objects in one proposal. A batch that
-//! is too small for a stripe is stored inline in the metadata until a rewrite packs it, so a single small PUT costs
+//! is too small for a stripe is stored inline in the metadata until a rewrite moves it into one, so a single small PUT costs
 //! only the log's syncs and leaves no tiny stripe.
 //!
 //! A stripe has one profile, so each profile has its own queue and flushes. On a machine with more than two cores, a large batch need
 //! not wait for the flushes before it.
 //!
-//! A single client is never delayed. While another flush is in flight, the packer yields to runnable tasks for as long
+//! A single client is never delayed. While another flush is in flight, the batcher yields to runnable tasks for as long
 //! as that grows the batch. After a large batch it [lingers](linger) briefly for the same clients' next writes.
 
 mod linger;
@@ -34,7 +34,7 @@ use cairn_core::task::essential;
 use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
 use cairn_erasure::Origin;
 use cairn_metadata::principal;
-use cairn_placement::{Packing, PendingExtent, StripePlacer};
+use cairn_placement::{BlockSize, PendingExtent, StripePlacer};
 use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace};
 use cairn_state_machine::rows::acl::Acl;
 use cairn_state_machine::rows::inline::InlineLedgerRow;
@@ -54,8 +54,8 @@ use crate::run_to_completion::RunToCompletion;
 use crate::upload::FinishedUpload;
 use crate::write::Stored;
 
-/// Objects of at most this many bytes are packed. Larger ones fill a stripe well enough by themselves.
-pub const PACKED_BYTES_MAX: u64 = MIB;
+/// Objects of at most this many bytes are batched. Larger ones fill a stripe well enough by themselves.
+pub const BATCHED_BYTES_MAX: u64 = MIB;
 
 /// Concurrent flushes of one profile: one that syncs its chunks, and one that commits.
 const FLUSHES_MAX: usize = 2;
@@ -74,7 +74,7 @@ const INLINE_FLUSH_BYTES_MAX: usize = 64 * KIB as usize;
 /// metadata.
 const INLINE_BYTES_MAX: u64 = 64 * MIB;
 
-/// How often the packer yields to grow a batch. Each yield lets every runnable task run once.
+/// How often the batcher yields to grow a batch. Each yield lets every runnable task run once.
 const YIELDS_MAX: usize = 8;
 
 /// The maximum data in a batch, which limits the encoding delay to about ten milliseconds.
@@ -86,11 +86,11 @@ const FLUSH_WEIGHT_MAX: usize = 768 * 1024;
 /// The fixed size of an operation in the log, excluding the key and client-supplied metadata.
 const OPERATION_WEIGHT: usize = 320;
 
-/// A small object or part that is waiting to be packed.
+/// A small object or part that is waiting to be batched.
 pub struct SmallObject {
     pub to: Destination,
     pub entry: EntryBuilder,
-    /// Between 1 and [`PACKED_BYTES_MAX`] bytes.
+    /// Between 1 and [`BATCHED_BYTES_MAX`] bytes.
     pub data: Bytes,
     /// The same, compressed if the bucket asks for that.
     pub stored: ExtentData,
@@ -130,9 +130,9 @@ fn operation_weight(to: &Destination) -> usize {
     OPERATION_WEIGHT + to.weight + to.guard.weight() + acl + 2 * to.key.as_str().len()
 }
 
-/// A handle to the packer's tasks, which exit when the last clone is dropped.
+/// A handle to the batcher's tasks, which exit when the last clone is dropped.
 #[derive(Debug, Clone)]
-pub struct Packer {
+pub struct Batcher {
     /// Started by the first write with each profile. There are at most as many as a cluster has profile ids.
     lanes: Arc<RwLock<BTreeMap<ProfileId, Lane>>>,
     parallel_permits: Arc<Semaphore>,
@@ -182,7 +182,7 @@ impl Drop for WaitingWriter<'_> {
     }
 }
 
-impl Packer {
+impl Batcher {
     pub fn new(stripes: Arc<StripePlacer>) -> Self {
         // A flush leaves its core idle while it syncs and commits.
         let parallel_permits = Arc::new(Semaphore::new(2 * stripes.pool.width().saturating_sub(FLUSHES_MAX)));
@@ -192,7 +192,7 @@ impl Packer {
     /// Stores a small object, batched with concurrent ones, and returns the outcome of its own operation. Dropping the
     /// future does not cancel the write.
     pub async fn put(&self, object: SmallObject) -> Result<Stored, ObjectError> {
-        assert!((1..=PACKED_BYTES_MAX).contains(&(object.data.len() as u64)), "only small objects are packed");
+        assert!((1..=BATCHED_BYTES_MAX).contains(&(object.data.len() as u64)), "only small objects are batched");
         self.lane(object.to.profile).put(object).await
     }
 
@@ -209,7 +209,7 @@ impl Packer {
             linger: Mutex::default(),
             stripes: Arc::clone(&self.stripes),
         });
-        tokio::spawn(essential("packer", pack(receiver, Arc::clone(&shared))));
+        tokio::spawn(essential("batcher", run_batches(receiver, Arc::clone(&shared))));
         Lane { queue, shared }
     }
 }
@@ -229,7 +229,7 @@ impl Lane {
         }
         let (reply, result) = oneshot::channel();
         if self.queue.send(QueuedWrite { object, author, traces: Traces::current(), reply }).await.is_err() {
-            return Err(ObjectError::Unavailable("the packer has stopped".into()));
+            return Err(ObjectError::Unavailable("the batcher has stopped".into()));
         }
         result.await.map_err(|_| ObjectError::Unknown("the flush task failed".into()))?
     }
@@ -243,7 +243,7 @@ impl Lane {
     }
 }
 
-async fn pack(mut receiver: mpsc::Receiver<QueuedWrite>, shared: Arc<Shared>) {
+async fn run_batches(mut receiver: mpsc::Receiver<QueuedWrite>, shared: Arc<Shared>) {
     let mut left_over = None;
     loop {
         let first = match left_over.take() {
@@ -494,7 +494,7 @@ async fn store_in_stripe(
         entries.push((to, entry));
         held.push(memory);
     }
-    let placed = stripes.place(profile, Packing::Packed, &pending).await?;
+    let placed = stripes.place(profile, BlockSize::Small, &pending).await?;
     drop((pending, held));
     let session = placed.write().session;
     let puts = entries

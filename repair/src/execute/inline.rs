@@ -1,4 +1,4 @@
-//! Packs inline extents into full stripes. Small writes commit their data in the metadata, where it stays until there is enough for
+//! Moves inline extents into full stripes. Small writes commit their data in the metadata, where it stays until there is enough for
 //! a stripe.
 
 use std::ops::ControlFlow;
@@ -18,7 +18,7 @@ use crate::status::jobs::Amount;
 /// This much data fills a stripe, regardless of the number of extents.
 const STRIPE_BYTES: u64 = 8 * MIB;
 
-/// The leader has the data of the stripes that are being packed in memory.
+/// The leader has the data of the stripes that are being filled in memory.
 const STRIPES_IN_FLIGHT_MAX: usize = 4;
 
 /// The amount of inline data if it is enough for a stripe, and zero otherwise.
@@ -29,7 +29,7 @@ pub(crate) fn due(rows: &impl RowSource) -> Result<Amount, RowError> {
 }
 
 /// Packs a few stripes if there is enough inline data, and returns the result of each.
-pub async fn pack_stripes(rewriter: &Rewriter) -> Result<Vec<Rewritten>, RowError> {
+pub async fn fill_stripes(rewriter: &Rewriter) -> Result<Vec<Rewritten>, RowError> {
     let count = rewriter.nodes()?.clamp(1, STRIPES_IN_FLIGHT_MAX);
     // A stale view is safe: the moves of extents that have changed are rejected.
     let rewrites = select(&rewriter.stripes.client.read_stale(), count)?;
