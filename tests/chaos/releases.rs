@@ -7,9 +7,9 @@
 //!                                                         offsite/              an earlier backup with data, from 0.2.0 on
 //! ```
 //!
-//! `0.1.0.tar.xz` must be refused. `0.1.0-upgraded.tar.xz` is that archive without its external backup, after release 0.2.0 has taken
-//! the steps in "From release 0.1.0" of `docs/how-to/upgrade.md`. That release then changed five of the objects in the bucket `filler`,
-//! so that the backup on the drives has entries to replay on rows of 0.1.0.
+//! `0.1.0.tar.xz` must be refused. `0.1.0-finalized.tar.xz` is that archive without its external backup, after release 0.2.0 has taken
+//! the steps in "From release 0.1.0" of `docs/how-to/upgrade.md`. For `0.1.0-upgraded.tar.xz`, that release also purged the log, began a
+//! new backup on the drives, and changed five objects in the bucket `filler`. That backup has entries to replay on rows of 0.1.0.
 
 mod generator;
 
@@ -30,6 +30,9 @@ use crate::tables::client::Client;
 const DRIVES: usize = 8;
 
 const REFUSED_ARCHIVE: &str = "0.1.0.tar.xz";
+
+/// Its log and its backup still have entries of 0.1.0.
+const FINALIZED_ARCHIVE: &str = "0.1.0-finalized.tar.xz";
 
 /// Nothing in it may depend on the date, the directory or the user.
 #[derive(Default, Serialize, Deserialize)]
@@ -120,7 +123,8 @@ fn unpack(archive: &Path) -> (tempfile::TempDir, Expected) {
 /// Unpacks each archive that this release must serve into a new directory.
 fn releases() -> impl Iterator<Item = (tempfile::TempDir, Expected)> {
     let files = fs::read_dir(archive_dir()).unwrap().map(|entry| entry.unwrap().path());
-    let is_served = |path: &PathBuf| path.extension().is_some_and(|it| it == "xz") && !path.ends_with(REFUSED_ARCHIVE);
+    let has_own_test = |path: &PathBuf| path.ends_with(REFUSED_ARCHIVE) || path.ends_with(FINALIZED_ARCHIVE);
+    let is_served = |path: &PathBuf| path.extension().is_some_and(|it| it == "xz") && !has_own_test(path);
     let archives: Vec<_> = files.filter(is_served).collect();
     for name in ["0.1.0-upgraded.tar.xz", "0.2.0.tar.xz"] {
         assert!(archives.iter().any(|path| path.ends_with(name)), "{name} is missing");
@@ -223,7 +227,7 @@ fn start_and_restore_that_need_version_10_are_refused_and_change_nothing() {
 
     let (status, errors) = launch(home.path()).start_expecting_failure();
     assert_eq!(status.code(), Some(1), "{errors}");
-    for step in ["version 10", "release 0.2.0", "`--log-retention-mib 0`", "`cairn upgrade finalize`"] {
+    for step in ["version 10", "release 0.2.0", "`cairn upgrade finalize`", "checkpoint"] {
         assert!(errors.contains(step), "{step} is missing in\n{errors}");
     }
     assert_eq!(file_hashes(home.path()), before);
@@ -234,6 +238,32 @@ fn start_and_restore_that_need_version_10_are_refused_and_change_nothing() {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && errors.contains("Restore it with release 0.2.0"), "{output:?}");
     assert_eq!(file_hashes(home.path()), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finalized_store_of_0_1_0_is_served_and_loses_its_need_for_old_entries() {
+    if !has_xz() {
+        return;
+    }
+    let (home, expected) = unpack(&archive_dir().join(FINALIZED_ARCHIVE));
+    let scan = || {
+        let mut command = Command::new(cross_program());
+        command.arg("recover").args(drives(home.path())).args(["--state", "state", "--scan", "--dry-run"]);
+        command.current_dir(home.path()).output().unwrap()
+    };
+    let refused = scan();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("Restore it with release 0.2.0"), "{refused:?}");
+
+    let server = launch(home.path()).start();
+    check_all(&server, &expected.reads).await;
+    let log = cli(&server, "raft status").await;
+    assert!(log.contains("\nlog ") && !log.contains("\nlog 1 to "), "the old entries were not purged:\n{log}");
+    server.s3().make_bucket("after-the-upgrade").await.ok();
+    cli(&server, "backup status --wait").await;
+    cli(&server, "audit --physical").await;
+    drop(server);
+    let restored = scan();
+    assert!(String::from_utf8_lossy(&restored.stdout).contains("up to index"), "{restored:?}");
 }
 
 async fn restore_and_read(home: &Path, expected: &Expected) {
