@@ -561,9 +561,7 @@ fn headroom(
 }
 
 pub(crate) fn standard_geometry(rows: &impl RowSource) -> Result<Geometry, RowError> {
-    let row = ProfileRow::get(rows, &ProfileId::STANDARD)?;
-    let row = row.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&ProfileId::STANDARD)))?;
-    Ok(row.geometry)
+    Ok(ProfileRow::require(rows, &ProfileId::STANDARD)?.geometry)
 }
 
 fn after_stripe(StripeId(write): StripeId) -> StripeId {

@@ -38,8 +38,7 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     {
         return Ok(false);
     }
-    let required = ProfileRow::get(rows, &profile)?;
-    let required = required.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&profile)))?.geometry;
+    let required = ProfileRow::require(rows, &profile)?.geometry;
     let fits = |place: &LocatedRange| {
         let has_enough_parity = match &place.place {
             // Inline extents are later moved into stripes according to their profile.
@@ -95,8 +94,7 @@ pub fn fills_its_extents<S: RowSource + ?Sized>(
     let mut at = range.start;
     while at < range.end {
         for place in read::locate(rows, content, at..range.end)? {
-            let extent = ExtentRow::get(rows, &place.extent)?;
-            let extent = extent.ok_or_else(|| RowError::missing::<ExtentRow>(&ExtentRow::key(&place.extent)))?;
+            let extent = ExtentRow::require(rows, &place.extent)?;
             unused += u64::from(extent.logical_length().saturating_sub(place.length));
             at += u64::from(place.length);
         }

@@ -12,7 +12,7 @@ pub fn bucket_by_name<S: RowSource + ?Sized>(
     name: &BucketName,
 ) -> Result<Option<(BucketId, BucketRow)>, RowError> {
     let Some(BucketNameRow { id }) = BucketNameRow::get(rows, name)? else { return Ok(None) };
-    Ok(Some((id, bucket(rows, id)?)))
+    Ok(Some((id, BucketRow::require(rows, &id)?)))
 }
 
 /// A bucket's name for messages, or its id if it has been deleted.
@@ -43,11 +43,7 @@ pub fn buckets<S: RowSource + ?Sized>(
     let read = |(key, value): (Vec<u8>, bytes::Bytes)| {
         let name = BucketNameRow::parse_key(&key)?;
         let BucketNameRow { id } = BucketNameRow::decode(&key, &value)?;
-        Ok((name, id, bucket(rows, id)?))
+        Ok((name, id, BucketRow::require(rows, &id)?))
     };
     names.into_iter().map(read).collect()
-}
-
-fn bucket<S: RowSource + ?Sized>(rows: &S, id: BucketId) -> Result<BucketRow, RowError> {
-    BucketRow::get(rows, &id)?.ok_or_else(|| RowError::missing::<BucketRow>(&BucketRow::key(&id)))
 }

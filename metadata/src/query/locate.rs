@@ -94,11 +94,11 @@ pub(super) fn find_page<R: Row<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
     before: impl Fn(&R) -> bool,
 ) -> Result<(u32, R), RowError> {
     let (mut low, mut high) = (0, pages);
-    let mut page = require::<R, S>(rows, &(manifest, 0))?;
+    let mut page = R::require(rows, &(manifest, 0))?;
     // The result is in `low..high`.
     while high - low > 1 {
         let middle = low + (high - low) / 2;
-        let candidate = require::<R, S>(rows, &(manifest, middle))?;
+        let candidate = R::require(rows, &(manifest, middle))?;
         if before(&candidate) {
             (low, page) = (middle, candidate);
         } else {
@@ -124,7 +124,7 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
             Content::Ranges(ranges) => return self.add(at, ranges),
             Content::Manifest(manifest) => *manifest,
         };
-        let head = require::<ManifestRow, S>(self.rows, &manifest)?;
+        let head = ManifestRow::require(self.rows, &manifest)?;
         let wanted = self.range.start.saturating_sub(at);
         if wanted >= head.bytes {
             return Ok(true);
@@ -139,7 +139,7 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
             if number == head.pages {
                 return Ok(true);
             }
-            page = require::<ManifestPageRow, S>(self.rows, &(manifest, number))?;
+            page = ManifestPageRow::require(self.rows, &(manifest, number))?;
         }
         Ok(false)
     }
@@ -160,7 +160,7 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
             if number == pages {
                 return Ok(true);
             }
-            page = require::<ManifestPartsRow, S>(self.rows, &(manifest, number))?;
+            page = ManifestPartsRow::require(self.rows, &(manifest, number))?;
         }
     }
 
@@ -190,7 +190,7 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
         skipped: u32,
         length: u32,
     ) -> Result<LocatedRange, RowError> {
-        let extent = require::<ExtentRow, S>(self.rows, &range.extent)?;
+        let extent = ExtentRow::require(self.rows, &range.extent)?;
         let corrupt = |reason: &str| RowError::Corrupt { key: format!("{:?}", range.extent), reason: reason.into() };
         let start = range.offset.checked_add(skipped).ok_or_else(|| corrupt("the range offset overflows"))?;
         if start.checked_add(length).is_none_or(|end| end > extent.logical_length()) {
@@ -216,7 +216,7 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
             ExtentPlace::Stripe { stripe, offset } => {
                 let row = match &self.stripe {
                     Some((id, row)) if *id == stripe => Arc::clone(row),
-                    _ => Arc::new(require::<StripeRow, S>(self.rows, &stripe)?),
+                    _ => Arc::new(StripeRow::require(self.rows, &stripe)?),
                 };
                 self.stripe = Some((stripe, Arc::clone(&row)));
                 LocatedPlace::Stripe { id: stripe, row, offset: offset + u64::from(stored.start) }
@@ -234,8 +234,4 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
             copy,
         })
     }
-}
-
-pub(super) fn require<R: Row, S: RowSource + ?Sized>(rows: &S, key: &R::Key) -> Result<R, RowError> {
-    R::get(rows, key)?.ok_or_else(|| RowError::missing::<R>(&R::key(key)))
 }

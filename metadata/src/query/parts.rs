@@ -2,9 +2,9 @@
 
 use cairn_state_machine::rows::manifest::{ManifestPart, ManifestPartsRow, ManifestRow};
 use cairn_state_machine::rows::object::{Checksum, Content};
-use cairn_state_machine::{RowError, RowSource};
+use cairn_state_machine::{Row, RowError, RowSource};
 
-use super::locate::{find_page, require};
+use super::locate::find_page;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectPart {
@@ -30,7 +30,7 @@ pub fn parts<S: RowSource + ?Sized>(
     limit: usize,
 ) -> Result<Option<ObjectParts>, RowError> {
     let Content::Manifest(manifest) = content else { return Ok(None) };
-    let head = require::<ManifestRow, S>(rows, manifest)?;
+    let head = ManifestRow::require(rows, manifest)?;
     let Some(summary) = head.parts else { return Ok(None) };
     let mut found = ObjectParts { count: summary.count, parts: Vec::new(), more: false };
     let first = |page: &ManifestPartsRow| page.parts.first().is_some_and(|part| part.number <= after);
@@ -51,6 +51,6 @@ pub fn parts<S: RowSource + ?Sized>(
         if number == head.pages {
             return Ok(Some(found));
         }
-        page = require::<ManifestPartsRow, S>(rows, &(*manifest, number))?;
+        page = ManifestPartsRow::require(rows, &(*manifest, number))?;
     }
 }

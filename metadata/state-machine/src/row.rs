@@ -217,6 +217,11 @@ pub trait Row: Sized {
         rows.get(&key)?.map(|value| Self::decode(&key, &value)).transpose()
     }
 
+    /// Reads a row that another row references. Its absence is corruption.
+    fn require(rows: &(impl RowSource + ?Sized), key: &Self::Key) -> Result<Self, RowError> {
+        Self::get(rows, key)?.ok_or_else(|| RowError::missing::<Self>(&Self::lookup_key(key)))
+    }
+
     /// Visits the rows whose keys start with `prefix` (including the table byte) in key order, until the visitor
     /// breaks. A corrupt row ends the scan with an error.
     fn scan<S: RowSource + ?Sized>(

@@ -46,7 +46,7 @@ fn select(rows: &impl RowSource, count: usize) -> Result<Vec<Rewrite>, RowError>
     let mut bytes = 0;
     scan_table::<InlineExtentRow>(rows, Table::InlineExtent, &[Table::InlineExtent as u8], &mut |name, _| {
         let id = InlineExtentRow::parse_key(name)?;
-        let row = ExtentRow::get(rows, &id)?.ok_or_else(|| RowError::missing::<ExtentRow>(&ExtentRow::key(&id)))?;
+        let row = ExtentRow::require(rows, &id)?;
         let empty = || Rewrite { selections: Vec::new(), profile: row.profile, destination: Destination::Fitted };
         let rewrite = open.get_or_insert_with(empty);
         if rewrite.profile != row.profile {

@@ -100,7 +100,7 @@ impl Batch {
         let Some((attributes, content)) = version.object() else { return Ok(None) };
         // Copies of a large object share its manifest, and its extents have only one reference.
         let is_copied = match content {
-            Content::Manifest(id) => require::<ManifestRow>(rows, id)?.state != ManifestState::Referenced(1),
+            Content::Manifest(id) => ManifestRow::require(rows, id)?.state != ManifestState::Referenced(1),
             Content::Ranges(_) => false,
         };
         while at < attributes.size {
@@ -110,7 +110,7 @@ impl Batch {
             let places = query::locate(rows, content, at..attributes.size, LOCATE_BATCH_MAX)?;
             self.lookups += places.len().max(1);
             for place in places {
-                let row: ExtentRow = require(rows, &place.extent)?;
+                let row = ExtentRow::require(rows, &place.extent)?;
                 let (stripe, offset) = match row.place {
                     ExtentPlace::Inline { .. } => (None, 0),
                     ExtentPlace::Stripe { stripe, offset } => (Some(stripe), offset),
@@ -120,7 +120,7 @@ impl Batch {
                         continue;
                     }
                 };
-                let source = stripe.map(|stripe| require::<StripeRow>(rows, &stripe)).transpose()?;
+                let source = stripe.map(|stripe| StripeRow::require(rows, &stripe)).transpose()?;
                 let geometry = source.as_ref().map(|source| source.shape.geometry);
                 let differs = row.profile != target.profile || geometry.is_some_and(|now| now != target.geometry);
                 let is_outdated = differs && !self.spared.contains(&row.profile);
@@ -128,7 +128,7 @@ impl Batch {
                 // A shared extent never loses redundancy, because another object may require it.
                 let is_pinned = || -> Result<bool, RowError> {
                     let now =
-                        || geometry.map_or_else(|| require::<ProfileRow>(rows, &row.profile).map(|it| it.geometry), Ok);
+                        || geometry.map_or_else(|| ProfileRow::require(rows, &row.profile).map(|it| it.geometry), Ok);
                     Ok((is_copied || row.references > 1) && target.geometry.tolerance() < now()?.tolerance())
                 };
                 let is_due = is_outdated && !self.seen.contains(&place.extent) && !is_pinned()?;
@@ -169,10 +169,6 @@ impl Batch {
         }
         Ok(None)
     }
-}
-
-fn require<R: Row>(rows: &impl RowSource, key: &R::Key) -> Result<R, RowError> {
-    R::get(rows, key)?.ok_or_else(|| RowError::missing::<R>(&R::key(key)))
 }
 
 impl RewriteContext {

@@ -291,8 +291,7 @@ impl Adopter {
 
     /// Whether enough chunks of a known stripe are where its row says.
     async fn is_readable(&self, context: &PageContext, stripe: StripeId) -> Result<bool, RowError> {
-        let row = StripeRow::get(&context.view, &stripe)?;
-        let row = row.ok_or_else(|| RowError::missing::<StripeRow>(&StripeRow::key(&stripe)))?;
+        let row = StripeRow::require(&context.view, &stripe)?;
         let probe = |(position, placed): (u8, ChunkLocation)| async move {
             let store = self.deps.drives.get(placed.drive).ok().filter(|_| context.listed.contains(&placed.drive))?;
             let name = ChunkName { stripe, position, write: placed.write };

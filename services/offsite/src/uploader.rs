@@ -175,8 +175,7 @@ impl Uploader {
         let view = copies.client.read_stale();
         let (mut extents, mut bytes, mut last) = (Vec::new(), 0, None);
         for (key @ (_, id), _) in queue_page(&view, self.uploaded, cut)? {
-            let row =
-                ExtentRow::get(&view, &id)?.ok_or_else(|| RowError::missing::<ExtentRow>(&ExtentRow::key(&id)))?;
+            let row = ExtentRow::require(&view, &id)?;
             extents.push((id, row.length));
             bytes += u64::from(row.length);
             last = Some(key);

@@ -6,10 +6,10 @@ use cairn_core::WallTime;
 use cairn_iam::PrincipalKind;
 use cairn_iam::condition_keys::KeyValues;
 use cairn_iam::entity::{self, Stored};
+use cairn_state_machine::Row;
 use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::identity::{EntityId, EntityKind, LinkRow, LinkSource};
-use cairn_state_machine::{Row, RowError};
 use zeroize::Zeroizing;
 
 use super::Access;
@@ -176,8 +176,7 @@ impl Access<'_> {
         let (owner, mut keys) = (self.open_owner(owner, "iam:ListAccessKeys")?, Vec::new());
         for source in LinkRow::sources(&self.view, (owner.account, owner.id), None, LISTED_KEYS_MAX)? {
             let LinkSource::Key(id) = source else { continue };
-            let missing = || RowError::missing::<AccessKeyRow>(&AccessKeyRow::lookup_key(&id));
-            let row = AccessKeyRow::get(&self.view, &id)?.ok_or_else(missing)?;
+            let row = AccessKeyRow::require(&self.view, &id)?;
             keys.push((id, row));
         }
         Ok((owner, keys))

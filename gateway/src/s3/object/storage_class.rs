@@ -62,8 +62,7 @@ pub fn name<S: RowSource + ?Sized>(rows: &S, profile: ProfileId) -> Result<Strin
     if profile == ProfileId::STANDARD {
         return Ok(StorageClass::STANDARD.to_owned());
     }
-    let row = ProfileRow::get(rows, &profile)?;
-    Ok(row.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&profile)))?.class)
+    Ok(ProfileRow::require(rows, &profile)?.class)
 }
 
 /// The class of an object or upload: the one that the client sent, or else that of its profile.

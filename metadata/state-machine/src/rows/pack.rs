@@ -35,7 +35,7 @@ pub struct PackPosition {
 
 impl PackPosition {
     pub fn row(&self, rows: &(impl RowSource + ?Sized)) -> Result<PackRow, RowError> {
-        PackRow::get(rows, &self.pack)?.ok_or_else(|| RowError::missing::<PackRow>(&PackRow::key(&self.pack)))
+        PackRow::require(rows, &self.pack)
     }
 
     /// Whether the copy can be read, as far as the rows know.

@@ -151,8 +151,7 @@ impl VersionWalk {
         let mut health = Health::Intact;
         for range in ranges {
             *left = left.saturating_sub(1);
-            let extent = ExtentRow::get(rows, &range.extent)?;
-            let extent = extent.ok_or_else(|| RowError::missing::<ExtentRow>(&ExtentRow::key(&range.extent)))?;
+            let extent = ExtentRow::require(rows, &range.extent)?;
             let local = match extent.place {
                 // Inline extents are as durable as the metadata.
                 ExtentPlace::Inline { .. } => continue,
@@ -212,8 +211,7 @@ impl VersionWalk {
         if let Some(known) = self.stripes.get(&id) {
             return Ok(*known);
         }
-        let row = StripeRow::get(rows, &id)?;
-        let row = row.ok_or_else(|| RowError::missing::<StripeRow>(&StripeRow::key(&id)))?;
+        let row = StripeRow::require(rows, &id)?;
         let health = unavailable.health(id, &row);
         if self.stripes.len() == STRIPES_MAX {
             self.stripes.clear();

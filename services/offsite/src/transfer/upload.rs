@@ -18,11 +18,11 @@ use cairn_erasure::ReadTocError;
 use cairn_jobs::Context;
 use cairn_placement::placement_of;
 use cairn_s3_client::Bandwidth;
+use cairn_state_machine::Row;
 use cairn_state_machine::operation::{PACK_CHANGE_EXTENTS_MAX, PackChange};
 use cairn_state_machine::rows::backup::BACKUP_BUCKET;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::stripe::StripeRow;
-use cairn_state_machine::{Row, RowError};
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
 
@@ -152,8 +152,7 @@ impl Offsite {
             if let ExtentPlace::Stripe { stripe, .. } = row.place
                 && !stripes.contains_key(&stripe)
             {
-                let missing = || RowError::missing::<StripeRow>(&StripeRow::key(&stripe));
-                stripes.insert(stripe, StripeRow::get(&view, &stripe)?.ok_or_else(missing)?);
+                stripes.insert(stripe, StripeRow::require(&view, &stripe)?);
             }
             rows.insert(*id, row);
         }
