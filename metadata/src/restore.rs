@@ -10,7 +10,6 @@
 
 mod time;
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairn_core::{LogIndex, WallTime, legacy_text};
@@ -21,7 +20,7 @@ use cairn_state_machine::operation::RecoveryStart;
 use cairn_state_machine::rows::backup::{BACKUP_TEXT_BYTES_MAX, LogPoint};
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
-use cairn_state_machine::{Batch, Operation, Outcome, Proposal, Row, RowError, RowSource, Table};
+use cairn_state_machine::{Batch, Operation, Outcome, Proposal, Row, RowError, RowSource};
 
 use crate::apply::state::Applied;
 use crate::apply::{Applier, EntryContent, active_version, outdated};
@@ -282,10 +281,9 @@ impl Restored {
         let (generation, node, before) = (self.config.voter, self.config.node, self.applied.state());
         let mut operations =
             vec![Operation::BeginRecovery(RecoveryStart { node, recovered: self.point(), source, began: now, drill })];
-        SessionRow::scan(&self.rows(), &[Table::Session as u8], |id, row| {
+        for (id, row) in SessionRow::all(&self.rows())? {
             operations.push(Operation::EndSession { id, last_renewal: Some(row.renewed) });
-            ControlFlow::Continue(())
-        })?;
+        }
         let mut proposals: Vec<_> = operations.into_iter().map(|operation| (None, vec![operation])).collect();
         if !self.amendments.is_empty() {
             let kind = SessionKind::Gateway;

@@ -40,7 +40,7 @@ pub(crate) mod reshapes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use cairn_core::{ChunkName, DriveId, Drives, Geometry, StripeId, WallTime, WriteId};
+use cairn_core::{ChunkName, DriveId, Drives, Geometry, StripeId, WallTime};
 use cairn_metadata::{ReadError, query};
 use cairn_placement::Layout;
 use cairn_state_machine::row::{Row, Table, table_end};
@@ -81,13 +81,7 @@ pub const DRIVES_PER_PAGE: usize = 16;
 const PAGES_MAX: usize = 16;
 
 pub fn drive_states(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
-    let mut drives = BTreeMap::new();
-    scan_table::<DriveRow>(rows, Table::Drive, &[Table::Drive as u8], &mut |key, row| {
-        let id: [u8; 8] = key[1..].try_into().map_err(|_| damaged(key, "drive key"))?;
-        drives.insert(DriveId::from_bytes(id), row);
-        Ok(ControlFlow::Continue(()))
-    })?;
-    Ok(drives)
+    Ok(DriveRow::all(rows)?.into_iter().collect())
 }
 
 /// Counts the stripes that have chunks on the `failed` drives, and cannot be decoded from the other attached ones.
@@ -564,26 +558,11 @@ pub(crate) fn standard_geometry(rows: &impl RowSource) -> Result<Geometry, RowEr
     Ok(ProfileRow::require(rows, &ProfileId::STANDARD)?.geometry)
 }
 
-fn after_stripe(StripeId(write): StripeId) -> StripeId {
-    let next = u128::from_be_bytes(write.to_bytes()).saturating_add(1);
-    StripeId(WriteId::from_bytes(next.to_be_bytes()))
-}
-
 pub(crate) fn stripe_page(
     rows: &impl RowSource,
     after: Option<StripeId>,
 ) -> Result<Vec<(StripeId, StripeRow)>, RowError> {
-    let from = match after {
-        Some(after) => StripeRow::key(&after_stripe(after)).to_vec(),
-        None => vec![Table::Stripe as u8],
-    };
-    let mut page = Vec::new();
-    scan_table::<StripeRow>(rows, Table::Stripe, &from, &mut |key, row| {
-        let id: [u8; 16] = key[1..].try_into().map_err(|_| damaged(key, "stripe key"))?;
-        page.push((StripeId(WriteId::from_bytes(id)), row));
-        Ok(if page.len() == PAGE { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    })?;
-    Ok(page)
+    StripeRow::page(rows, after.as_ref(), PAGE)
 }
 
 /// Reads up to `pages` pages of stripes, yielding after each. Also returns whether there may be more.

@@ -28,7 +28,6 @@ use std::time::Duration;
 use cairn_core::{Clock, DriveId, Drives, Geometry, MonotonicTime, NodeId, watch};
 use cairn_jobs::{Context, Step};
 use cairn_metadata::Client;
-use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
@@ -40,7 +39,7 @@ use self::rebuild_meter::RebuildMeter;
 use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::lease;
-use crate::scan::{drive_states, scan_table, standard_geometry, stripes_needing};
+use crate::scan::{drive_states, standard_geometry, stripes_needing};
 use crate::status::{HealingReport, Redundancy, StatusTracker};
 use crate::throttle::peers::RepairPeers;
 
@@ -502,10 +501,5 @@ fn least_margin(scan: &Redundancy) -> usize {
 }
 
 pub(crate) fn zones(rows: &impl RowSource) -> Result<BTreeMap<NodeId, String>, RowError> {
-    let mut zones = BTreeMap::new();
-    scan_table::<NodeRow>(rows, Table::Node, &[Table::Node as u8], &mut |key, row| {
-        zones.insert(NodeRow::parse_key(key)?, row.zone);
-        Ok(std::ops::ControlFlow::Continue(()))
-    })?;
-    Ok(zones)
+    Ok(NodeRow::all(rows)?.into_iter().map(|(node, row)| (node, row.zone)).collect())
 }

@@ -10,10 +10,8 @@ use std::time::Duration;
 
 use cairn_core::watch::Sender;
 use cairn_core::{LogIndex, SessionId};
-use cairn_state_machine::row::table_end;
 use cairn_state_machine::rows::session::SessionRow;
-use cairn_state_machine::{Operation, Row, RowError, RowSource};
-use core::ops::ControlFlow;
+use cairn_state_machine::{Operation, Row};
 
 use crate::client::view::RowsAt;
 use crate::leader::session_expiry::ExpiryTracker;
@@ -89,7 +87,7 @@ async fn sweep(node: &Node) -> bool {
     }
     let own = node.own_sessions();
     let is_from_previous_process = |row: &SessionRow, id: &SessionId| row.node == node.config.node && !own.contains(id);
-    match sessions(&RowsAt(node.rows.view())) {
+    match SessionRow::all(&RowsAt(node.rows.view())) {
         Ok(sessions) => {
             let old: Vec<_> = sessions
                 .iter()
@@ -116,7 +114,7 @@ async fn has_quorum(node: &Node, timeout: Duration) -> bool {
 }
 
 async fn end_expired(node: &Node, expiry: &mut ExpiryTracker) {
-    let sessions = match sessions(&RowsAt(node.rows.view())) {
+    let sessions = match SessionRow::all(&RowsAt(node.rows.view())) {
         Ok(sessions) => sessions,
         Err(error) => {
             tracing::error!(%error, "cannot read session rows");
@@ -144,28 +142,4 @@ async fn end(node: &Node, sessions: &[(SessionId, LogIndex)]) -> bool {
         }
     }
     true
-}
-
-fn sessions(rows: &dyn RowSource) -> Result<Vec<(SessionId, SessionRow)>, RowError> {
-    let mut found = Vec::new();
-    let mut damaged = None;
-    let table = [SessionRow::TABLE as u8];
-    rows.scan(&table, Some(&table_end(SessionRow::TABLE)), &mut |key, value| {
-        let id = key[1..].try_into().map(SessionId::from_bytes);
-        match (id, SessionRow::decode(key, value)) {
-            (Ok(id), Ok(row)) => {
-                found.push((id, row));
-                ControlFlow::Continue(())
-            }
-            (Err(_), _) => {
-                damaged = Some(RowError::Corrupt { key: format!("{key:02x?}"), reason: "invalid session key".into() });
-                ControlFlow::Break(())
-            }
-            (_, Err(error)) => {
-                damaged = Some(error);
-                ControlFlow::Break(())
-            }
-        }
-    })?;
-    damaged.map_or(Ok(found), Err)
 }

@@ -1,9 +1,7 @@
 //! Bucket lookup and listing.
 
-use core::ops::ControlFlow;
-
 use cairn_core::{BucketId, BucketName};
-use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::bucket::{BucketNameRow, BucketRow};
 use cairn_state_machine::{RowError, RowSource};
 
@@ -26,24 +24,6 @@ pub fn buckets<S: RowSource + ?Sized>(
     after: Option<&BucketName>,
     limit: usize,
 ) -> Result<Vec<(BucketName, BucketId, BucketRow)>, RowError> {
-    let mut from = vec![Table::BucketName as u8];
-    if let Some(after) = after {
-        from.extend_from_slice(after.as_str().as_bytes());
-        // The smallest greater key.
-        from.push(0);
-    }
-    let mut names = Vec::new();
-    rows.scan(&from, Some(&table_end(Table::BucketName)), &mut |key, value| {
-        if names.len() >= limit {
-            return ControlFlow::Break(());
-        }
-        names.push((key.to_vec(), value.clone()));
-        ControlFlow::Continue(())
-    })?;
-    let read = |(key, value): (Vec<u8>, bytes::Bytes)| {
-        let name = BucketNameRow::parse_key(&key)?;
-        let BucketNameRow { id } = BucketNameRow::decode(&key, &value)?;
-        Ok((name, id, BucketRow::require(rows, &id)?))
-    };
-    names.into_iter().map(read).collect()
+    let names = BucketNameRow::page(rows, after, limit)?;
+    names.into_iter().map(|(name, BucketNameRow { id })| Ok((name, id, BucketRow::require(rows, &id)?))).collect()
 }

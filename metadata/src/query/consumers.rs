@@ -1,7 +1,5 @@
 //! Targets and consumers: what a consumer has yet to deliver, how far it lags, and the replication status of a version.
 
-use std::ops::ControlFlow;
-
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
@@ -16,18 +14,9 @@ use cairn_state_machine::{Row, RowError, RowSource, Table};
 
 use super::changes::ChangeCursor;
 
-fn collect<R: Row, S: RowSource + ?Sized>(rows: &S, prefix: &[u8]) -> Result<Vec<(R::Key, R)>, RowError> {
-    let mut found = Vec::new();
-    R::scan(rows, prefix, |key, row| {
-        found.push((key, row));
-        ControlFlow::Continue(())
-    })?;
-    Ok(found)
-}
-
 /// All targets, by name.
 pub fn targets<S: RowSource + ?Sized>(rows: &S) -> Result<Vec<(String, TargetRow)>, RowError> {
-    collect(rows, &[Table::Target as u8])
+    TargetRow::all(rows)
 }
 
 /// A consumer's bucket and the name of its target.
@@ -38,12 +27,13 @@ pub fn consumers<S: RowSource + ?Sized>(
     rows: &S,
     bucket: Option<BucketId>,
 ) -> Result<Vec<(ConsumerId, ConsumerRow)>, RowError> {
-    collect(rows, &bucket.map_or_else(|| vec![Table::Consumer as u8], |id| bucket_prefix(Table::Consumer, id)))
+    let prefix = bucket.map_or_else(|| vec![Table::Consumer as u8], |id| bucket_prefix(Table::Consumer, id));
+    ConsumerRow::with_prefix(rows, &prefix)
 }
 
 /// The failures of a consumer, in key order.
 pub fn failures<S: RowSource + ?Sized>(rows: &S, bucket: BucketId, target: &str) -> Result<Vec<FailureRow>, RowError> {
-    let found = collect::<FailureRow, S>(rows, &FailureRow::prefix(bucket, target))?;
+    let found = FailureRow::with_prefix(rows, &FailureRow::prefix(bucket, target))?;
     let mut failures: Vec<_> = found.into_iter().map(|(_, row)| row).collect();
     failures.sort_by(|a, b| a.key.cmp(&b.key));
     Ok(failures)

@@ -1,7 +1,6 @@
 //! Moments, the names of a bucket's earlier states, and the other lookups of history.
 
 use core::fmt;
-use core::ops::ControlFlow;
 use core::str::FromStr;
 
 use cairn_core::{BucketId, LogIndex, VersionId, WallTime};
@@ -217,12 +216,8 @@ pub fn snapshots<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,
 ) -> Result<Vec<(LogIndex, String, SnapshotRow)>, RowError> {
-    let mut found = Vec::new();
-    SnapshotRow::scan(rows, &bucket_prefix(Table::Snapshot, bucket), |(_, index, name), row| {
-        found.extend((!is_pin(&name)).then_some((index, name, row)));
-        ControlFlow::Continue(())
-    })?;
-    Ok(found)
+    let all = SnapshotRow::with_prefix(rows, &bucket_prefix(Table::Snapshot, bucket))?;
+    Ok(all.into_iter().map(|((_, index, name), row)| (index, name, row)).filter(|(_, name, _)| !is_pin(name)).collect())
 }
 
 /// Whether `HistoryChange::Expire` would change anything at the confirmed time `now`.

@@ -3,7 +3,7 @@
 use core::ops::ControlFlow;
 
 use cairn_core::{BucketId, ObjectKey};
-use cairn_state_machine::row::{Row, Table, write_terminated};
+use cairn_state_machine::row::{Row, Table, prefix_end, write_terminated};
 use cairn_state_machine::rows::upload::{PartRow, UploadId, UploadRow};
 use cairn_state_machine::{Cursor, RowError, RowSource};
 
@@ -40,26 +40,16 @@ pub fn upload_parts<S: RowSource + ?Sized>(
     limit: usize,
 ) -> Result<(Vec<(u16, PartRow)>, bool), RowError> {
     let (mut found, mut more) = (Vec::new(), false);
-    let mut failure = None;
-    let prefix = PartRow::upload_prefix(upload);
-    let from = after(&PartRow::key(&(upload, after_number)));
-    rows.scan(&from, cairn_state_machine::row::prefix_end(&prefix).as_deref(), &mut |key, value| {
+    let (from, end) = (PartRow::successor(Some(&(upload, after_number))), prefix_end(&PartRow::upload_prefix(upload)));
+    PartRow::scan_between(rows, &from, end.as_deref(), |(_, number), row| {
         if found.len() == limit {
             more = true;
             return ControlFlow::Break(());
         }
-        match PartRow::parse_key(key).and_then(|(_, number)| Ok((number, PartRow::decode(key, value)?))) {
-            Ok(part) => {
-                found.push(part);
-                ControlFlow::Continue(())
-            }
-            Err(error) => {
-                failure = Some(error);
-                ControlFlow::Break(())
-            }
-        }
+        found.push((number, row));
+        ControlFlow::Continue(())
     })?;
-    failure.map_or(Ok((found, more)), Err)
+    Ok((found, more))
 }
 
 #[derive(Debug, Clone)]
@@ -136,14 +126,14 @@ fn list<S: RowSource + ?Sized>(
     match &request.start_after {
         None => {}
         Some(UploadsStart::Key(key)) => {
-            cursor.seek(cairn_state_machine::row::prefix_end(&key_prefix(bucket, key)).as_deref());
+            cursor.seek(prefix_end(&key_prefix(bucket, key)).as_deref());
         }
         Some(UploadsStart::Upload { key, upload }) => {
             let marker = [&key_prefix(bucket, key)[..], &upload.to_bytes()].concat();
             cursor.seek(Some(&after(&marker)));
         }
         Some(UploadsStart::CommonPrefix(prefix)) => {
-            cursor.seek(cairn_state_machine::row::prefix_end(&range_prefix(bucket, prefix)).as_deref());
+            cursor.seek(prefix_end(&range_prefix(bucket, prefix)).as_deref());
         }
     }
     while let Some((bytes, value)) = cursor.advance()? {
@@ -164,7 +154,7 @@ fn list<S: RowSource + ?Sized>(
         let common = common_prefix(key.as_str(), request.prefix, request.delimiter).map(str::to_owned);
         page.entries.push(match common {
             Some(common) => {
-                cursor.seek(cairn_state_machine::row::prefix_end(&range_prefix(bucket, &common)).as_deref());
+                cursor.seek(prefix_end(&range_prefix(bucket, &common)).as_deref());
                 UploadsEntry::CommonPrefix(common)
             }
             None => UploadsEntry::Upload { key, upload, row },

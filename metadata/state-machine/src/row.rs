@@ -241,6 +241,35 @@ pub trait Row: Sized {
         Self::scan_between(rows, from, Some(&table_end(Self::TABLE)), visit)
     }
 
+    /// The rows whose keys start with `prefix`, in key order. The caller must know that they are few.
+    fn with_prefix(rows: &(impl RowSource + ?Sized), prefix: &[u8]) -> Result<Vec<(Self::Key, Self)>, RowError> {
+        let mut found = Vec::new();
+        Self::scan(rows, prefix, |key, row| {
+            found.push((key, row));
+            ControlFlow::Continue(())
+        })?;
+        Ok(found)
+    }
+
+    /// All rows of a small table, in key order.
+    fn all(rows: &(impl RowSource + ?Sized)) -> Result<Vec<(Self::Key, Self)>, RowError> {
+        Self::with_prefix(rows, &[Self::TABLE as u8])
+    }
+
+    /// Up to `limit` rows whose keys are greater than `after`, in key order.
+    fn page(
+        rows: &(impl RowSource + ?Sized),
+        after: Option<&Self::Key>,
+        limit: usize,
+    ) -> Result<Vec<(Self::Key, Self)>, RowError> {
+        let mut page = Vec::new();
+        Self::scan_from(rows, &Self::successor(after), |key, row| {
+            page.extend((limit > 0).then_some((key, row)));
+            if page.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        Ok(page)
+    }
+
     /// The lower bound of the keys after this one, or of all keys.
     fn successor(key: Option<&Self::Key>) -> Vec<u8> {
         key.map_or_else(|| vec![Self::TABLE as u8], |key| [&Self::lookup_key(key)[..], &[0]].concat())

@@ -41,11 +41,7 @@ impl ManifestSweeper {
     }
 
     pub fn scan_next(&mut self, rows: &impl RowSource) -> Result<Vec<Operation>, RowError> {
-        let from = match self.after {
-            // Appending a zero byte gives the smallest key after the last one scanned.
-            Some(after) => [&ManifestRow::key(&after)[..], &[0]].concat(),
-            None => vec![Table::Manifest as u8],
-        };
+        let from = ManifestRow::successor(self.after.as_ref());
         let (mut ended, mut scanned, mut last) = (Vec::new(), 0, None);
         scan_table::<ManifestRow>(rows, Table::Manifest, &from, &mut |key, row| {
             let manifest = ManifestRow::parse_key(key)?;

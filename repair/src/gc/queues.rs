@@ -57,11 +57,8 @@ pub(super) fn is_gone(drive: &DriveRow) -> bool {
 
 /// The drives that a session's daemon collects: those of its node, and for the leader those that have no daemon.
 pub fn assigned(rows: &impl RowSource, session: SessionId) -> Result<BTreeSet<DriveId>, RowError> {
-    let mut daemons = BTreeSet::new();
-    SessionRow::scan(rows, &[Table::Session as u8], |_, row| {
-        daemons.extend((row.kind == SessionKind::Repair).then_some(row.node));
-        ControlFlow::Continue(())
-    })?;
+    let sessions = SessionRow::all(rows)?.into_iter().map(|(_, row)| row);
+    let daemons: BTreeSet<_> = sessions.filter(|row| row.kind == SessionKind::Repair).map(|row| row.node).collect();
     let own = SessionRow::get(rows, &session)?.map(|row| row.node);
     let is_leader = lease::leader(rows)?.is_some_and(|leader| leader.session == session);
     let is_assigned =

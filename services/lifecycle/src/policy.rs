@@ -33,12 +33,11 @@ pub(crate) fn due(context: &RewriteContext, applies: RuleFilter) -> Result<BTree
         ControlFlow::Continue(())
     })?;
     // During a migration, a delete marker may only seem to be the last version of its key.
-    MigrationRow::scan(&rows, &[Table::Migration as u8], |bucket, migration| {
+    for (bucket, migration) in MigrationRow::all(&rows)? {
         if migration.state.is_open() {
             found.remove(&bucket);
         }
-        ControlFlow::Continue(())
-    })?;
+    }
     // A shortened day cannot wait for the hourly entry of an idle server.
     if !found.is_empty() && context.config.lifecycle_day != Day::default() {
         client.idle().record_activity();

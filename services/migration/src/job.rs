@@ -74,12 +74,11 @@ impl Transfer for Migrations {
 
     fn find_work(&self, rows: &View) -> Result<Work, RowError> {
         let mut work = Work::default();
-        MigrationRow::scan(rows, &[Table::Migration as u8], |bucket, row| {
+        for (bucket, row) in MigrationRow::all(rows)? {
             if row.state != MigrationState::Verified && !row.state.has_ended() {
                 work.add(row.settings.target, bucket, row.progress.error);
             }
-            ControlFlow::Continue(())
-        })?;
+        }
         Ok(work)
     }
 

@@ -8,7 +8,6 @@
 
 mod check;
 
-use core::ops::ControlFlow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +22,7 @@ use cairn_state_machine::operation::{MigrationChange, Operation, PruneChange};
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::migration::{MESSAGE_BYTES_MAX, MigrationRow, MigrationState};
 use cairn_state_machine::rows::takeover::{KEPT_KEYS_MAX, PRUNE_BATCH_KEYS_MAX, PruneProgress, PruneRow, PruneState};
-use cairn_state_machine::{Outcome, Rejection, Row, RowError, Table};
+use cairn_state_machine::{Outcome, Rejection, Row, RowError};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use self::check::{Checker, Decision};
@@ -51,15 +50,10 @@ impl Transfer for Pruning {
     }
 
     fn find_work(&self, rows: &View) -> Result<Work, RowError> {
-        let mut found = Vec::new();
-        PruneRow::scan(rows, &[Table::Prune as u8], |bucket, row| {
-            found.extend(row.has_work().then_some((bucket, row.progress.error)));
-            ControlFlow::Continue(())
-        })?;
         let mut work = Work::default();
-        for (bucket, error) in found {
+        for (bucket, row) in PruneRow::all(rows)?.into_iter().filter(|(_, row)| row.has_work()) {
             if let Some(migration) = MigrationRow::get(rows, &bucket)? {
-                work.add(migration.settings.target, bucket, error);
+                work.add(migration.settings.target, bucket, row.progress.error);
             }
         }
         Ok(work)
@@ -223,7 +217,7 @@ impl Round<'_> {
     async fn require_sole_reader(&self) -> Result<(), WorkerError> {
         let mut result = Ok(());
         let own = &self.migration;
-        MigrationRow::scan(&self.deps.client.read().await?, &[Table::Migration as u8], |bucket, other| {
+        for (bucket, other) in MigrationRow::all(&self.deps.client.read().await?)? {
             let has_same_source =
                 other.settings.files.is_some() && other.settings.source_bucket == own.settings.source_bucket;
             if bucket == self.bucket && (other.id, other.pass) != (own.id, own.pass) {
@@ -233,8 +227,7 @@ impl Round<'_> {
                     Err(TargetError::unavailable("another migration may read the same files; finish or cancel it")
                         .into());
             }
-            ControlFlow::Continue(())
-        })?;
+        }
         result
     }
 

@@ -13,8 +13,6 @@
 //!
 //! In addition, garbage waits for the hold of each backup (invariant 20), and none is due during a recovery (invariant 21).
 
-use core::ops::ControlFlow;
-
 use cairn_core::{ChunkName, DriveId, LogIndex, WriteId};
 
 use crate::apply::context::Context;
@@ -112,16 +110,10 @@ pub fn due_until(rows: &(impl RowSource + ?Sized)) -> Result<LogIndex, RowError>
     for target in BackupTarget::ALL {
         due.keep_after(BackupRow::get(rows, &target)?.and_then(|row| row.progress.hold));
     }
-    SessionRow::scan(rows, &[Table::Session as u8], |_, row| {
+    for (_, row) in SessionRow::all(rows)? {
         due.session(&row);
-        ControlFlow::Continue(())
-    })?;
-    let mut voters = Vec::new();
-    NodeRow::scan(rows, &[Table::Node as u8], |_, row| {
-        voters.extend(row.voter);
-        ControlFlow::Continue(())
-    })?;
-    for voter in voters {
+    }
+    for voter in NodeRow::all(rows)?.into_iter().filter_map(|(_, row)| row.voter) {
         due.voter(VoterRow::get(rows, &voter)?.as_ref());
     }
     Ok(due.until())

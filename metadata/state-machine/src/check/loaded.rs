@@ -112,11 +112,7 @@ pub struct Loaded {
 
 impl Loaded {
     pub fn read(rows: &dyn RowSource) -> Result<Self, RowError> {
-        let mut leases = Vec::new();
-        LeaseRow::scan(rows, &[LeaseRow::TABLE as u8], |_, row| {
-            leases.push(row);
-            ControlFlow::Continue(())
-        })?;
+        let leases = LeaseRow::all(rows)?.into_iter().map(|(_, row)| row).collect();
         Ok(Self {
             clock: ClockRow::read(rows)?,
             names: table(rows)?,
@@ -225,10 +221,5 @@ fn table<R: Row>(rows: &dyn RowSource) -> Result<BTreeMap<R::Key, R>, RowError>
 where
     R::Key: Ord,
 {
-    let mut table = BTreeMap::new();
-    R::scan(rows, &[R::TABLE as u8], |key, row| {
-        table.insert(key, row);
-        ControlFlow::Continue(())
-    })?;
-    Ok(table)
+    Ok(R::all(rows)?.into_iter().collect())
 }

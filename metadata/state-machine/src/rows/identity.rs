@@ -429,17 +429,5 @@ fn scan_after<R: Row>(
     visit: &mut dyn FnMut(R::Key, R) -> ControlFlow<()>,
 ) -> Result<(), RowError> {
     after.push(0);
-    let mut failure = None;
-    rows.scan(
-        &after,
-        prefix_end(prefix).as_deref(),
-        &mut |key, value| match (R::parse_key(key), R::decode(key, value)) {
-            (Ok(key), Ok(row)) => visit(key, row),
-            (Err(error), _) | (_, Err(error)) => {
-                failure = Some(error);
-                ControlFlow::Break(())
-            }
-        },
-    )?;
-    failure.map_or(Ok(()), Err)
+    R::scan_between(rows, &after, prefix_end(prefix).as_deref(), visit)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_core::chunk_store::RangeDigester;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, StripeId};
-use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::garbage::GarbageRow;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{RowError, RowSource};
@@ -86,7 +86,7 @@ impl<'a> Comparer<'a> {
 
     /// Compares the next page of stripes. Returns their number, and whether there are more.
     pub(super) async fn step(&mut self, rows: &impl RowSource) -> Result<(usize, bool), RowError> {
-        let page = stripes(rows, self.after)?;
+        let page = StripeRow::page(rows, self.after.as_ref(), PAGE)?;
         let last = page.last().map(|(id, _)| *id);
         let until = last.filter(|_| page.len() == PAGE);
         let range = Range { after: self.after.map(last_name), until: until.map(last_name) };
@@ -189,23 +189,6 @@ async fn with_timeout<T>(
 ) -> Result<T, ChunkError> {
     let timed_out = |_| Err(ChunkError::Unavailable(store.drive(), "the request timed out".into()));
     tokio::time::timeout(DRIVE_TIMEOUT, response).await.unwrap_or_else(timed_out)
-}
-
-fn stripes(rows: &impl RowSource, after: Option<StripeId>) -> Result<Vec<(StripeId, StripeRow)>, RowError> {
-    let from = match after {
-        Some(after) => [&StripeRow::key(&after)[..], &[0]].concat(),
-        None => vec![Table::Stripe as u8],
-    };
-    let (mut page, mut failure) = (Vec::new(), None);
-    rows.scan(&from, Some(&table_end(Table::Stripe)), &mut |key, value| {
-        let row = StripeRow::parse_key(key).and_then(|id| Ok((id, StripeRow::decode(key, value)?)));
-        match row {
-            Ok(row) => page.push(row),
-            Err(error) => failure = Some(error),
-        }
-        if failure.is_some() || page.len() == PAGE { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })?;
-    failure.map_or(Ok(page), Err)
 }
 
 /// The set fits in memory: it is bounded by the deletions of one garbage collection interval.

@@ -1,7 +1,7 @@
 //! Keeps backup files in the cluster's own stripes. Each file is one extent of a reserved bucket, and its name is the object key
 //! in the stripe's table of contents, where [`super::ScannedDrives`] finds it without any metadata.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use cairn_state_machine::rows::backup::{BACKUP_BUCKET, BackupFileRow};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
-use cairn_state_machine::{Operation, Outcome, Row, RowSource, Table};
+use cairn_state_machine::{Operation, Outcome, Row, RowSource};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -126,12 +126,8 @@ impl BackupStore for DriveStore {
 
     fn list(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
         Box::pin(async move {
-            let (view, mut files) = (self.0.client.read().await.map_err(unavailable)?, Vec::new());
-            let listed = BackupFileRow::scan(&view, &[Table::BackupFile as u8], |name, file| {
-                files.push((name, u64::from(file.length)));
-                ControlFlow::Continue(())
-            });
-            listed.map(|()| files).map_err(unavailable)
+            let files = BackupFileRow::all(&self.0.client.read().await.map_err(unavailable)?).map_err(unavailable)?;
+            Ok(files.into_iter().map(|(name, file)| (name, u64::from(file.length))).collect())
         })
     }
 
