@@ -1,13 +1,11 @@
 //! Key helpers for listings.
 
-use cairn_state_machine::row::Table;
+use cairn_core::BucketId;
+use cairn_state_machine::row::{Table, write_terminated};
 
 /// The smallest key greater than `key`.
 pub(super) fn after(key: &[u8]) -> Vec<u8> {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    next
+    [key, &[0]].concat()
 }
 
 /// The common prefix that a key rolls up into: everything through the first delimiter after `prefix`.
@@ -22,10 +20,21 @@ pub(super) fn common_prefix<'k>(key: &'k str, prefix: &str, delimiter: Option<&s
 pub const SCANNED_ROWS_MAX: usize = 16 * 1024;
 
 /// The encoded table byte and bucket id, followed by `key`.
-pub(super) fn bucket_key(table: Table, bucket: cairn_core::BucketId, key: &str) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(9 + key.len());
-    bytes.push(table as u8);
-    bytes.extend_from_slice(&bucket.to_bytes());
-    bytes.extend_from_slice(key.as_bytes());
+pub(super) fn bucket_key(table: Table, bucket: BucketId, key: &str) -> Vec<u8> {
+    [&[table as u8][..], &bucket.to_bytes(), key.as_bytes()].concat()
+}
+
+/// The prefix of the rows of one object key, in a table that has several rows for each.
+pub(super) fn rows_of_key(table: Table, bucket: BucketId, key: &str) -> Vec<u8> {
+    let mut bytes = bucket_key(table, bucket, "");
+    write_terminated(key.as_bytes(), &mut bytes);
+    bytes
+}
+
+/// Like [`rows_of_key`], for all object keys that start with `prefix`.
+pub(super) fn rows_under(table: Table, bucket: BucketId, prefix: &str) -> Vec<u8> {
+    let mut bytes = rows_of_key(table, bucket, prefix);
+    // Strip the two-byte terminator.
+    bytes.truncate(bytes.len() - 2);
     bytes
 }

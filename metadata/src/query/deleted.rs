@@ -4,12 +4,13 @@
 
 use cairn_core::{LogIndex, ObjectKey, WallTime};
 use cairn_state_machine::past::{AsOf, PastRows};
-use cairn_state_machine::row::{prefix_end, write_terminated};
+use cairn_state_machine::row::prefix_end;
 use cairn_state_machine::rows::change::ChangeRow;
-use cairn_state_machine::rows::history::{HistoryRow, PastRow, bucket_prefix};
+use cairn_state_machine::rows::history::{HistoryRow, PastRow};
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::{Cursor, Row, RowError, RowSource, Table};
 
+use super::cursor::rows_under;
 use super::moment::snapshots;
 
 /// Bounds the keys that one page examines. Each costs a seek and a lookup.
@@ -48,10 +49,7 @@ pub fn deleted_objects<S: RowSource + ?Sized>(
         (before > history.horizon).then(|| LogIndex(before.0 - 1)).or_else(snapshot)
     };
     // The prefix is escaped like a key, but has no terminator.
-    let mut start = bucket_prefix(Table::Past, bucket);
-    write_terminated(prefix.as_bytes(), &mut start);
-    start.truncate(start.len() - 2);
-    let mut cursor = Cursor::new(rows, Table::Past, &start);
+    let mut cursor = Cursor::new(rows, Table::Past, &rows_under(Table::Past, bucket, prefix));
     if let Some(key) = after {
         cursor.seek(prefix_end(&PastRow::key_prefix(bucket, key)).as_deref());
     }

@@ -3,11 +3,11 @@
 use core::ops::ControlFlow;
 
 use cairn_core::{BucketId, ObjectKey};
-use cairn_state_machine::row::{Row, Table, prefix_end, write_terminated};
+use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::upload::{PartRow, UploadId, UploadRow};
 use cairn_state_machine::{Cursor, RowError, RowSource};
 
-use super::cursor::{after, bucket_key, common_prefix};
+use super::cursor::{after, common_prefix, rows_of_key, rows_under};
 
 /// Identifies the uploads of migrations, which are hidden from clients and aborted after an interrupted job.
 pub const MIGRATION_INITIATOR: &str = "cairn:migration";
@@ -122,18 +122,18 @@ fn list<S: RowSource + ?Sized>(
         return Ok(page);
     }
     let bucket = request.bucket;
-    let mut cursor = Cursor::new(rows, Table::Upload, &range_prefix(bucket, request.prefix));
+    let mut cursor = Cursor::new(rows, Table::Upload, &rows_under(Table::Upload, bucket, request.prefix));
     match &request.start_after {
         None => {}
         Some(UploadsStart::Key(key)) => {
-            cursor.seek(prefix_end(&key_prefix(bucket, key)).as_deref());
+            cursor.seek(prefix_end(&rows_of_key(Table::Upload, bucket, key)).as_deref());
         }
         Some(UploadsStart::Upload { key, upload }) => {
-            let marker = [&key_prefix(bucket, key)[..], &upload.to_bytes()].concat();
+            let marker = [&rows_of_key(Table::Upload, bucket, key)[..], &upload.to_bytes()].concat();
             cursor.seek(Some(&after(&marker)));
         }
         Some(UploadsStart::CommonPrefix(prefix)) => {
-            cursor.seek(prefix_end(&range_prefix(bucket, prefix)).as_deref());
+            cursor.seek(prefix_end(&rows_under(Table::Upload, bucket, prefix)).as_deref());
         }
     }
     while let Some((bytes, value)) = cursor.advance()? {
@@ -154,25 +154,11 @@ fn list<S: RowSource + ?Sized>(
         let common = common_prefix(key.as_str(), request.prefix, request.delimiter).map(str::to_owned);
         page.entries.push(match common {
             Some(common) => {
-                cursor.seek(prefix_end(&range_prefix(bucket, &common)).as_deref());
+                cursor.seek(prefix_end(&rows_under(Table::Upload, bucket, &common)).as_deref());
                 UploadsEntry::CommonPrefix(common)
             }
             None => UploadsEntry::Upload { key, upload, row },
         });
     }
     Ok(page)
-}
-
-fn key_prefix(bucket: BucketId, key: &str) -> Vec<u8> {
-    let mut bytes = bucket_key(Table::Upload, bucket, "");
-    write_terminated(key.as_bytes(), &mut bytes);
-    bytes
-}
-
-/// The row key prefix of the uploads of all object keys that start with `prefix`.
-fn range_prefix(bucket: BucketId, prefix: &str) -> Vec<u8> {
-    let mut bytes = key_prefix(bucket, prefix);
-    // Strip the two-byte terminator.
-    bytes.truncate(bytes.len() - 2);
-    bytes
 }

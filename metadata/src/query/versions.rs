@@ -4,12 +4,12 @@ use std::cmp::Ordering;
 
 use cairn_core::{BucketId, ObjectKey, VersionId};
 use cairn_state_machine::past::is_placeholder;
-use cairn_state_machine::row::{Row, Table, prefix_end, write_terminated};
+use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::history::NEWEST;
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
 use cairn_state_machine::{Cursor, RowError, RowSource};
 
-use super::cursor::{SCANNED_ROWS_MAX, after, bucket_key, common_prefix};
+use super::cursor::{SCANNED_ROWS_MAX, after, bucket_key, common_prefix, rows_of_key, rows_under};
 
 #[derive(Debug, Clone)]
 pub struct VersionRequest<'a> {
@@ -107,21 +107,21 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
         let bucket = request.bucket;
         let newest_key = |text: &str| bucket_key(Table::Object, bucket, text);
         let newest = Cursor::new(rows, Table::Object, &newest_key(request.prefix));
-        let older = Cursor::new(rows, Table::OlderVersion, &older_prefix(bucket, request.prefix));
+        let older = Cursor::new(rows, Table::OlderVersion, &rows_under(Table::OlderVersion, bucket, request.prefix));
         let mut merged = Self { bucket, newest, older };
         match &request.start_after {
             None => {}
             Some(VersionStart::CommonPrefix(prefix)) => merged.skip_prefix(prefix),
             Some(VersionStart::Before(key)) => {
                 merged.newest.seek(Some(&newest_key(key)));
-                merged.older.seek(Some(&older_key(bucket, key)));
+                merged.older.seek(Some(&rows_of_key(Table::OlderVersion, bucket, key)));
             }
             Some(VersionStart::Key(key)) => {
                 merged.newest.seek(Some(&after(&newest_key(key))));
-                merged.older.seek(prefix_end(&older_key(bucket, key)).as_deref());
+                merged.older.seek(prefix_end(&rows_of_key(Table::OlderVersion, bucket, key)).as_deref());
             }
             Some(VersionStart::Version { key, version }) => {
-                let mut older = older_key(bucket, key);
+                let mut older = rows_of_key(Table::OlderVersion, bucket, key);
                 older.extend_from_slice(&(!version.index.0).to_be_bytes());
                 older.extend_from_slice(&(!version.ordinal).to_be_bytes());
                 merged.older.seek(Some(&after(&older)));
@@ -134,7 +134,7 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
 
     fn skip_prefix(&mut self, prefix: &str) {
         self.newest.seek(prefix_end(&bucket_key(Table::Object, self.bucket, prefix)).as_deref());
-        self.older.seek(prefix_end(&older_prefix(self.bucket, prefix)).as_deref());
+        self.older.seek(prefix_end(&rows_under(Table::OlderVersion, self.bucket, prefix)).as_deref());
     }
 
     /// The next row, with the version in its key if it is an older one.
@@ -156,19 +156,4 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
         let (_, key) = ObjectRow::parse_key(&bytes)?;
         Ok(Some((key, ObjectRow::decode(&bytes, &value)?, None)))
     }
-}
-
-/// The row key prefix of the older versions of all object keys that start with `prefix`.
-fn older_prefix(bucket: BucketId, prefix: &str) -> Vec<u8> {
-    let mut bytes = older_key(bucket, prefix);
-    // Strip the two-byte terminator.
-    bytes.truncate(bytes.len() - 2);
-    bytes
-}
-
-/// The row key prefix of the older versions of one object key.
-fn older_key(bucket: BucketId, key: &str) -> Vec<u8> {
-    let mut bytes = bucket_key(Table::OlderVersion, bucket, "");
-    write_terminated(key.as_bytes(), &mut bytes);
-    bytes
 }

@@ -4,6 +4,7 @@ use cairn_core::{BucketId, ObjectKey};
 
 use super::history::describe_settings;
 use super::{DriveMove, Location, NewContent, Operation, ProfileChange, VersionChoice};
+use crate::row::hex;
 use crate::rows::config::BucketConfig;
 use crate::rows::manifest::ManifestId;
 use crate::rows::upload::UploadId;
@@ -281,10 +282,6 @@ impl Operation {
             Self::GarbageCollected { garbage } => plain("GarbageCollected", format!("chunks={}", garbage.len())),
         }
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    crate::row::hex(bytes)
 }
 
 fn format_version(version: VersionChoice) -> String {

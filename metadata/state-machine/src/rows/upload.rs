@@ -95,9 +95,7 @@ pub struct UploadRow {
 
 impl UploadRow {
     pub fn bucket_prefix(bucket: BucketId) -> Vec<u8> {
-        let mut prefix = vec![Table::Upload as u8];
-        prefix.extend_from_slice(&bucket.to_bytes());
-        prefix
+        super::history::bucket_prefix(Table::Upload, bucket)
     }
 }
 
@@ -139,9 +137,7 @@ pub struct PartRow {
 
 impl PartRow {
     pub fn upload_prefix(upload: UploadId) -> Vec<u8> {
-        let mut prefix = vec![Table::Part as u8];
-        prefix.extend_from_slice(&upload.to_bytes());
-        prefix
+        [&[Table::Part as u8][..], &upload.to_bytes()].concat()
     }
 }
 
