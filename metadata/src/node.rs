@@ -18,7 +18,7 @@ use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use futures::future::BoxFuture;
 
 use crate::apply::state::Applied;
-use crate::apply::{Applier, active_version, outdated, unsupported_version};
+use crate::apply::{active_version, outdated, unsupported_version};
 use crate::checkpoint::corruption_marker::CorruptionMarker;
 use crate::checkpoint::scrub::Scrubber;
 use crate::checkpoint::{Checkpointer, Compactor, MaintenanceReport, RunStore, relocation};
@@ -37,10 +37,7 @@ use crate::leader::session_reaper::{reap_expired_sessions, sweep_until_done};
 use crate::peers::{PeerCall, PeerError};
 use crate::raft::pieces::handle_piece_request;
 use crate::raft::snapshot_transfer::{SnapshotReceiver, Transfers, handle_offer};
-use crate::raft::{
-    AppliedState, CheckpointRecord, LatestCheckpoint, OpenError, Raft, RaftArgs, RaftStartError, SnapshotInstaller,
-    StoredRecord,
-};
+use crate::raft::{AppliedState, CheckpointRecord, LatestCheckpoint, OpenError, Raft, RaftStartError, StoredRecord};
 use crate::status::{MetadataStatus, SnapshotProgress};
 use crate::tasks::Tasks;
 
@@ -140,8 +137,7 @@ impl MetadataNode {
         let (store, device_reads) = open_store(&config, &log, &recovered, rows, locations, &tasks).await?;
         let (lsm, directories) = (store.rows.clone(), config.run_locations().all());
         let incoming_runs = Arc::new(config.blocking.run(move || lsm.receiver(&directories)).await);
-        let compaction_lock = Arc::new(tokio::sync::Mutex::new(()));
-        let leader = start_raft(&store, &recovered, compaction_lock.clone(), entropy.clone(), &tasks).await?;
+        let leader = start_raft(&store, &recovered, entropy.clone(), &tasks).await?;
         let (proposer, queue) = Proposer::new(leader.clone(), read_only.clone(), config.idle.clone());
         // A read-only node does no maintenance and leaves old sessions alone.
         let (swept_sender, swept) = channel(read_only.is_some());
@@ -172,7 +168,7 @@ impl MetadataNode {
             read_only,
         });
         if inner.read_only.is_none() {
-            spawn_maintenance(&inner, &store, files, compaction_lock);
+            spawn_maintenance(&inner, &store, files);
         }
         tasks.spawn(run_batcher(queue, inner.clone()));
         if inner.read_only.is_none() {
@@ -536,7 +532,8 @@ async fn open_store(
         report: Arc::default(),
         stopping: tasks.stopping(),
         directories: Mutex::default(),
-        checkpoint_lock: Arc::default(),
+        checkpoint_lock: tokio::sync::Mutex::default(),
+        compaction_lock: tokio::sync::Mutex::default(),
         flushed: tokio::sync::Notify::new(),
         cleanup_deferred: false.into(),
         transfers: Arc::default(),
@@ -546,39 +543,15 @@ async fn open_store(
 
 /// Starts Raft, which applies the entries that are known to be committed.
 async fn start_raft(
-    store: &RunStore,
+    store: &Arc<RunStore>,
     recovered: &Recovered,
-    compaction_lock: Arc<tokio::sync::Mutex<()>>,
     entropy: Arc<dyn Entropy>,
     tasks: &Tasks,
 ) -> Result<LeaderClient, StartError> {
-    let RunStore { config, rows, applied, log, latest_checkpoint, failure, .. } = store;
-    let installer = SnapshotInstaller {
-        locations: store.locations.clone(),
-        config: config.clone(),
-        rows: rows.clone(),
-        applied: applied.clone(),
-        log: log.clone(),
-        latest_checkpoint: latest_checkpoint.clone(),
-        compaction_lock,
-        checkpoint_lock: store.checkpoint_lock.clone(),
-    };
+    let RunStore { config, applied, log, latest_checkpoint, failure, .. } = &**store;
     let histories = HistoryComparer::new(applied.clone(), log.clone(), config.peers.clone(), failure.clone());
-    let parts = RaftArgs {
-        histories: histories.clone(),
-        config,
-        log: log.clone(),
-        recovered,
-        applier: Applier::new(rows.clone(), applied.clone(), config.clone()),
-        latest_checkpoint: latest_checkpoint.clone(),
-        installer,
-        transfers: store.transfers.clone(),
-        failure: failure.clone(),
-        entropy: &*entropy,
-        tasks,
-        read_only: recovered.report.read_only,
-    };
-    let raft = Raft::start(parts).await.map_err(|error| start_error(error, failure))?;
+    let started = Raft::start(store, recovered, histories.clone(), &*entropy, tasks).await;
+    let raft = started.map_err(|error| start_error(error, failure))?;
     if let Some(checkpoint) = latest_checkpoint.get().filter(|_| !recovered.report.read_only)
         && let Some(position) = outdated::purge_point(log, &checkpoint).await
     {
@@ -592,27 +565,13 @@ async fn start_raft(
 }
 
 /// Starts the tasks that write, compact, move and scrub the runs.
-fn spawn_maintenance(
-    node: &Inner,
-    store: &Arc<RunStore>,
-    files: Arc<dyn FileSystem>,
-    compaction_lock: Arc<tokio::sync::Mutex<()>>,
-) {
+fn spawn_maintenance(node: &Inner, store: &Arc<RunStore>, files: Arc<dyn FileSystem>) {
     let Inner { raft, proposer, tasks, .. } = node;
-    let compactor = Compactor::new(store.clone(), store.locations.clone(), compaction_lock);
+    let compactor = Compactor::new(store.clone());
     let checkpointer =
         Checkpointer { store: store.clone(), raft: raft.clone(), proposer: proposer.clone(), frozen: None };
-    let scrubber = Scrubber {
-        files,
-        config: store.config.clone(),
-        rows: store.rows.clone(),
-        device_reads: node.device_reads.clone(),
-        raft: raft.clone(),
-        failure: store.failure.clone(),
-        report: store.report.clone(),
-        locations: store.locations.clone(),
-        stopping: tasks.stopping(),
-    };
+    let scrubber =
+        Scrubber { store: store.clone(), files, device_reads: node.device_reads.clone(), raft: raft.clone() };
     tasks.spawn(checkpointer.run());
     tasks.spawn(compactor.run());
     tasks.spawn(relocation::run(store.clone()));

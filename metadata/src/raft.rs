@@ -48,7 +48,6 @@ pub(crate) use format::{
     AppliedState, CheckpointRecord, ENTRY_HEADER_BYTES, MEMBERS_MAX, MembershipRecord, PURGE_POINTS_MAX, Position,
     PurgePoint, StoredEntry, StoredRecord, begin_entry, decode_entry,
 };
-pub(crate) use install::SnapshotInstaller;
 pub(crate) use log_store::OpenError;
 pub(crate) use members::ChangeFailure;
 pub use members::{MemberChange, MemberStatus};
@@ -57,6 +56,7 @@ pub(crate) use snapshot_transfer::Transfers;
 pub(crate) use sole_member::SoleMember;
 
 use crate::apply::Applier;
+use crate::checkpoint::RunStore;
 use crate::config::MetadataConfig;
 use crate::divergence::HistoryComparer;
 use crate::error::NodeFailure;
@@ -117,23 +117,6 @@ pub(crate) struct Leadership {
     pub(crate) members: usize,
 }
 
-/// The arguments of [`Raft::start`].
-pub(crate) struct RaftArgs<'a> {
-    pub(crate) config: &'a MetadataConfig,
-    pub(crate) log: OpLog,
-    pub(crate) recovered: &'a Recovered,
-    pub(crate) applier: Applier,
-    pub(crate) latest_checkpoint: LatestCheckpoint,
-    pub(crate) installer: SnapshotInstaller,
-    pub(crate) transfers: Arc<Transfers>,
-    pub(crate) histories: Arc<HistoryComparer>,
-    pub(crate) failure: FailureSignal,
-    pub(crate) entropy: &'a dyn Entropy,
-    pub(crate) tasks: &'a Tasks,
-    /// Whether the log is read-only, so that this voter's vote and entries are kept only in memory.
-    pub(crate) read_only: bool,
-}
-
 /// This member's handle to the Raft group. Cheap to clone.
 #[derive(Clone)]
 pub struct Raft {
@@ -163,42 +146,39 @@ pub(crate) enum RaftStartError {
 impl Raft {
     /// Starts Raft from the recovered log. Entries known to be committed are applied before this returns, and the rest
     /// once there is a leader.
-    pub(crate) async fn start(args: RaftArgs<'_>) -> Result<Self, RaftStartError> {
-        let RaftArgs {
-            config,
-            log,
-            recovered,
-            applier,
-            latest_checkpoint,
-            installer,
-            transfers,
-            histories,
-            failure,
-            entropy,
-            tasks,
-            read_only,
-        } = args;
+    pub(crate) async fn start(
+        store: &Arc<RunStore>,
+        recovered: &Recovered,
+        histories: Arc<HistoryComparer>,
+        entropy: &dyn Entropy,
+        tasks: &Tasks,
+    ) -> Result<Self, RaftStartError> {
+        let RunStore { config, rows, applied, log, failure, transfers, .. } = &**store;
+        let applier = Applier::new(rows.clone(), applied.clone(), config.clone());
         let (sole_member, speculator) = (SoleMember::default(), applier.speculator().clone());
-        let guard = CommitGuard::new(installer.applied.clone(), failure.clone());
+        let guard = CommitGuard::new(applied.clone(), failure.clone());
         let hooks = WriteHooks {
             guard: guard.clone(),
             sole_member: sole_member.clone(),
             speculator: speculator.clone(),
             reserves: config.reserves.clone(),
-            rows: installer.rows.clone(),
+            rows: rows.clone(),
         };
-        let store = LogStore::open(log.clone(), recovered, failure.clone(), tasks.clone(), read_only, hooks).await?;
-        let applied = installer.applied.clone();
-        store.choose_replay_end(config, applied.index()).await?;
-        let state_machine = StateMachine::new(applier, latest_checkpoint, installer, failure.clone());
+        // With a read-only log, this voter's vote and entries are kept only in memory.
+        let read_only = recovered.report.read_only;
+        let log_store =
+            LogStore::open(log.clone(), recovered, failure.clone(), tasks.clone(), read_only, hooks).await?;
+        log_store.choose_replay_end(config, applied.index()).await?;
+        let state_machine = StateMachine { applier, store: store.clone() };
         let raft_config = raft_config(config).map_err(|error| RaftStartError::Raft(error.to_string()))?;
         // Every task that openraft spawns derives its randomness from this seed.
         let seed = entropy.next_u64();
+        let (transfers, applied, log) = (transfers.clone(), applied.clone(), log.clone());
         let network = Network { id: config.voter, node: config.node, histories, transfers, applied, log };
-        let start = openraft::Raft::new(config.voter, Arc::new(raft_config), network, store, state_machine);
+        let start = openraft::Raft::new(config.voter, Arc::new(raft_config), network, log_store, state_machine);
         let start = Runtime::seeded(seed, start);
         let raft = Box::pin(start).await.map_err(|error| RaftStartError::Raft(error.to_string()))?;
-        let leadership = watch_leadership(&raft, config, failure, tasks);
+        let leadership = watch_leadership(&raft, config, failure.clone(), tasks);
         let started = Self {
             voter: Voter { node: config.node },
             id: config.voter,

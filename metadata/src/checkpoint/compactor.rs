@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use cairn_core::watch::Receiver;
 use cairn_lsm::{CompactionPolicy, CompactionWork, RunId};
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::backoff::CompactionBackoff;
@@ -28,8 +27,6 @@ const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Compactor {
     store: Arc<RunStore>,
     locations: Receiver<RunLocations>,
-    /// Held during a step, to exclude snapshot installation. Acquired before the checkpoint lock.
-    compaction_lock: Arc<Mutex<()>>,
     backoff: CompactionBackoff,
     /// Repaired one per step, so that restoring a whole drive holds up neither flushes nor compactions.
     to_repair: BTreeSet<RunId>,
@@ -37,15 +34,10 @@ pub(crate) struct Compactor {
 }
 
 impl Compactor {
-    pub(crate) fn new(
-        store: Arc<RunStore>,
-        locations: Receiver<RunLocations>,
-        compaction_lock: Arc<Mutex<()>>,
-    ) -> Self {
+    pub(crate) fn new(store: Arc<RunStore>) -> Self {
         Self {
+            locations: store.locations.clone(),
             store,
-            locations,
-            compaction_lock,
             backoff: CompactionBackoff::default(),
             to_repair: BTreeSet::new(),
             files_checked_at: Instant::now(),
@@ -112,8 +104,8 @@ impl Compactor {
         if self.store.transfers.incoming().is_some() {
             return Ok(false);
         }
-        let (store, compaction_lock) = (self.store.clone(), self.compaction_lock.clone());
-        let _guard = compaction_lock.lock().await;
+        let store = self.store.clone();
+        let _guard = store.compaction_lock.lock().await;
         let started = Instant::now();
         let limit = self.backoff.limit(started);
         let reclaims = store.applied.is_reclaim_urgent();

@@ -12,17 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::watch::Receiver;
 use cairn_journal::files::FileSystem;
-use cairn_lsm::{LsmError, LsmStore, RunId};
+use cairn_lsm::{LsmError, RunId};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
-use crate::checkpoint::MaintenanceReport;
-use crate::config::{MetadataConfig, RunLocations};
+use crate::checkpoint::RunStore;
+use crate::config::RunLocations;
 use crate::device_reads::DeviceReads;
 use crate::error::NodeFailure;
-use crate::failure::FailureSignal;
 use crate::raft::Raft;
 
 /// Delay before the first scrub after startup.
@@ -43,45 +40,39 @@ const POSITION_FILE: &str = "scrubbed";
 const RUNS_PER_SAVE: usize = 32;
 
 pub(crate) struct Scrubber {
+    pub(crate) store: Arc<RunStore>,
     pub(crate) files: Arc<dyn FileSystem>,
-    pub(crate) config: Arc<MetadataConfig>,
-    pub(crate) rows: LsmStore,
     pub(crate) device_reads: Arc<DeviceReads>,
     pub(crate) raft: Raft,
-    pub(crate) failure: FailureSignal,
-    pub(crate) report: Arc<MaintenanceReport>,
-    pub(crate) locations: Receiver<RunLocations>,
-    pub(crate) stopping: CancellationToken,
 }
 
 impl Scrubber {
     /// Runs until the node is closed or fails.
     pub(crate) async fn run(self) {
-        let stopping = self.stopping.clone();
         tokio::select! {
             biased;
-            () = stopping.cancelled() => {}
-            _ = self.failure.wait() => {}
+            () = self.store.stopping.cancelled() => {}
+            _ = self.store.failure.wait() => {}
             () = self.scrub_forever() => {}
             () = self.scrub_reported() => {}
         }
     }
 
     async fn scrub_forever(&self) {
-        tokio::time::sleep(INITIAL_DELAY.min(self.config.scrub_interval)).await;
+        tokio::time::sleep(INITIAL_DELAY.min(self.store.config.scrub_interval)).await;
         loop {
             let started = Instant::now();
             if self.scrub_all().await {
-                self.report.set_damage(None);
+                self.store.report.set_damage(None);
             }
-            tokio::time::sleep_until(started + self.config.scrub_interval).await;
+            tokio::time::sleep_until(started + self.store.config.scrub_interval).await;
         }
     }
 
     /// Returns false if a run is beyond repair.
     async fn scrub_all(&self) -> bool {
         let position = self.access_position(load_position).await.flatten();
-        let mut runs: Vec<RunId> = self.rows.runs().iter().map(|run| run.id).collect();
+        let mut runs: Vec<RunId> = self.store.rows.runs().iter().map(|run| run.id).collect();
         runs.sort_by_key(|run| (Some(*run) <= position, *run));
         let mut intact = true;
         for batch in runs.chunks(RUNS_PER_SAVE) {
@@ -100,9 +91,9 @@ impl Scrubber {
         access: impl FnOnce(&dyn FileSystem, &Path) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {
         let files = self.files.clone();
-        let directory = self.locations.borrow().directories.first()?.clone();
+        let directory = self.store.locations.borrow().directories.first()?.clone();
         let path = directory.join(POSITION_FILE);
-        let result = self.config.blocking.run(move || access(&*files, &directory)).await;
+        let result = self.store.blocking(move || access(&*files, &directory)).await;
         if let Err(error) = &result {
             tracing::warn!(path = %path.display(), %error, "cannot access the position of the metadata scrub; it may repeat some work");
         }
@@ -125,11 +116,11 @@ impl Scrubber {
                 Err(error @ LsmError::Stalled { .. }) => tracing::warn!(%run, %error, "cannot scrub a metadata run"),
                 Err(error) => {
                     intact = false;
-                    self.report.set_damage(Some(error.to_string()));
+                    self.store.report.set_damage(Some(error.to_string()));
                     if self.raft.leadership().borrow().voters > 1 {
                         // Other voters have the rows, so stopping this node is safer than serving with missing data.
-                        let index = self.rows.applied().0;
-                        self.failure.fail(NodeFailure::Rows { index, reason: error.to_string() });
+                        let index = self.store.rows.applied().0;
+                        self.store.failure.fail(NodeFailure::Rows { index, reason: error.to_string() });
                     }
                 }
             }
@@ -139,12 +130,11 @@ impl Scrubber {
 
     /// Scrubs one run and repairs it if necessary. An error means that the repair failed.
     async fn scrub(&self, run: RunId) -> Result<(), LsmError> {
-        let Some(mut scrub) = self.rows.begin_scrub(run) else { return Ok(()) };
+        let Some(mut scrub) = self.store.rows.begin_scrub(run) else { return Ok(()) };
         loop {
             let (back, step) = self
-                .config
-                .blocking
-                .run(move || {
+                .store
+                .blocking(move || {
                     let step = scrub.step(STEP_BYTES);
                     (scrub, step)
                 })
@@ -155,11 +145,11 @@ impl Scrubber {
                 Ok(false) => tokio::time::sleep(STEP_INTERVAL).await,
                 Err(error) => {
                     tracing::warn!(%run, %error, "a copy of a metadata run is corrupt; repairing it");
-                    let rows = self.rows.clone();
+                    let rows = self.store.rows.clone();
                     // Use the current locations, since drives can be added and removed at runtime.
-                    let RunLocations { directories, copies, .. } = self.locations.borrow().clone();
+                    let RunLocations { directories, copies, .. } = self.store.locations.borrow().clone();
                     let directories: Vec<_> = directories.into_iter().take(copies).collect();
-                    self.config.blocking.run(move || rows.repair_run(run, &directories)).await?;
+                    self.store.blocking(move || rows.repair_run(run, &directories)).await?;
                     return Ok(());
                 }
             }

@@ -34,13 +34,17 @@ pub(crate) struct RunStore {
     pub(crate) locations: Receiver<RunLocations>,
     /// Held from the start of a flush or an installation until the log has acknowledged its checkpoint, and while a
     /// compaction logs its checkpoint. Never hold it while waiting for Raft, which may be waiting for this lock.
-    pub(crate) checkpoint_lock: Arc<AsyncMutex<()>>,
+    pub(crate) checkpoint_lock: AsyncMutex<()>,
+    /// Held during a compaction step or an installation. Acquired before `checkpoint_lock`.
+    pub(crate) compaction_lock: AsyncMutex<()>,
     /// Wakes the compactor after a flush.
     pub(crate) flushed: Notify,
     /// Whether the last cleanup left files that a view or a snapshot transfer was still using.
     pub(crate) cleanup_deferred: AtomicBool,
     pub(crate) transfers: Arc<Transfers>,
 }
+
+cairn_core::opaque_debug!(RunStore);
 
 impl RunStore {
     /// Acquires the checkpoint lock. Fails once the node has failed, because it is then unknown which checkpoint the

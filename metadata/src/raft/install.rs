@@ -10,20 +10,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::NodeId;
-use cairn_lsm::{LsmStore, RunSet};
+use cairn_lsm::RunSet;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
-use tokio::sync::Mutex;
 
 use super::Raft;
 use super::format::{CheckpointRecord, Position, StoredRecord, StoredVote};
 use super::membership::stored;
-use super::snapshot::{LatestCheckpoint, RunSetSnapshot};
+use super::snapshot::RunSetSnapshot;
 use super::type_config::{LogId, Snapshot, SnapshotMeta};
 use crate::apply::active_version;
-use crate::apply::state::Applied;
+use crate::checkpoint::RunStore;
 use crate::client::view::RowsAt;
-use crate::config::MetadataConfig;
 use crate::error::NodeFailure;
 use crate::peers::PeerError;
 use crate::status::SnapshotProgress;
@@ -99,25 +97,12 @@ impl Raft {
     }
 }
 
-/// Replaces this node's rows with fetched runs.
-#[derive(Debug, Clone)]
-pub(crate) struct SnapshotInstaller {
-    pub(crate) locations: cairn_core::watch::Receiver<crate::config::RunLocations>,
-    pub(crate) config: Arc<MetadataConfig>,
-    pub(crate) rows: LsmStore,
-    pub(crate) applied: Arc<Applied>,
-    pub(crate) log: cairn_oplog::OpLog,
-    pub(crate) latest_checkpoint: LatestCheckpoint,
-    /// Held during a compaction step or an installation. Acquired before `checkpoint_lock`.
-    pub(crate) compaction_lock: Arc<Mutex<()>>,
-    /// Held during a flush or an installation, until the log has acknowledged the checkpoint.
-    pub(crate) checkpoint_lock: Arc<Mutex<()>>,
-}
-
-impl SnapshotInstaller {
+impl RunStore {
+    /// Replaces this node's rows with fetched runs.
+    ///
     /// Opens the runs, then logs the checkpoint, and only then serves reads from them. After a crash, startup finds
     /// either the old or the new checkpoint with all its files, because unreferenced runs are deleted later.
-    pub(super) async fn install(&self, checkpoint: CheckpointRecord) -> Result<(), NodeFailure> {
+    pub(super) async fn install_snapshot(&self, checkpoint: CheckpointRecord) -> Result<(), NodeFailure> {
         let _compaction_guard = self.compaction_lock.lock().await;
         let _checkpoint_guard = self.checkpoint_lock.lock().await;
         let last = checkpoint.applied.last.expect("a validated offer has an index");

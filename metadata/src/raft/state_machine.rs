@@ -1,6 +1,7 @@
 //! Implements openraft's state machine interface by delegating to the applier.
 
 use std::io;
+use std::sync::Arc;
 
 use cairn_core::LogIndex;
 use futures::{Stream, TryStreamExt};
@@ -8,12 +9,11 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 
 use super::format::{CheckpointRecord, ENTRY_HEADER_BYTES, Position, StoredRecord};
-use super::install::SnapshotInstaller;
 use super::membership::{stored, to_record};
 use super::snapshot::{LatestCheckpoint, RunSetSnapshot};
 use super::type_config::{EntryOutcomes, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::apply::{Applier, EntryContent};
-use crate::failure::FailureSignal;
+use crate::checkpoint::RunStore;
 
 /// How many committed entries the applier sees at once, so that it can prefetch their rows together.
 const WINDOW_ENTRIES: usize = 64;
@@ -21,21 +21,8 @@ const WINDOW_ENTRIES: usize = 64;
 /// Applies committed entries. An entry is never skipped: a failure stops the node.
 #[derive(Debug)]
 pub(crate) struct StateMachine {
-    applier: Applier,
-    latest_checkpoint: LatestCheckpoint,
-    installer: SnapshotInstaller,
-    failure: FailureSignal,
-}
-
-impl StateMachine {
-    pub(super) fn new(
-        applier: Applier,
-        latest_checkpoint: LatestCheckpoint,
-        installer: SnapshotInstaller,
-        failure: FailureSignal,
-    ) -> Self {
-        Self { applier, latest_checkpoint, installer, failure }
-    }
+    pub(super) applier: Applier,
+    pub(super) store: Arc<RunStore>,
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -67,7 +54,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     EntryPayload::Membership(membership) => EntryContent::Membership(to_record(membership)),
                 };
                 let outcomes = self.applier.apply(position, content, &following).await.map_err(|failure| {
-                    self.failure.fail(failure.clone());
+                    self.store.failure.fail(failure.clone());
                     io::Error::other(failure)
                 })?;
                 if let Some(responder) = responder {
@@ -79,11 +66,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<LatestCheckpoint> {
-        (force || self.latest_checkpoint.get().is_some()).then(|| self.latest_checkpoint.clone())
+        (force || self.store.latest_checkpoint.get().is_some()).then(|| self.store.latest_checkpoint.clone())
     }
 
     async fn get_snapshot_builder(&mut self) -> LatestCheckpoint {
-        self.latest_checkpoint.clone()
+        self.store.latest_checkpoint.clone()
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: RunSetSnapshot) -> Result<(), io::Error> {
@@ -95,13 +82,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             meta.last_log_id,
             "the checkpoint must be at the offered index"
         );
-        self.installer.install(checkpoint).await.map_err(|failure| {
-            self.failure.fail(failure.clone());
+        self.store.install_snapshot(checkpoint).await.map_err(|failure| {
+            self.store.failure.fail(failure.clone());
             io::Error::other(failure)
         })
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        Ok(self.latest_checkpoint.snapshot())
+        Ok(self.store.latest_checkpoint.snapshot())
     }
 }
