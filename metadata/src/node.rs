@@ -173,13 +173,13 @@ impl MetadataNode {
         tasks.spawn(run_batcher(queue, inner.clone()));
         if inner.read_only.is_none() {
             tasks.spawn(reading::refresh_while_leader(inner.clone()));
-            tasks.spawn(sweep_until_done(inner.clone(), swept_sender));
-            tasks.spawn(reap_expired_sessions(inner.clone()));
-            tasks.spawn(probe_members(inner.clone()));
+            tasks.spawn_until_stopped(sweep_until_done(inner.clone(), swept_sender));
+            tasks.spawn_until_stopped(reap_expired_sessions(inner.clone()));
+            tasks.spawn_until_stopped(probe_members(inner.clone()));
             tasks.spawn(divergence::compare_periodically(inner.clone()));
             tasks.spawn(SnapshotReceiver { node: inner.clone(), store, runs: incoming_runs }.run());
             if let Some((reserves, locations)) = monitored {
-                tasks.spawn(crate::checkpoint::space::monitor(inner.clone(), reserves, locations));
+                tasks.spawn_until_stopped(crate::checkpoint::space::monitor(inner.clone(), reserves, locations));
             }
         }
         Ok(Self { inner })

@@ -26,6 +26,18 @@ impl Tasks {
         self.tracker.spawn_on(essential("metadata", task), &self.runtime);
     }
 
+    /// Spawns a task that may be dropped at any await, and drops it when the node stops.
+    pub(crate) fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let stopping = self.stopping();
+        self.spawn(async move {
+            tokio::select! {
+                biased;
+                () = stopping.cancelled() => {}
+                () = task => {}
+            }
+        });
+    }
+
     pub fn stopping(&self) -> CancellationToken {
         self.stopping.clone()
     }

@@ -137,10 +137,8 @@ pub(crate) async fn monitor(node: Arc<Node>, reserves: Arc<Reserves>, locations:
             node.config.idle.sleep(CHECK_INTERVAL).await;
         }
     };
-    let stopping = node.tasks.stopping();
     tokio::select! {
         biased;
-        () = stopping.cancelled() => {}
         _ = node.failure.wait() => {}
         () = measuring => {}
         () = reporting => {}

@@ -72,24 +72,12 @@ pub(crate) fn handle_probe(node: &Node, body: &Bytes) -> Result<Bytes, PeerError
 }
 
 pub(crate) async fn probe_members(node: Arc<Node>) {
-    let stopping = node.tasks.stopping();
     let mut leadership = node.raft.leadership();
-    loop {
-        let leads = |known: &crate::raft::Leadership| known.leader == Some(node.config.voter);
-        tokio::select! {
-            biased;
-            () = stopping.cancelled() => return,
-            known = leadership.wait_for(leads) => if known.is_err() { return },
-        }
+    while leadership.wait_for(|known| known.leader == Some(node.config.voter)).await.is_ok() {
         while node.raft.is_leader() {
+            probe_all(&node).await;
             tokio::select! {
                 biased;
-                () = stopping.cancelled() => return,
-                () = probe_all(&node) => {}
-            }
-            tokio::select! {
-                biased;
-                () = stopping.cancelled() => return,
                 () = node.config.idle.sleep(PROBE_INTERVAL) => {}
                 changed = leadership.changed() => if changed.is_err() { return },
             }

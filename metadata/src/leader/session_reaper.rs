@@ -25,34 +25,18 @@ const END_BATCH_MAX: usize = 256;
 const SWEEP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn reap_expired_sessions(node: Arc<Node>) {
-    let stopping = node.tasks.stopping();
     let mut leadership = node.raft.leadership();
     loop {
-        let leads = |known: &crate::raft::Leadership| known.leader == Some(node.config.voter);
-        let term = tokio::select! {
-            biased;
-            () = stopping.cancelled() => return,
-            known = leadership.wait_for(leads) => match known {
-                Ok(known) => known.term,
-                Err(_) => return,
-            },
-        };
+        let Ok(known) = leadership.wait_for(|known| known.leader == Some(node.config.voter)).await else { return };
         // Timers restart in each new term.
         let mut expiry = ExpiryTracker::default();
         let interval = node.config.sessions.timeout / CHECKS_PER_TIMEOUT;
-        while node.raft.is_leader() && node.raft.leadership().borrow().term == term {
-            tokio::select! {
-                biased;
-                () = stopping.cancelled() => return,
-                () = async {
-                    if has_quorum(&node, interval).await {
-                        end_expired(&node, &mut expiry).await;
-                    }
-                } => {}
+        while node.raft.is_leader() && node.raft.leadership().borrow().term == known.term {
+            if has_quorum(&node, interval).await {
+                end_expired(&node, &mut expiry).await;
             }
             tokio::select! {
                 biased;
-                () = stopping.cancelled() => return,
                 () = node.config.idle.sleep(interval) => {}
                 changed = leadership.changed() => if changed.is_err() { return },
             }
@@ -62,7 +46,6 @@ pub(crate) async fn reap_expired_sessions(node: Arc<Node>) {
 
 /// Ends the sessions of this node's previous process, then sets `swept`.
 pub(crate) async fn sweep_until_done(node: Arc<Node>, swept: Sender<bool>) {
-    let stopping = node.tasks.stopping();
     let work = async {
         while !sweep(&node).await {
             tokio::time::sleep(SWEEP_RETRY_INTERVAL).await;
@@ -71,7 +54,6 @@ pub(crate) async fn sweep_until_done(node: Arc<Node>, swept: Sender<bool>) {
     };
     tokio::select! {
         biased;
-        () = stopping.cancelled() => {}
         _ = node.failure.wait() => {}
         () = work => {}
     }
