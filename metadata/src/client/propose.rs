@@ -310,7 +310,7 @@ pub(crate) async fn run_batcher(Queue(mut queue): Queue, node: Arc<Node>) {
         last_batch_len = batch.count();
         match leader.locate() {
             // This node became the leader during the wait. The permit is for forwarding, and does not exclude another entry.
-            LeaderLocation::Local if !was_leader => batch.fail_not_leader(),
+            LeaderLocation::Local if !was_leader => batch.fail(&WriteError::NotLeader),
             LeaderLocation::Local => write_entry(&node, &mut timestamper, &mut caught_up_term, permit, batch).await,
             LeaderLocation::Remote { member, node } => {
                 let Some((body, replies)) = batch.finish_for_forwarding(member) else { continue };
@@ -320,7 +320,7 @@ pub(crate) async fn run_batcher(Queue(mut queue): Queue, node: Arc<Node>) {
                     drop(permit);
                 });
             }
-            LeaderLocation::Unknown => batch.fail_not_leader(),
+            LeaderLocation::Unknown => batch.fail(&WriteError::NotLeader),
         }
     }
     // Without a quorum the entry does not complete until Raft stops. Callers have their own timeouts.
@@ -347,7 +347,7 @@ async fn write_entry(
             known = tokio::time::timeout(leader.timeout, catch_up_as_leader(node)) => known.ok().flatten(),
         };
         if caught_up_term.is_none() {
-            batch.fail_not_leader();
+            batch.fail(&WriteError::NotLeader);
             return;
         }
         timestamper.begin_term();
@@ -359,13 +359,13 @@ async fn write_entry(
         Ok(times) => times,
         Err(error) => {
             tracing::warn!(%error, "cannot read the corrections of the time; refusing writes. Check the drives");
-            batch.fail_busy();
+            batch.fail(&WriteError::Busy);
             return;
         }
     };
     // If the term changed while the clocks were read, another leader may have written entries with later dates.
     if *caught_up_term != Some(leader.raft.leadership().borrow().term) {
-        batch.fail_not_leader();
+        batch.fail(&WriteError::NotLeader);
         return;
     }
     let versions = Versions { active: applied.version(), supported: config.version_max };

@@ -74,13 +74,13 @@ impl BatchBuilder {
     fn fits(&self, waiting: &QueuedProposal) -> bool {
         // A confirmation begins a batch, so that there is at most one.
         !matches!(waiting.origin, Origin::Operator(_))
-            && self.operations + waiting.operations.count() <= PROPOSAL_OPERATIONS_MAX
+            && self.operations + waiting.operations.count <= PROPOSAL_OPERATIONS_MAX
             && self.bytes + waiting.operations.bytes() <= PROPOSAL_BYTES_MAX
     }
 
     /// Adds a proposal. The first always fits.
     pub fn add(&mut self, waiting: QueuedProposal) {
-        self.operations += waiting.operations.count();
+        self.operations += waiting.operations.count;
         self.bytes += waiting.operations.bytes();
         self.proposals.push(waiting);
     }
@@ -104,16 +104,16 @@ impl BatchBuilder {
     pub(super) fn finish(mut self, versions: Versions, times: Timestamps) -> Option<(Bytes, Replies)> {
         self.drop_cancelled();
         let allowed = |operations: &EncodedOperations| {
-            operations.required_version() <= versions.active
-                || operations.is_upgrade() && operations.required_version() <= versions.supported
+            operations.required_version <= versions.active
+                || operations.is_upgrade && operations.required_version <= versions.supported
         };
         let (allowed, unsupported): (Vec<_>, Vec<_>) =
             self.proposals.drain(..).partition(|waiting| allowed(&waiting.operations));
         for waiting in unsupported {
-            drop(waiting.reply.send(Err(WriteError::UnsupportedVersion(waiting.operations.required_version()))));
+            drop(waiting.reply.send(Err(WriteError::UnsupportedVersion(waiting.operations.required_version))));
         }
         self.proposals = allowed;
-        let required = self.proposals.iter().map(|waiting| waiting.operations.required_version()).max()?;
+        let required = self.proposals.iter().map(|waiting| waiting.operations.required_version).max()?;
         let proposals = self.proposals.iter().map(|waiting| (waiting.origin.request(), &*waiting.operations));
         let entry = batch_entry(required.max(versions.active), times, proposals, self.bytes);
         Some((entry, self.into_replies()))
@@ -141,16 +141,12 @@ impl BatchBuilder {
     pub(super) fn refuse_client_writes(&mut self) {
         let requests = self
             .proposals
-            .extract_if(.., |waiting| waiting.origin.request().is_some() && !waiting.operations.is_session_upkeep());
+            .extract_if(.., |waiting| waiting.origin.request().is_some() && !waiting.operations.is_session_upkeep);
         Replies(requests.map(|waiting| waiting.reply).collect()).fail(&WriteError::Busy);
     }
 
-    pub(super) fn fail_busy(self) {
-        self.into_replies().fail(&WriteError::Busy);
-    }
-
-    pub(super) fn fail_not_leader(self) {
-        self.into_replies().fail(&WriteError::NotLeader);
+    pub(super) fn fail(self, error: &WriteError) {
+        self.into_replies().fail(error);
     }
 
     /// Drops proposals whose callers were cancelled. They have had no effect yet.

@@ -27,6 +27,7 @@ pub struct EncodedOperations {
     pub bytes: Bytes,
     pub count: usize,
     pub authors: Option<Vec<Author>>,
+    /// The minimum state machine version that these operations require.
     pub required_version: u8,
     pub is_upgrade: bool,
     pub is_session_upkeep: bool,
@@ -68,31 +69,6 @@ impl EncodedOperations {
             }
             count => Err(format!("invalid number of operations: {count}")),
         }
-    }
-
-    pub fn encoded(&self) -> &Bytes {
-        &self.bytes
-    }
-
-    pub fn count(&self) -> usize {
-        self.count
-    }
-
-    /// The minimum state machine version that these operations require.
-    pub(super) fn required_version(&self) -> u8 {
-        self.required_version
-    }
-
-    pub(super) fn is_upgrade(&self) -> bool {
-        self.is_upgrade
-    }
-
-    pub(super) fn is_session_upkeep(&self) -> bool {
-        self.is_session_upkeep
-    }
-
-    pub(super) fn authors(&self) -> Option<&Vec<Author>> {
-        self.authors.as_ref()
     }
 
     /// Upper bound on the bytes that this proposal adds to an entry.

@@ -99,8 +99,8 @@ impl From<ForwardResult> for ProposalResult {
 pub fn body<'a>(leader: u64, proposals: impl Iterator<Item = (Option<RequestId>, &'a EncodedOperations)>) -> Bytes {
     let mut payload = Vec::new();
     let items = proposals.map(|(request, operations)| {
-        payload.push(operations.encoded().clone());
-        ForwardedProposal { request, bytes: length(operations.encoded()), authors: operations.authors().cloned() }
+        payload.push(operations.bytes.clone());
+        ForwardedProposal { request, bytes: length(&operations.bytes), authors: operations.authors.clone() }
     });
     let forwarded = ForwardRequest { to: leader, proposals: items.collect() };
     forwarded.to_body_with(&payload)

@@ -47,7 +47,7 @@ fn entry_matches_encoded_batch() {
 fn forwarded_operations_are_validated() {
     let sent = EncodedOperations::encode(&renewals(3)).unwrap();
     let read = |bytes: Bytes| EncodedOperations::from_peer(bytes, None);
-    let decoded = read(sent.encoded().clone()).unwrap();
+    let decoded = read(sent.bytes.clone()).unwrap();
     assert_eq!((decoded.bytes, decoded.count), (sent.bytes.clone(), 3));
     for end in 0..sent.bytes.len() {
         assert!(read(sent.bytes.slice(..end)).is_err(), "{end} bytes");
@@ -65,7 +65,7 @@ fn forwarded_operations_are_validated() {
         (vec![author(0, AUTHOR_BYTES_MAX + 1)], false),
         (vec![author(1, 1), author(1, 1)], false),
     ] {
-        let read = EncodedOperations::from_peer(sent.encoded().clone(), Some(authors.clone()));
+        let read = EncodedOperations::from_peer(sent.bytes.clone(), Some(authors.clone()));
         assert_eq!(read.is_ok(), valid, "{authors:?}");
     }
 }

@@ -18,7 +18,7 @@ fn requests_and_responses_round_trip() {
     assert_eq!(forwarded.to, 5);
     assert_eq!(forwarded.proposals.iter().map(|item| item.request).collect::<Vec<_>>(), [None, Some(request)]);
     let pieces = split_payload::<ForwardRequest>(&payload, forwarded.proposals.iter().map(|item| item.bytes)).unwrap();
-    assert_eq!(pieces, [operations.encoded().clone(), operations.encoded().clone()]);
+    assert_eq!(pieces, [operations.bytes.clone(), operations.bytes.clone()]);
     let response = ProposalResponse { index: LogIndex(9), outcomes: vec![Outcome::Done] };
     for result in
         [Ok(response), Err(WriteError::NotLeader), Err(WriteError::Busy), Err(WriteError::UnsupportedVersion(5))]
