@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_lsm::{ReadClass, ReadHooks, RunId};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Notify, Semaphore};
@@ -54,16 +54,12 @@ impl DeviceReads {
     /// Waits until reads have failed in every copy of some runs, and returns those.
     pub async fn take_unreadable(&self) -> BTreeSet<RunId> {
         loop {
-            let runs = std::mem::take(&mut *self.unreadable());
+            let runs = std::mem::take(&mut *self.unreadable.lock());
             if !runs.is_empty() {
                 return runs;
             }
             self.unreadable_found.notified().await;
         }
-    }
-
-    fn unreadable(&self) -> MutexGuard<'_, BTreeSet<RunId>> {
-        self.unreadable.lock()
     }
 }
 
@@ -79,7 +75,7 @@ impl ReadHooks for DeviceReads {
     }
 
     fn found_unreadable(&self, run: RunId) {
-        self.unreadable().insert(run);
+        self.unreadable.lock().insert(run);
         self.unreadable_found.notify_one();
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::{LogIndex, NodeId};
 use cairn_oplog::OpLog;
 use futures::future::join_all;
@@ -120,13 +120,9 @@ impl HistoryComparer {
         Arc::new(Self { applied, log, peers, failure, relations: Mutex::default() })
     }
 
-    fn relations(&self) -> MutexGuard<'_, BTreeMap<u64, (Relation, Instant)>> {
-        self.relations.lock()
-    }
-
     /// The members that differed at their last comparison.
     pub(crate) fn differing(&self) -> BTreeSet<u64> {
-        let relations = self.relations();
+        let relations = self.relations.lock();
         relations.iter().filter_map(|(member, (relation, _))| relation.difference().map(|_| *member)).collect()
     }
 
@@ -143,7 +139,7 @@ impl HistoryComparer {
         if let Some(cause @ NodeFailure::Diverged { .. }) = self.failure.cause() {
             return Err(PeerError::Rejected(cause.to_string()));
         }
-        let known = self.relations().get(&member).copied();
+        let known = self.relations.lock().get(&member).copied();
         let compared = match known {
             Some((relation, at)) if relation != Relation::Compatible || at.elapsed() < COMPARISON_AGE_MAX => {
                 Ok(relation)
@@ -172,7 +168,7 @@ impl HistoryComparer {
         };
         let compared: Result<Option<Relation>, PeerError> = compared.await;
         let found = compared.inspect_err(|_| self.forget(member))?;
-        let mut relations = self.relations();
+        let mut relations = self.relations.lock();
         let relation = found.or(relations.get(&member).map(|(known, _)| *known)).unwrap_or(Relation::Compatible);
         relations.insert(member, (relation, Instant::now()));
         Ok(relation)
@@ -180,7 +176,7 @@ impl HistoryComparer {
 
     /// A member that does not respond may return with other disks. A difference stays known.
     fn forget(&self, member: u64) {
-        self.relations().retain(|known, (relation, _)| *known != member || *relation != Relation::Compatible);
+        self.relations.lock().retain(|known, (relation, _)| *known != member || *relation != Relation::Compatible);
     }
 
     /// Also returns the index that was compared.
@@ -239,7 +235,7 @@ pub(crate) async fn handle_compare(node: &Node, body: &Bytes) -> Result<Bytes, P
 /// The index at which this member differs from the leader. Its rows must not be served then, whichever of the two is wrong.
 pub(crate) fn difference_from_leader(node: &Node) -> Option<LogIndex> {
     let leader = node.raft.leadership().borrow().leader?;
-    node.histories.relations().get(&leader)?.0.difference()
+    node.histories.relations.lock().get(&leader)?.0.difference()
 }
 
 /// Delays a start while this member differs from the leader.
@@ -272,7 +268,7 @@ async fn compare_with_members(node: &Node) {
     let mut others = node.raft.members();
     let voters = others.iter().filter(|member| member.is_voter).count();
     others.retain(|other| other.member != node.config.voter && (other.is_voter || node.raft.is_leader()));
-    node.histories.relations().retain(|known, _| others.iter().any(|other| other.member == *known));
+    node.histories.relations.lock().retain(|known, _| others.iter().any(|other| other.member == *known));
     let compared = join_all(others.iter().map(|other| node.histories.compare(other.member, other.node))).await;
     let of_voters = others.iter().zip(compared).filter(|(other, _)| other.is_voter);
     let differences: Vec<LogIndex> = of_voters.filter_map(|(_, relation)| relation.ok()?.difference()).collect();

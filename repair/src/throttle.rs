@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_core::latency::{ClientLatency, ClientLatencyReport};
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::{Clock, MonotonicTime};
 use cairn_jobs::repair::ThrottleStatus;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
@@ -100,11 +100,11 @@ impl RateLimiter {
     }
 
     pub fn apply_settings(&self, settings: RepairSettingsRow) {
-        self.state().settings = settings;
+        self.state.lock().settings = settings;
     }
 
     pub(crate) fn is_paused(&self) -> bool {
-        self.state().settings.paused
+        self.state.lock().settings.paused
     }
 
     /// Waits until `bytes` may be written. Fails if repair is paused or stopping; the work is then planned again.
@@ -121,7 +121,7 @@ impl RateLimiter {
     pub(crate) async fn admit_deletion(&self) {
         loop {
             let delay = {
-                let (now, mut state) = (self.clock.elapsed(), self.state());
+                let (now, mut state) = (self.clock.elapsed(), self.state.lock());
                 self.sample(&mut state, now);
                 if state.settings.ignore_client_load { Some(Duration::ZERO) } else { state.deletions.schedule(now) }
             };
@@ -135,13 +135,13 @@ impl RateLimiter {
 
     /// Fails all current and future waiters, because the daemon is stopping.
     pub(crate) fn stop(&self) {
-        self.state().stopped = true;
+        self.state.lock().stopped = true;
     }
 
     /// Takes the bytes, or returns how long to wait before trying again.
     pub fn try_admit(&self, bytes: u64, urgency: Urgency) -> Result<Option<Duration>, Halted> {
         let now = self.clock.elapsed();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.stopped || state.settings.paused {
             return Err(Halted);
         }
@@ -168,7 +168,7 @@ impl RateLimiter {
     /// Samples client latency if a sample is due. Call this periodically, even when no data is moving.
     pub fn poll(&self) {
         let now = self.clock.elapsed();
-        self.sample(&mut self.state(), now);
+        self.sample(&mut self.state.lock(), now);
     }
 
     fn sample(&self, state: &mut State, now: MonotonicTime) {
@@ -195,17 +195,17 @@ impl RateLimiter {
 
     pub fn local_latencies(&self) -> ClientLatencyReport {
         let now = self.clock.elapsed();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         self.sample(&mut state, now);
         state.local.clone()
     }
 
     pub fn add_remote_latencies(&self, remote: &ClientLatencyReport) {
-        self.state().remote.add(remote);
+        self.state.lock().remote.add(remote);
     }
 
     pub fn status(&self) -> ThrottleStatus {
-        let state = self.state();
+        let state = self.state.lock();
         let automatic = !state.settings.ignore_client_load;
         ThrottleStatus {
             bytes_per_second_max: state.settings.bytes_per_second,
@@ -213,10 +213,6 @@ impl RateLimiter {
             bytes_per_second_now: state.controller.bytes_per_second().filter(|_| automatic),
             client_latency_percent: state.controller.latency_percent(),
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

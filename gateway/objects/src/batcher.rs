@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::ExtentId;
-use cairn_core::lock::{Mutex, MutexGuard, RwLock};
+use cairn_core::lock::{Mutex, RwLock};
 use cairn_core::request::RequestScope;
 use cairn_core::spans::{self, Step, Traces};
 use cairn_core::task::essential;
@@ -156,10 +156,6 @@ struct Shared {
 }
 
 impl Shared {
-    fn linger(&self) -> MutexGuard<'_, AdaptiveLinger> {
-        self.linger.lock()
-    }
-
     /// Whether another flush is in flight. The caller must hold a flush permit.
     fn has_other_flush(&self) -> bool {
         self.flush_permits.available_permits() < FLUSHES_MAX - 1
@@ -171,14 +167,14 @@ struct WaitingWriter<'a>(&'a Shared);
 
 impl<'a> WaitingWriter<'a> {
     fn begin(shared: &'a Shared) -> Self {
-        shared.linger().writer_arrived();
+        shared.linger.lock().writer_arrived();
         Self(shared)
     }
 }
 
 impl Drop for WaitingWriter<'_> {
     fn drop(&mut self) {
-        self.0.linger().writer_left();
+        self.0.linger.lock().writer_left();
     }
 }
 
@@ -236,7 +232,7 @@ impl Lane {
 
     /// Returns a permit for a direct flush if no flush is in flight and no batch is expected.
     fn try_direct_flush_permit(&self) -> Option<OwnedSemaphorePermit> {
-        if self.shared.linger().expects_more(Instant::now()) {
+        if self.shared.linger.lock().expects_more(Instant::now()) {
             return None;
         }
         Arc::clone(&self.shared.flush_permits).try_acquire_owned().ok().filter(|_| !self.shared.has_other_flush())
@@ -331,7 +327,7 @@ impl Batch {
         receiver: &mut mpsc::Receiver<QueuedWrite>,
         shared: &Shared,
     ) -> ControlFlow<QueuedWrite> {
-        let expected = shared.linger().take(Instant::now());
+        let expected = shared.linger.lock().take(Instant::now());
         self.drain_queue(receiver)?;
         let Some(expected) = expected.filter(|expected| !expected.is_complete(self.writes.len(), self.bytes)) else {
             return ControlFlow::Continue(());
@@ -341,7 +337,7 @@ impl Batch {
         {
             self.offer(write)?;
         }
-        shared.linger().record_wait(expected.is_complete(self.writes.len(), self.bytes));
+        shared.linger.lock().record_wait(expected.is_complete(self.writes.len(), self.bytes));
         self.drain_queue(receiver)
     }
 
@@ -357,7 +353,7 @@ impl Batch {
         }
         let scope = RequestScope { traces: all_traces, ..RequestScope::default() };
         let results = scope.run(flush(&shared.stripes, objects)).await;
-        shared.linger().record_flush(started, Instant::now());
+        shared.linger.lock().record_flush(started, Instant::now());
         for (reply, result) in replies.into_iter().zip(results) {
             // The caller may have been cancelled. The object is stored regardless.
             let _ = reply.send(result);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_state_machine::outcome::QuotaUnit;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::bucket::BucketRow;
@@ -28,10 +28,6 @@ pub struct InFlightClaim<'a> {
 }
 
 impl InFlight {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<LimitScope, u64>> {
-        self.0.lock()
-    }
-
     /// Counts an upload against the quotas of its bucket, of the bucket's account and of its writer.
     pub fn claim(
         &self,
@@ -53,7 +49,7 @@ impl InFlight {
     /// Counts an upload, unless the uploads in progress alone would exceed the quota. Stored bytes are not added, because an
     /// upload may replace them.
     fn claim_one(&self, scope: LimitScope, bytes: u64, quota: u64) -> Result<InFlightClaim<'_>, Rejection> {
-        let mut scopes = self.lock();
+        let mut scopes = self.0.lock();
         let total = scopes.get(&scope).unwrap_or(&0).saturating_add(bytes);
         if total > quota {
             return Err(Rejection::quota_exceeded(scope, quota, QuotaUnit::Bytes));
@@ -65,7 +61,7 @@ impl InFlight {
 
 impl Drop for InFlightClaim<'_> {
     fn drop(&mut self) {
-        let mut scopes = self.in_flight.lock();
+        let mut scopes = self.in_flight.0.lock();
         match scopes.get(&self.scope).unwrap_or(&0) - self.bytes {
             0 => scopes.remove(&self.scope),
             left => scopes.insert(self.scope, left),

@@ -14,7 +14,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use cairn_core::admission::Source;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::request::{Authors, RequestScope};
 use cairn_core::share::{FairPermit, Share};
 use cairn_core::units::KIB;
@@ -184,7 +184,7 @@ impl Transfer {
     /// The transfer of an internal request on behalf of this one. It has no connection, but the same source, throttle
     /// and memory.
     pub fn subrequest(self: &Arc<Self>) -> Self {
-        let memory = Mutex::new(self.memory().clone());
+        let memory = Mutex::new(self.memory.lock().clone());
         Self {
             source: self.source,
             throttle: self.throttle.clone(),
@@ -210,15 +210,11 @@ impl Transfer {
 
     /// Keeps a reservation until the response has been sent.
     pub fn hold(&self, memory: Reservation) {
-        self.memory().push(Arc::new(memory));
+        self.memory.lock().push(Arc::new(memory));
     }
 
     pub fn holds_memory(&self) -> bool {
-        !self.memory().is_empty()
-    }
-
-    fn memory(&self) -> MutexGuard<'_, Vec<Arc<Reservation>>> {
-        self.memory.lock()
+        !self.memory.lock().is_empty()
     }
 
     pub fn set_waiting(&self, waiting: bool) {
@@ -247,7 +243,7 @@ impl Transfer {
 
     /// Starts the response. It has its own timeout, so that a request timeout can still be reported to the client.
     pub fn begin_response(&self) {
-        let mut sampled = self.sampled();
+        let mut sampled = self.sampled.lock();
         *sampled = Sampled { responding: true, bytes: self.bytes(), ..Sampled::default() };
         self.cancelled.store(false, Relaxed);
         self.set_waiting(true);
@@ -255,7 +251,7 @@ impl Transfer {
 
     /// Fails the request body, or ends the response if that has begun.
     pub fn cancel(&self) {
-        self.cancel_locked(&self.sampled());
+        self.cancel_locked(&self.sampled.lock());
     }
 
     pub fn is_cancelled(&self) -> bool {
@@ -264,12 +260,12 @@ impl Transfer {
 
     /// How far the client is behind, if it is slow.
     pub fn slowness(&self) -> Option<Duration> {
-        Some(self.sampled().slow_lag).filter(|lag| *lag >= SLOW_LAG_MIN)
+        Some(self.sampled.lock().slow_lag).filter(|lag| *lag >= SLOW_LAG_MIN)
     }
 
     /// Accounts for the last `interval`, and cancels the transfer if its lag behind the minimum rate has reached `timeout`.
     pub fn sample(&self, interval: Duration, timeout: Duration) -> Verdict {
-        let mut sampled = self.sampled();
+        let mut sampled = self.sampled.lock();
         let waited = if self.is_waiting() { interval } else { Duration::ZERO };
         let moved = self.bytes() - sampled.bytes;
         let lag = |lag: Duration, rate| (lag + waited).saturating_sub(Duration::from_micros(moved * 1_000_000 / rate));
@@ -289,10 +285,6 @@ impl Transfer {
             Some(task) if sampled.responding => task.abort(),
             _ => self.reader.wake(),
         }
-    }
-
-    fn sampled(&self) -> MutexGuard<'_, Sampled> {
-        self.sampled.lock()
     }
 }
 

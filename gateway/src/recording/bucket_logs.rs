@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::share::{FairQueue, FairSemaphore, Share, ShareAccount, Ticket};
 use cairn_core::{BucketId, WallTime};
 use cairn_state_machine::rows::identity::EntityId;
@@ -212,20 +212,16 @@ impl BucketLogs {
         Self { delivery, interval, buffers: Mutex::new(Buffers::default()), deliveries, changed: Notify::new() }
     }
 
-    fn buffers(&self) -> MutexGuard<'_, Buffers> {
-        self.buffers.lock()
-    }
-
     pub fn append(&self, bucket: &Arc<LoggedBucket>, caller: Share, time: WallTime, text: &str) {
         let line = Line { bucket: Arc::clone(bucket), time, added: Instant::now(), text: text.to_owned() };
-        if self.buffers().append(caller, line) {
+        if self.buffers.lock().append(caller, line) {
             self.changed.notify_one();
         }
     }
 
     /// The number of lines that did not fit or could not be delivered.
     pub fn dropped(&self) -> u64 {
-        self.buffers().dropped
+        self.buffers.lock().dropped
     }
 
     /// Delivers batches as they become due. After `stop`, delivers all of them and returns.
@@ -237,7 +233,7 @@ impl BucketLogs {
         tokio::select! {
             biased;
             () = self.deliver_until(stop) => {}
-            () = expired => tracing::warn!(bytes = self.buffers().lines.weight(), "server access logs were lost at shutdown"),
+            () = expired => tracing::warn!(bytes = self.buffers.lock().lines.weight(), "server access logs were lost at shutdown"),
         }
     }
 
@@ -247,12 +243,12 @@ impl BucketLogs {
             let is_stopping = stop.is_cancelled();
             let interval = if is_stopping { Duration::ZERO } else { self.interval };
             let now = Instant::now();
-            let due = self.buffers().take_due(interval, now);
+            let due = self.buffers.lock().take_due(interval, now);
             deliveries.extend(due.into_iter().map(|id| self.deliver(id)));
             if is_stopping && deliveries.is_empty() {
                 return;
             }
-            let next = self.buffers().next_due(interval);
+            let next = self.buffers.lock().next_due(interval);
             tokio::select! {
                 biased;
                 () = stop.cancelled(), if !is_stopping => {}
@@ -264,19 +260,19 @@ impl BucketLogs {
     }
 
     async fn deliver(&self, id: BucketId) {
-        let account = self.buffers().backlogs[&id].account;
+        let account = self.buffers.lock().backlogs[&id].account;
         let _permit = self.deliveries.acquire(Share::of_account(account.0), 1).await;
-        let Some(batch) = self.buffers().take(id) else { return };
+        let Some(batch) = self.buffers.lock().take(id) else { return };
         // The bucket's remaining lines may be due.
         self.changed.notify_one();
         let bucket = Arc::clone(&batch.bucket);
         let lines = batch.lines;
-        let lost = self.buffers().losses.get_mut(&account).and_then(|losses| losses.remove(&id)).unwrap_or(0);
+        let lost = self.buffers.lock().losses.get_mut(&account).and_then(|losses| losses.remove(&id)).unwrap_or(0);
         let result = Box::pin(self.delivery.deliver(batch, lost)).await;
         if let Err(error) = result {
             let (source, target) = (bucket.name.as_str(), bucket.config.target_name.as_str());
             tracing::warn!(%error, source, target_bucket = target, lines, "cannot deliver a server access log");
-            let mut buffers = self.buffers();
+            let mut buffers = self.buffers.lock();
             buffers.dropped += lines;
             buffers.remember_loss(&bucket, lost + lines);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_core::BucketId;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::watch::{Receiver, Sender};
 use cairn_state_machine::rows::change::ChangeRow;
 use cairn_state_machine::{Row, Table};
@@ -13,20 +13,16 @@ use cairn_state_machine::{Row, Table};
 pub(crate) struct ChangeWatchers(Mutex<BTreeMap<BucketId, Sender<()>>>);
 
 impl ChangeWatchers {
-    fn senders(&self) -> MutexGuard<'_, BTreeMap<BucketId, Sender<()>>> {
-        self.0.lock()
-    }
-
     /// Also forgets the buckets that are no longer watched, so the number of readers bounds the map.
     pub(crate) fn subscribe(&self, bucket: BucketId) -> Receiver<()> {
-        let mut senders = self.senders();
+        let mut senders = self.0.lock();
         senders.retain(|_, sender| sender.has_receivers());
         senders.entry(bucket).or_insert_with(|| Sender::new(())).subscribe()
     }
 
     /// Must be called after new views include `effects`.
     pub(crate) fn notify(&self, effects: &[(Bytes, Option<Bytes>)]) {
-        let senders = self.senders();
+        let senders = self.0.lock();
         if senders.is_empty() {
             return;
         }
@@ -39,6 +35,6 @@ impl ChangeWatchers {
 
     /// For a snapshot, whose changes are not known.
     pub(crate) fn notify_all(&self) {
-        self.senders().values().for_each(|sender| sender.replace(()));
+        self.0.lock().values().for_each(|sender| sender.replace(()));
     }
 }

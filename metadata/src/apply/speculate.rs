@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -44,10 +44,6 @@ impl Speculator {
         Self { evaluator, next: Mutex::default(), written: Notify::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, NextEntry> {
-        self.next.lock()
-    }
-
     /// Submits an entry that is being written. Never blocks: if another entry is being evaluated or awaits its commit,
     /// this one is not next.
     pub fn submit(&self, entry: Bytes) {
@@ -61,7 +57,7 @@ impl Speculator {
 
     /// Takes the result for the entry being applied, if there is one. Any other state is discarded.
     pub fn take(&self, position: Position) -> Option<Evaluation> {
-        let next = std::mem::take(&mut *self.lock());
+        let next = std::mem::take(&mut *self.next.lock());
         match next {
             NextEntry::Evaluated(of, evaluation) if of == position => Some(evaluation),
             _ => None,
@@ -87,7 +83,7 @@ impl Speculator {
 
     /// Evaluates the submitted entry if it directly follows the applied index.
     fn evaluate_next(&self) {
-        let mut next = self.lock();
+        let mut next = self.next.lock();
         let NextEntry::Written(entry) = std::mem::take(&mut *next) else { return };
         let Ok((position, StoredEntry::Batch(batch))) = decode_entry(&entry) else { return };
         let rows = self.evaluator.rows.view();

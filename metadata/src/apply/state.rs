@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::watch::{Receiver, Sender};
 use cairn_core::{BucketId, LogIndex, WallTime};
 use cairn_state_machine::rows::pack::PackRow;
@@ -167,28 +167,24 @@ impl Applied {
         }
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
-    }
-
     pub fn state(&self) -> AppliedState {
-        self.inner().state.clone()
+        self.inner.lock().state.clone()
     }
 
     /// The time by which periods end. It falls when the clocks do. A client always finds that of a batch, its session's first.
     pub(crate) fn confirmed_time(&self) -> WallTime {
-        let inner = self.inner();
+        let inner = self.inner.lock();
         inner.confirmed.unwrap_or(WallTime::LATEST).min(inner.state.confirmed_time())
     }
 
     /// The last date, and the base of the confirmed time's cap.
     pub(crate) fn times(&self) -> Timestamps {
-        let inner = self.inner();
+        let inner = self.inner.lock();
         Timestamps { date: inner.state.time, confirmed: inner.state.confirmed_time() }
     }
 
     pub fn effects_hash(&self) -> [u8; 32] {
-        self.inner().state.effects_hash
+        self.inner.lock().state.effects_hash
     }
 
     pub(crate) fn version(&self) -> u8 {
@@ -216,52 +212,52 @@ impl Applied {
 
     /// The rejected operations of an entry, or `None` if they are no longer known.
     pub(crate) fn rejected(&self, index: LogIndex) -> Option<RejectedOperations> {
-        self.inner().rejections.get(index)
+        self.inner.lock().rejections.get(index)
     }
 
     pub(crate) fn last_change(&self) -> LogIndex {
-        LogIndex(self.inner().state.last_change.unwrap_or(0))
+        LogIndex(self.inner.lock().state.last_change.unwrap_or(0))
     }
 
     pub(crate) fn last_change_of(&self, bucket: BucketId) -> LogIndex {
-        self.inner().bucket_changes.last(bucket)
+        self.inner.lock().bucket_changes.last(bucket)
     }
 
     pub(crate) fn position(&self) -> Option<Position> {
-        self.inner().state.last
+        self.inner.lock().state.last
     }
 
     /// The index of the last snapshot that this process has installed, or 0.
     pub(crate) fn snapshot_index(&self) -> LogIndex {
-        self.inner().snapshot_index
+        self.inner.lock().snapshot_index
     }
 
     /// The term of an applied entry, if it is still known.
     pub(crate) fn term_at(&self, index: LogIndex) -> Option<u64> {
-        let inner = self.inner();
+        let inner = self.inner.lock();
         inner.state.term_starts.as_ref()?.iter().rfind(|start| start.index <= index.0).map(|start| start.term)
     }
 
     /// The state hash after an entry, if it is still known.
     pub(crate) fn hash_at(&self, index: LogIndex) -> Option<[u8; 32]> {
-        let inner = self.inner();
+        let inner = self.inner.lock();
         let is_last = inner.state.last.is_some_and(|last| last.index == index.0);
         if is_last { Some(inner.state.effects_hash) } else { inner.hash_history.get(index) }
     }
 
     pub(crate) fn latest_hash_sample(&self) -> Option<HashSample> {
-        self.inner().hash_history.newest()
+        self.inner.lock().hash_history.newest()
     }
 
     /// Compares another member's sample with ours. Returns `None` if that entry is not applied yet or its sample was
     /// evicted.
     pub(crate) fn matches_hash_sample(&self, other: &HashSample) -> Option<bool> {
-        self.inner().hash_history.matches(other)
+        self.inner.lock().hash_history.matches(other)
     }
 
     /// Corrupts the state hash to simulate a diverged member.
     pub fn corrupt_state_hash(&self) {
-        self.inner().state.effects_hash[0] ^= 1;
+        self.inner.lock().state.effects_hash[0] ^= 1;
     }
 
     pub(crate) fn watch(&self) -> Receiver<LogIndex> {
@@ -270,7 +266,7 @@ impl Applied {
 
     /// Runs `change`, which modifies the rows, and records its result. No flush can start in between.
     pub(crate) fn advance<'a, E>(&self, change: impl FnOnce() -> Result<AppliedEntry<'a>, E>) -> Result<(), E> {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         let step = change()?;
         let index = LogIndex(step.position.index);
         inner.state.record_term(step.position);
@@ -303,7 +299,7 @@ impl Applied {
     /// Runs `install`, which replaces the rows with a snapshot, and adopts the snapshot's state. Work that started
     /// earlier, such as a flush, still refers to the old rows.
     pub(crate) fn replace<E>(&self, state: AppliedState, install: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         let index = LogIndex(state.last.map_or(0, |last| last.index));
         self.row_cache.invalidate_all(index);
         install()?;
@@ -323,24 +319,24 @@ impl Applied {
     }
 
     pub fn snapshots_installed(&self) -> u64 {
-        self.inner().snapshots_installed
+        self.inner.lock().snapshots_installed
     }
 
     /// Runs `begin` with applying paused, then resets the flush triggers.
     pub(crate) fn begin_flush<T>(&self, begin: impl FnOnce(&AppliedState) -> T) -> T {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         let begun = begin(&inner.state);
         inner.pressure = FlushPressure::default();
         begun
     }
 
     pub(crate) fn pressure(&self) -> FlushPressure {
-        self.inner().pressure
+        self.inner.lock().pressure
     }
 
     /// Makes a flush due now.
     pub(crate) fn request_flush(&self) {
-        self.inner().pressure.urgent = true;
+        self.inner.lock().pressure.urgent = true;
         self.flush_wanted.notify_one();
     }
 
@@ -348,7 +344,7 @@ impl Applied {
     pub(crate) fn set_reclaim_urgent(&self, urgent: bool) {
         if self.reclaim_urgent.swap(urgent, Ordering::Relaxed) != urgent {
             // The flush also starts a compaction, which drops the tombstones that exist already.
-            self.inner().pressure.urgent |= urgent;
+            self.inner.lock().pressure.urgent |= urgent;
             self.flush_wanted.notify_one();
         }
     }
@@ -356,7 +352,7 @@ impl Applied {
     /// Sets whether one of this node's drives is low on space. Entering that state triggers a flush, which purges the
     /// log's history.
     pub(crate) fn set_low_space(&self, low: bool) {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         if !std::mem::replace(&mut inner.low_space, low) && low {
             inner.pressure.urgent = true;
             self.flush_wanted.notify_one();
@@ -364,7 +360,7 @@ impl Applied {
     }
 
     pub(crate) fn is_low_on_space(&self) -> bool {
-        self.inner().low_space
+        self.inner.lock().low_space
     }
 
     pub(crate) fn is_reclaim_urgent(&self) -> bool {

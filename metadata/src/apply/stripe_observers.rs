@@ -3,7 +3,7 @@
 use std::sync::Weak;
 
 use bytes::Bytes;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_state_machine::Table;
 
 /// Follows the stripe rows of one member. The methods delay the applying of entries, so they must not wait.
@@ -23,26 +23,22 @@ pub trait StripeObserver: Send + Sync {
 pub(crate) struct StripeObservers(Mutex<Vec<Weak<dyn StripeObserver>>>);
 
 impl StripeObservers {
-    fn observers(&self) -> MutexGuard<'_, Vec<Weak<dyn StripeObserver>>> {
-        self.0.lock()
-    }
-
     pub(crate) fn add(&self, observer: Weak<dyn StripeObserver>) {
-        let mut observers = self.observers();
+        let mut observers = self.0.lock();
         observers.retain(|observer| observer.strong_count() > 0);
         observers.push(observer);
     }
 
     pub(crate) fn notify(&self, effects: &[(Bytes, Option<Bytes>)]) {
         for (key, value) in effects.iter().filter(|(key, _)| key.first() == Some(&(Table::Stripe as u8))) {
-            self.observers().iter().filter_map(Weak::upgrade).for_each(|it| it.changed(key, value.as_ref()));
+            self.0.lock().iter().filter_map(Weak::upgrade).for_each(|it| it.changed(key, value.as_ref()));
         }
         for (key, value) in effects.iter().filter(|(key, _)| key.first() == Some(&(Table::StripeLive as u8))) {
-            self.observers().iter().filter_map(Weak::upgrade).for_each(|it| it.live_changed(key, value.as_ref()));
+            self.0.lock().iter().filter_map(Weak::upgrade).for_each(|it| it.live_changed(key, value.as_ref()));
         }
     }
 
     pub(crate) fn notify_replaced(&self) {
-        self.observers().iter().filter_map(Weak::upgrade).for_each(|observer| observer.replaced());
+        self.0.lock().iter().filter_map(Weak::upgrade).for_each(|observer| observer.replaced());
     }
 }

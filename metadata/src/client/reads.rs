@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -29,12 +29,6 @@ struct State {
     in_flight: bool,
 }
 
-impl ReadQueue {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-}
-
 pub(super) async fn read(client: &Arc<Inner>) -> Result<View, ReadError> {
     let node = &client.node;
     if node.raft.is_sole_member() && !node.failure.has_failed() && !node.tasks.is_stopping() {
@@ -42,7 +36,7 @@ pub(super) async fn read(client: &Arc<Inner>) -> Result<View, ReadError> {
     }
     let (reply, view) = oneshot::channel();
     let start_task = {
-        let mut state = client.reads.state();
+        let mut state = client.reads.state.lock();
         if state.waiting.len() >= WAITING_MAX {
             return Err(ReadError::Unavailable("too many reads are waiting; retry later".into()));
         }
@@ -63,7 +57,7 @@ pub(super) async fn read(client: &Arc<Inner>) -> Result<View, ReadError> {
 async fn serve_waiting(client: Arc<Inner>) {
     loop {
         let waiting = {
-            let mut state = client.reads.state();
+            let mut state = client.reads.state.lock();
             if state.waiting.is_empty() {
                 state.in_flight = false;
                 return;

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_lsm::PinnedRuns;
 use openraft::RaftSnapshotBuilder;
 
@@ -37,27 +37,23 @@ impl LatestCheckpoint {
         Self(Arc::new(Mutex::new(Latest { record: checkpoint.map(Arc::new), runs })))
     }
 
-    fn latest(&self) -> MutexGuard<'_, Latest> {
-        self.0.lock()
-    }
-
     pub(crate) fn get(&self) -> Option<Arc<CheckpointRecord>> {
-        self.latest().record.clone()
+        self.0.lock().record.clone()
     }
 
     pub(crate) fn runs(&self) -> PinnedRuns {
-        self.latest().runs.clone()
+        self.0.lock().runs.clone()
     }
 
     /// The checkpoint together with its own runs.
     pub(crate) fn pinned(&self) -> (Option<Arc<CheckpointRecord>>, PinnedRuns) {
-        let latest = self.latest();
+        let latest = self.0.lock();
         (latest.record.clone(), latest.runs.clone())
     }
 
     /// Call only after the log has acknowledged the checkpoint.
     pub(crate) fn set(&self, checkpoint: Arc<CheckpointRecord>, runs: PinnedRuns) {
-        let mut latest = self.latest();
+        let mut latest = self.0.lock();
         let follows = latest.record.as_ref().is_none_or(|old| old.applied.last <= checkpoint.applied.last);
         assert!(follows, "checkpoints must not move backwards");
         let replaced = std::mem::replace(&mut *latest, Latest { record: Some(checkpoint), runs });

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::NodeId;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::task::restarting;
 use futures::future::join_all;
 use tokio::sync::oneshot;
@@ -51,7 +51,7 @@ impl Dispatcher {
 
     /// The nodes that have fallen well behind.
     pub fn overloaded(&self) -> Vec<NodeId> {
-        let queues = self.queues();
+        let queues = self.queues.lock();
         queues.iter().filter(|(_, queue)| queue.waiting.len() >= 3 * NODE_TASKS_MAX).map(|(node, _)| *node).collect()
     }
 
@@ -62,7 +62,7 @@ impl Dispatcher {
         task: MoveTask,
     ) -> impl Future<Output = Result<(), TaskError>> + use<> {
         let (reply, result) = oneshot::channel();
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         let queue = queues.entry(node).or_default();
         queue.waiting.push_back((task, reply));
         if queue.calls < CALLS_MAX {
@@ -87,7 +87,7 @@ impl Dispatcher {
                 results.unwrap_or_else(|_| Err(format!("node {node} did not respond within {BATCH_TIMEOUT:?}")));
             let results = results.unwrap_or_else(|reason| {
                 // The queued tasks would wait for the same failure, one batch after another.
-                replies.extend(self.queues().entry(node).or_default().waiting.drain(..).map(|(_, reply)| reply));
+                replies.extend(self.queues.lock().entry(node).or_default().waiting.drain(..).map(|(_, reply)| reply));
                 vec![Err(TaskError::Write(reason)); replies.len()]
             });
             for (reply, result) in replies.into_iter().zip(results) {
@@ -98,7 +98,7 @@ impl Dispatcher {
     }
 
     fn next_batch(&self, node: NodeId) -> Option<(Vec<MoveTask>, Vec<Reply>)> {
-        let mut queues = self.queues();
+        let mut queues = self.queues.lock();
         let queue = queues.entry(node).or_default();
         let count = queue.waiting.len().min(BATCH_TASKS_MAX);
         queue.calls -= usize::from(count == 0);
@@ -134,9 +134,5 @@ impl Dispatcher {
     fn accept(&self, report: BatchReport) -> Vec<Result<(), TaskError>> {
         report.faults.into_iter().for_each(|position| self.faults.add(position));
         report.results
-    }
-
-    fn queues(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeQueue>> {
-        self.queues.lock()
     }
 }

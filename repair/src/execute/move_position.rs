@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::{DriveId, NodeId, Ring, StripeId};
 use cairn_erasure::StripePlacement;
 use cairn_placement::{Layout, StripePlacer, placement_of};
@@ -167,7 +167,7 @@ impl Mover {
                 TaskError::Write(reason) => RepairError::Write { drive, reason },
                 TaskError::ReadBack => RepairError::ReadBack(drive),
             };
-            self.excluded_until().insert(drive, Instant::now() + EXCLUSION);
+            self.excluded_until.lock().insert(drive, Instant::now() + EXCLUSION);
             return Err(error);
         }
         // The proposals of concurrent moves share a log entry.
@@ -201,7 +201,7 @@ impl Mover {
                 health.writable.is_ok() && (is_critical || spare_bytes(&health) >= u64::from(row.shape.chunk_bytes))
             })
         };
-        let (excluded, now) = (self.excluded_until().clone(), Instant::now());
+        let (excluded, now) = (self.excluded_until.lock().clone(), Instant::now());
         let usable = |drive: DriveId| {
             self.layout.is_active(drive) && excluded.get(&drive).is_none_or(|until| *until <= now) && has_space(drive)
         };
@@ -251,9 +251,5 @@ impl Mover {
     /// No node has the id 0, which stands for that of a drive that is newer than the snapshot.
     fn node(&self, drive: DriveId) -> NodeId {
         self.places.get(&drive).map_or(NodeId(0), |(_, node)| *node)
-    }
-
-    fn excluded_until(&self) -> MutexGuard<'_, BTreeMap<DriveId, Instant>> {
-        self.excluded_until.lock()
     }
 }

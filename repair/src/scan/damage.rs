@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::{ChunkName, DriveId, LogIndex, StripeId, WriteId};
 use cairn_metadata::View;
 use cairn_state_machine::rows::stripe::StripeRow;
@@ -38,7 +38,7 @@ pub struct DamageRecord {
 impl DamageSet {
     /// Records a missing or corrupt chunk. Returns `false` if the table is full.
     pub fn record(&self, position: Position, found: DamageRecord) -> bool {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(&position) {
             return false;
         }
@@ -52,11 +52,11 @@ impl DamageSet {
 
     /// Removes a position whose chunk is readable again.
     pub fn remove(&self, position: &Position) {
-        self.entries().remove(position);
+        self.entries.lock().remove(position);
     }
 
     pub fn contains(&self, position: &Position, write: WriteId) -> bool {
-        self.entries().get(position).is_some_and(|found| found.write == write)
+        self.entries.lock().get(position).is_some_and(|found| found.write == write)
     }
 
     /// Waits until new damage has been recorded since the last call.
@@ -65,13 +65,13 @@ impl DamageSet {
     }
 
     pub fn all(&self) -> BTreeMap<Position, DamageRecord> {
-        self.entries().clone()
+        self.entries.lock().clone()
     }
 
     pub fn page(&self, after: Option<Position>, count: usize) -> Vec<Position> {
         use std::ops::Bound::{Excluded, Unbounded};
         let range = (after.map_or(Unbounded, Excluded), Unbounded);
-        self.entries().range(range).take(count).map(|(position, _)| *position).collect()
+        self.entries.lock().range(range).take(count).map(|(position, _)| *position).collect()
     }
 
     /// Returns the damaged chunks that `rows`, which are at `index`, still reference. Entries for chunks that have been
@@ -81,7 +81,7 @@ impl DamageSet {
         rows: &impl RowSource,
         index: LogIndex,
     ) -> Result<BTreeMap<Position, DamageRecord>, RowError> {
-        let (entries, mut rebuilt) = (self.entries().clone(), BTreeSet::new());
+        let (entries, mut rebuilt) = (self.entries.lock().clone(), BTreeSet::new());
         let mut damaged = BTreeMap::new();
         for (position, found) in entries {
             if chunk_at(rows, position)?.is_some_and(|(_, chunk)| chunk.write == found.write) {
@@ -90,7 +90,7 @@ impl DamageSet {
                 rebuilt.insert((position, found.write));
             }
         }
-        self.entries().retain(|position, found| !rebuilt.contains(&(*position, found.write)));
+        self.entries.lock().retain(|position, found| !rebuilt.contains(&(*position, found.write)));
         Ok(damaged)
     }
 
@@ -99,10 +99,6 @@ impl DamageSet {
         let name =
             |((stripe, position), found): (Position, DamageRecord)| ChunkName { stripe, position, write: found.write };
         Ok(self.current(view, view.index())?.into_iter().map(name).collect())
-    }
-
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<Position, DamageRecord>> {
-        self.entries.lock()
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_core::admission::Source;
 use cairn_core::clock::MonotonicTime;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 
 use crate::throttle::LoginThrottle;
 
@@ -42,17 +42,13 @@ impl Guesses {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, KnownSources> {
-        self.known.lock()
-    }
-
     /// Returns `None` if the password must not be tried.
     pub fn admit<'a>(&self, dn: &'a str, source: Option<Source>, now: MonotonicTime) -> Option<Guess<'a>> {
         let key = format!("{source:?} {dn}");
         if !self.per_source.charge(&key, now) {
             return None;
         }
-        let is_known = self.known().get(dn).is_some_and(|sources| sources.contains(&source));
+        let is_known = self.known.lock().get(dn).is_some_and(|sources| sources.contains(&source));
         if !is_known && !self.unknown_sources.charge(dn, now) {
             self.per_source.refund(&key);
             return None;
@@ -65,7 +61,7 @@ impl Guesses {
         if !guess.is_known {
             self.unknown_sources.refund(guess.dn);
         }
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let mut sources = known.remove(guess.dn).unwrap_or_default();
         sources.retain(|source| *source != guess.source);
         sources.insert(0, guess.source);

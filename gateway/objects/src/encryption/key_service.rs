@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::share::FairSemaphore;
 use cairn_core::{Clock, DataKey, Entropy, MonotonicTime};
 use cairn_state_machine::rows::encryption::WRAPPED_KEY_BYTES_MAX;
@@ -148,7 +148,7 @@ impl ExternalKeys {
 
     /// Makes a rotation or a revocation in the service take effect at once.
     pub fn clear_cache(&self) {
-        self.cache().clear();
+        self.cache.lock().clear();
     }
 
     pub(super) async fn wrap(
@@ -207,7 +207,7 @@ impl ExternalKeys {
     }
 
     fn cell(&self, key: CacheKey) -> Cell {
-        let (now, mut cache) = (self.clock.elapsed(), self.cache());
+        let (now, mut cache) = (self.clock.elapsed(), self.cache.lock());
         if let Some((_, cell)) = cache.get(&key).filter(|(created, _)| now.since(*created) < self.lifetime) {
             return cell.clone();
         }
@@ -221,10 +221,6 @@ impl ExternalKeys {
         let cell = Cell::default();
         cache.insert(key, (now, cell.clone()));
         cell
-    }
-
-    fn cache(&self) -> MutexGuard<'_, BTreeMap<CacheKey, (MonotonicTime, Cell)>> {
-        self.cache.lock()
     }
 }
 

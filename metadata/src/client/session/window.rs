@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_state_machine::rows::session::SESSION_SLOTS;
 use tokio::sync::Semaphore;
 
@@ -73,10 +73,6 @@ impl Default for Window {
 }
 
 impl Window {
-    fn numbers(&self) -> MutexGuard<'_, Numbers> {
-        self.numbers.lock()
-    }
-
     /// Allocates the next number when a slot is free, in FIFO order.
     pub async fn begin(&self) -> Result<u64, WindowFull> {
         let before = self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -87,17 +83,17 @@ impl Window {
         let permit = self.free.acquire().await.expect("the window is never closed");
         permit.forget();
         drop(waiter);
-        Ok(self.numbers().begin())
+        Ok(self.numbers.lock().begin())
     }
 
     /// Releases a number because its request completed or was cancelled. A cancelled request may still be in flight. It
     /// is then applied before a later request reports it complete, or not at all.
     pub fn end(&self, number: u64) {
-        let freed = self.numbers().end(number);
+        let freed = self.numbers.lock().end(number);
         self.free.add_permits(freed);
     }
 
     pub fn lowest_outstanding(&self) -> u64 {
-        self.numbers().lowest
+        self.numbers.lock().lowest
     }
 }
