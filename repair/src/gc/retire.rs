@@ -2,7 +2,7 @@
 //! at a time.
 //!
 //! ```text
-//! rows --plan--> steps --proposed a few at a time--> rejected steps are planned again from the current rows
+//! rows --plan--> steps --proposed one at a time--> rejected steps are planned again from the current rows
 //! ```
 //!
 //! Steps are safe to repeat, even from two daemons: each either names the page that it expects or takes whatever comes
@@ -24,15 +24,14 @@ use crate::scan::scan_table;
 /// predecessors.
 pub const STEPS_MAX: usize = 256;
 
-/// Pages per proposal. Applying a page of 128 large extents blocks all writers for a few milliseconds: with eight pages
-/// per entry, the p99 latency of 64 small writers was seven times the baseline (`cargo measure -p cairn-metadata --bench
-/// long`). Upload steps are always proposed alone.
-const PAGES_PER_PROPOSAL: usize = 1;
-
 /// Steps per upload in one plan: enough for 10,000 short parts.
 pub const UPLOAD_STEPS: usize = 8;
 
 /// Executes one plan and returns the number of steps applied. Zero means that nothing is left.
+///
+/// Each step is proposed alone. Applying a page of 128 large extents blocks all writers for a few milliseconds: with eight
+/// pages per entry, the p99 latency of 64 small writers was seven times the baseline (`cargo measure -p cairn-metadata
+/// --bench long`).
 pub async fn retire(client: &Client) -> Result<u64, RepairError> {
     let view = client.read().await?;
     let steps = plan(&view)?;
@@ -40,26 +39,14 @@ pub async fn retire(client: &Client) -> Result<u64, RepairError> {
     let mut taken = 0;
     // A page may need several operations. The following pages are then rejected and wait for the next plan.
     let mut halted = BTreeSet::new();
-    let mut steps = steps.into_iter().peekable();
-    while let Some(step) = steps.next() {
-        let mut proposed = vec![step];
-        while !step.is_proposed_alone()
-            && proposed.len() < PAGES_PER_PROPOSAL
-            && let Some(next) = steps.next_if(|next| !next.is_proposed_alone())
-        {
-            proposed.push(next);
-        }
-        proposed.retain(|step| !halted.contains(&step.target()));
-        if proposed.is_empty() {
+    for step in steps {
+        if halted.contains(&step.target()) {
             continue;
         }
-        let outcomes = client.propose(proposed.iter().map(|step| step.operation()).collect()).await?;
-        for (step, outcome) in proposed.iter().zip(outcomes) {
-            if matches!(outcome, Outcome::Done) {
-                taken += 1;
-            } else {
-                halted.insert(step.target());
-            }
+        if client.propose_one(step.operation()).await? == Outcome::Done {
+            taken += 1;
+        } else {
+            halted.insert(step.target());
         }
     }
     Ok(taken)
@@ -90,10 +77,6 @@ impl Step {
             Self::Page { manifest, .. } => Target::Manifest(manifest),
             Self::Parts { upload } => Target::Upload(upload),
         }
-    }
-
-    fn is_proposed_alone(self) -> bool {
-        matches!(self, Self::Parts { .. })
     }
 }
 
