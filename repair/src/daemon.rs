@@ -111,11 +111,7 @@ impl RepairDaemon {
         start_helpers(&runner, &deps, &config, [wake.clone(), wake_stream.clone()]);
         let gc = GcWorker {
             cx: runner.register(catalog::GARBAGE_COLLECTION),
-            client: deps.client.clone(),
-            drives: deps.drives.clone(),
-            status: deps.status.clone(),
-            limiter: deps.limiter.clone(),
-            clock: deps.clock.clone(),
+            deps: deps.clone(),
             config: config.clone(),
             removes_lost_drives: deps.liveness.is_none(),
             stop: stop.clone(),
@@ -190,12 +186,7 @@ fn rewrite_context(deps: &RepairDeps, config: &RepairConfig, stop: CancellationT
 fn start_supervisor(runner: &Runner, deps: &RepairDeps, config: &RepairConfig, wake: Arc<Notify>) {
     let supervisor = Supervisor {
         cx: runner.register(catalog::DRIVE_SUPERVISION),
-        client: deps.client.clone(),
-        drives: deps.drives.clone(),
-        observed: deps.liveness.clone(),
-        peers: deps.peers.clone(),
-        clock: deps.clock.clone(),
-        status: deps.status.clone(),
+        deps: deps.clone(),
         config: config.clone(),
         wake,
         stop: runner.stop_token(),

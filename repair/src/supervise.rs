@@ -25,9 +25,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{Clock, DriveId, Drives, Geometry, MonotonicTime, NodeId, watch};
+use cairn_core::{DriveId, Geometry, MonotonicTime, NodeId, watch};
 use cairn_jobs::{Context, Step};
-use cairn_metadata::Client;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
@@ -37,11 +36,11 @@ use tokio_util::sync::CancellationToken;
 use self::failing::FailingDrives;
 use self::rebuild_meter::RebuildMeter;
 use crate::config::RepairConfig;
+use crate::daemon::RepairDeps;
 use crate::error::RepairError;
 use crate::lease;
 use crate::scan::{drive_states, standard_geometry, stripes_needing};
-use crate::status::{HealingReport, Redundancy, StatusTracker};
-use crate::throttle::peers::RepairPeers;
+use crate::status::{HealingReport, Redundancy};
 
 /// The grace period of a standalone server that cannot write until its failed drives are declared lost (ADR 0115).
 const BLOCKED_WRITES_GRACE: Duration = Duration::from_secs(2);
@@ -247,13 +246,7 @@ pub fn fill_liveness(
 #[derive(Debug, Clone)]
 pub(crate) struct Supervisor {
     pub cx: Context,
-    pub(crate) client: Client,
-    pub(crate) drives: Arc<Drives>,
-    /// `None` on a standalone server.
-    pub(crate) observed: Option<watch::Receiver<LivenessMap>>,
-    pub(crate) peers: Option<Arc<dyn RepairPeers>>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) status: StatusTracker,
+    pub(crate) deps: RepairDeps,
     pub(crate) config: RepairConfig,
     /// Triggers a repair pass when a drive's state has changed or a node has returned.
     pub(crate) wake: Arc<Notify>,
@@ -262,11 +255,11 @@ pub(crate) struct Supervisor {
 
 impl Supervisor {
     pub(crate) async fn run(self) {
-        let started = self.clock.elapsed();
+        let started = self.deps.clock.elapsed();
         let (mut alive, mut failing) = (BTreeSet::new(), FailingDrives::default());
         let mut meter = RebuildMeter::default();
         let no_other_nodes = watch::Sender::default();
-        let mut liveness = self.observed.clone().unwrap_or_else(|| no_other_nodes.subscribe());
+        let mut liveness = self.deps.liveness.clone().unwrap_or_else(|| no_other_nodes.subscribe());
         let mut ticker = tokio::time::interval(self.config.supervise_interval);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -288,24 +281,24 @@ impl Supervisor {
                 self.wake.notify_one();
             }
             if let Err(error) = self.check(&observed, &mut failing, started).await {
-                self.status.failed(&self.cx, &error);
+                self.deps.status.failed(&self.cx, &error);
                 ticker.reset_after(self.config.retry_delay);
             } else {
-                self.cx.report(&self.status.progress().hold_reason.map_or(Step::Idle, Step::Blocked));
+                self.cx.report(&self.deps.status.progress().hold_reason.map_or(Step::Idle, Step::Blocked));
             }
-            self.stop.run_until_cancelled(self.client.idle().delay_poll()).await;
+            self.stop.run_until_cancelled(self.deps.client.idle().delay_poll()).await;
         }
     }
 
     fn publish(&self, meter: &mut RebuildMeter) {
-        let now = self.clock.elapsed();
+        let now = self.deps.clock.elapsed();
         let report = HealingReport {
             automatic: self.config.auto_heal,
             grace: self.config.unseen_node_grace,
             reencode_delay: self.config.reshape_delay,
-            rebuild_bytes_per_second: meter.observe(&self.status.jobs().all(now), now),
+            rebuild_bytes_per_second: meter.observe(&self.deps.status.jobs().all(now), now),
         };
-        self.status.update(|progress| progress.healing = Some(report));
+        self.deps.status.update(|progress| progress.healing = Some(report));
     }
 
     async fn check(
@@ -315,22 +308,24 @@ impl Supervisor {
         started: MonotonicTime,
     ) -> Result<(), RepairError> {
         // Use the local rows first, and do a linearizable read only if there is something to change.
-        let view = self.client.read_stale();
+        let view = self.deps.client.read_stale();
         let Some(own) = self.local_leader(&view)? else {
             *failing = FailingDrives::default();
-            self.status.update(|progress| progress.hold_reason = None);
+            self.deps.status.update(|progress| progress.hold_reason = None);
             return Ok(());
         };
         let rows = drive_states(&view)?;
         let liveness = self.fill_liveness(&rows, observed, own, started);
         let times = (self.config.drive_timeout, self.grace(&view, &rows)?);
-        let routes = (own, self.peers.as_deref());
+        let routes = (own, self.deps.peers.as_deref());
         // A failure of a cable or a controller may have hit other drives that have seen no I/O since.
-        let suspect_all = self.observed.is_none() && failing.any();
-        let unavailable = self.status.unavailable();
+        let suspect_all = self.deps.liveness.is_none() && failing.any();
+        let unavailable = self.deps.status.unavailable();
         let is_suspect = |drive: DriveId| suspect_all || unavailable.is_unresponsive(drive);
         let unreadable = failing.unreadable();
-        failing.probe((&self.drives, &is_suspect), &rows, &liveness, routes, times, self.clock.elapsed()).await;
+        failing
+            .probe((&self.deps.drives, &is_suspect), &rows, &liveness, routes, times, self.deps.clock.elapsed())
+            .await;
         if failing.unreadable().difference(&unreadable).any(|drive| !unavailable.is_unresponsive(*drive)) {
             // The status still counts its chunks as intact.
             self.wake.notify_one();
@@ -338,20 +333,22 @@ impl Supervisor {
         let (_, decision) = self.decide_from_rows(&view, observed, failing, started)?;
         let cluster = ClusterRow::get(&view, &())?;
         drop(view);
-        self.status.update(|progress| progress.hold_reason = decision.hold_reason.as_ref().map(HoldReason::to_string));
+        self.deps
+            .status
+            .update(|progress| progress.hold_reason = decision.hold_reason.as_ref().map(HoldReason::to_string));
         let full_nodes = cluster.iter().flat_map(ClusterRow::full_nodes);
         // `liveness` lacks the nodes without the storage role.
-        let is_past_grace = self.clock.elapsed().since(started) >= self.config.unseen_node_grace;
+        let is_past_grace = self.deps.clock.elapsed().since(started) >= self.config.unseen_node_grace;
         let is_dead = |node: NodeId| observed.get(&node).map_or(is_past_grace, |state| *state == NodeLiveness::Dead);
         for &node in full_nodes.filter(|node| **node != own && is_dead(**node)) {
             // If it returns and is still full, it reports that again.
-            let outcomes = self.client.propose(vec![Operation::ReportFull(node, false)]).await?;
+            let outcomes = self.deps.client.propose(vec![Operation::ReportFull(node, false)]).await?;
             tracing::warn!(%node, ?outcomes, "a full node is dead, so writes no longer wait for it to have space");
         }
         if decision.changes.is_empty() {
             return Ok(());
         }
-        let view = self.client.read().await?;
+        let view = self.deps.client.read().await?;
         let (is_leader, mut decision) = self.decide_from_rows(&view, observed, failing, started)?;
         if let Some(working) = self.too_few_working(&view, &drive_states(&view)?)? {
             // After so short a grace period, the last scan may be older than the failure.
@@ -369,7 +366,7 @@ impl Supervisor {
             let DriveStateChange { drive, from, to } = *change;
             Operation::SetDriveState { drive, from, to }
         };
-        let outcomes = self.client.propose(decision.changes.iter().map(propose).collect()).await?;
+        let outcomes = self.deps.client.propose(decision.changes.iter().map(propose).collect()).await?;
         for (change, outcome) in decision.changes.iter().zip(&outcomes) {
             // Restart the drive's timer, whatever the outcome.
             failing.reset(change.drive);
@@ -415,10 +412,10 @@ impl Supervisor {
             failed: &(&failed | &evacuated),
             recovered: failing.recovered(),
             standard,
-            margin: least_margin(&self.status.redundancy()).min(standard.tolerance()),
+            margin: least_margin(&self.deps.status.redundancy()).min(standard.tolerance()),
             rebuilding,
             auto_heal: self.config.auto_heal,
-            plain_copies: self.client.allows_plain_copies() && is_readable(&self.status.redundancy()),
+            plain_copies: self.deps.client.allows_plain_copies() && is_readable(&self.deps.status.redundancy()),
         };
         let mut decision = decide(&cluster);
         decision.changes.retain(|change| failing.is_fresh() || !failed.contains(&change.drive));
@@ -436,13 +433,13 @@ impl Supervisor {
         rows: &impl RowSource,
         drives: &BTreeMap<DriveId, DriveRow>,
     ) -> Result<Option<BTreeSet<DriveId>>, RepairError> {
-        let works = |drive: &DriveId| self.drives.get(*drive).is_ok_and(|store| !store.has_failed());
+        let works = |drive: &DriveId| self.deps.drives.get(*drive).is_ok_and(|store| !store.has_failed());
         let used = drives.iter().filter(|(_, row)| matches!(row.state, DriveState::Active | DriveState::Draining));
         let (working, failed): (BTreeSet<DriveId>, BTreeSet<DriveId>) = used.map(|(drive, _)| *drive).partition(works);
         // A drive that was only slow must return as quickly as it was declared lost.
         let may_return = drives.iter().any(|(drive, row)| row.state == DriveState::Lost && works(drive));
         let is_blocked = (may_return || !failed.is_empty())
-            && self.client.allows_plain_copies()
+            && self.deps.client.allows_plain_copies()
             && (1..=standard_geometry(rows)?.tolerance()).contains(&working.len());
         Ok(is_blocked.then_some(working))
     }
@@ -455,8 +452,8 @@ impl Supervisor {
         drives: &BTreeMap<DriveId, DriveRow>,
         standard: Geometry,
     ) -> Result<BTreeSet<DriveId>, RowError> {
-        let detached = self.drives.detached();
-        let writable = self.drives.writable();
+        let detached = self.deps.drives.detached();
+        let writable = self.deps.drives.writable();
         let mut failed = 0;
         for (drive, _) in
             drives.iter().filter(|(_, row)| matches!(row.state, DriveState::Active | DriveState::Draining))
@@ -471,7 +468,7 @@ impl Supervisor {
 
     /// This node's id, if its daemon is the leader according to `rows`.
     fn local_leader(&self, rows: &impl RowSource) -> Result<Option<NodeId>, RowError> {
-        let leader = lease::leader(rows)?.filter(|leader| leader.session == self.client.session());
+        let leader = lease::leader(rows)?.filter(|leader| leader.session == self.deps.client.session());
         Ok(leader.map(|leader| leader.node))
     }
 
@@ -482,7 +479,7 @@ impl Supervisor {
         own: NodeId,
         started: MonotonicTime,
     ) -> LivenessMap {
-        let watched = self.clock.elapsed().since(started);
+        let watched = self.deps.clock.elapsed().since(started);
         fill_liveness(observed, drives, own, watched, self.config.unseen_node_grace)
     }
 }

@@ -4,9 +4,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use cairn_core::chunk_store::DELETE_CANDIDATES_MAX;
-use cairn_core::{ChunkError, ChunkName, Clock, DriveId, Drives};
+use cairn_core::{ChunkError, ChunkName, DriveId};
 use cairn_jobs::{Context, Step};
-use cairn_metadata::Client;
 use cairn_state_machine::rows::garbage::GarbageKey;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow};
 use cairn_state_machine::{Operation, Outcome, Row};
@@ -19,13 +18,12 @@ use super::abandon::ManifestSweeper;
 use super::queues::{Batch, GarbageQueues, is_gone};
 use super::retire;
 use crate::config::RepairConfig;
+use crate::daemon::RepairDeps;
 use crate::error::RepairError;
 use crate::execute::remove_drive;
 use crate::lease;
 use crate::scan::drive_states;
-use crate::status::StatusTracker;
 use crate::status::jobs::{Amount, RepairJobKind};
-use crate::throttle::RateLimiter;
 
 /// Drives that one daemon collects at a time. This also bounds the rows that it removes in one log entry.
 const DRIVES_MAX: usize = 32;
@@ -39,11 +37,7 @@ const RETIRE_PLANS_MAX: usize = 16;
 #[derive(Clone)]
 pub(crate) struct GcWorker {
     pub cx: Context,
-    pub client: Client,
-    pub drives: Arc<Drives>,
-    pub status: StatusTracker,
-    pub limiter: Arc<RateLimiter>,
-    pub clock: Arc<dyn Clock>,
+    pub deps: RepairDeps,
     pub config: RepairConfig,
     /// Whether empty lost drives are removed. In a cluster, a lost drive may return with its node.
     pub removes_lost_drives: bool,
@@ -72,17 +66,17 @@ impl GcWorker {
             let result = tokio::select! {
                 biased;
                 () = &mut refresh => {
-                    let divisor = if self.client.is_reclaim_urgent() { URGENT_DIVISOR } else { 1 };
+                    let divisor = if self.deps.client.is_reclaim_urgent() { URGENT_DIVISOR } else { 1 };
                     refresh.as_mut().reset(Instant::now() + self.config.gc_interval / divisor);
-                    let view = self.client.read_stale();
-                    queues.refresh(&view, view.index(), self.client.session()).map_err(RepairError::from)
+                    let view = self.deps.client.read_stale();
+                    queues.refresh(&view, view.index(), self.deps.client.session()).map_err(RepairError::from)
                 }
                 Some((drive, left, result)) = running.next() => {
                     queues.finish(drive, left, !matches!(result, Ok(true)));
                     result.map(drop)
                 }
                 () = tokio::task::yield_now(), if queues.needs_scan() => {
-                    queues.scan_page(&self.client.read_stale()).map_err(RepairError::from)
+                    queues.scan_page(&self.deps.client.read_stale()).map_err(RepairError::from)
                 }
             };
             if result.is_ok() && running.is_empty() {
@@ -97,7 +91,7 @@ impl GcWorker {
     async fn collect_batch(&self, drive: DriveId, batch: &mut Batch) -> Result<bool, RepairError> {
         self.yield_to_clients().await;
         // The batch is from stale rows. A recovery or a backup may have begun to hold it (invariants 20 and 21).
-        let view = self.client.read().await?;
+        let view = self.deps.client.read().await?;
         let until = cairn_state_machine::due_until(&view)?;
         let is_gone = DriveRow::get(&view, &drive)?.is_none_or(|row| is_gone(&row));
         drop(view);
@@ -121,13 +115,13 @@ impl GcWorker {
         }
         if !deleted.is_empty() {
             let garbage: Vec<GarbageKey> = deleted.iter().map(|(key, _)| *key).collect();
-            let outcome = self.client.propose(vec![Operation::GarbageCollected { garbage }]).await?.pop();
+            let outcome = self.deps.client.propose(vec![Operation::GarbageCollected { garbage }]).await?.pop();
             if let Some(Outcome::Rejected(rejection)) = outcome {
                 return Err(RepairError::Rejected(rejection));
             }
             let bytes = deleted.iter().map(|(_, bytes)| u64::from(*bytes)).sum();
             self.cx.report(&Step::More);
-            self.status.add_collected(Amount { chunks: deleted.len() as u64, bytes });
+            self.deps.status.add_collected(Amount { chunks: deleted.len() as u64, bytes });
         }
         *batch = left;
         Ok(is_working)
@@ -143,21 +137,21 @@ impl GcWorker {
     ) -> Result<Vec<ChunkName>, ChunkError> {
         self.yield_to_clients().await;
         let candidates = later.iter().take(DELETE_CANDIDATES_MAX).map(|(key, _)| key.chunk).collect();
-        let store = self.drives.get(drive)?;
+        let store = self.deps.drives.get(drive)?;
         let deleted = timeout(self.config.drive_timeout, store.delete_with_neighbors(chunk, candidates)).await;
         // The outcome is unknown; the deletion is repeated later.
         deleted.unwrap_or_else(|_| Err(ChunkError::Unavailable(drive, Arc::from("request timed out"))))
     }
 
     async fn yield_to_clients(&self) {
-        if !self.client.is_reclaim_urgent() {
-            self.limiter.admit_deletion().await;
+        if !self.deps.client.is_reclaim_urgent() {
+            self.deps.limiter.admit_deletion().await;
         }
     }
 
     /// Cleans up at every interval, and after each scan, which may follow the last move off a drive.
     async fn clean_up_regularly(&self) {
-        let (mut sweeper, mut scans) = (ManifestSweeper::default(), self.status.watch_unavailable());
+        let (mut sweeper, mut scans) = (ManifestSweeper::default(), self.deps.status.watch_unavailable());
         loop {
             tokio::select! {
                 biased;
@@ -170,38 +164,38 @@ impl GcWorker {
 
     /// The leader's part: the cluster's progress, unreferenced manifests, parts of finished uploads, and empty drives.
     async fn clean_up(&self, sweeper: &mut ManifestSweeper) -> Result<(), RepairError> {
-        if !lease::is_held(&self.client)? {
+        if !lease::is_held(&self.deps.client)? {
             return Ok(());
         }
         self.publish_progress()?;
-        sweeper.abandon(&self.client).await?;
+        sweeper.abandon(&self.deps.client).await?;
         for _ in 0..RETIRE_PLANS_MAX {
-            if retire::retire(&self.client).await? == 0 {
+            if retire::retire(&self.deps.client).await? == 0 {
                 break;
             }
         }
-        remove_drive::remove(&self.client, self.removes_lost_drives).await?;
+        remove_drive::remove(&self.deps.client, self.removes_lost_drives).await?;
         Ok(())
     }
 
     fn publish_progress(&self) -> Result<(), RepairError> {
-        let (view, mut left) = (self.client.read_stale(), Amount::default());
+        let (view, mut left) = (self.deps.client.read_stale(), Amount::default());
         for (drive, _) in drive_states(&view)?.iter().filter(|(_, row)| !is_gone(row)) {
             let ledger = DriveLedgerRow::get(&view, drive)?.unwrap_or_default();
             left.add(Amount { chunks: ledger.garbage_chunks, bytes: ledger.garbage_bytes });
         }
-        let (done, now) = (self.status.take_collected(), self.clock.elapsed());
+        let (done, now) = (self.deps.status.take_collected(), self.deps.clock.elapsed());
         if done.chunks > 0 {
-            self.status.update(|progress| progress.chunks_collected += done.chunks);
-            self.status.jobs().record_done(RepairJobKind::Collect, done, now);
+            self.deps.status.update(|progress| progress.chunks_collected += done.chunks);
+            self.deps.status.jobs().record_done(RepairJobKind::Collect, done, now);
         }
-        self.status.jobs().set_remaining(RepairJobKind::Collect, left, now);
+        self.deps.status.jobs().set_remaining(RepairJobKind::Collect, left, now);
         Ok(())
     }
 
     fn report(&self, result: Result<(), RepairError>) {
         if let Err(error) = result {
-            self.status.failed(&self.cx, &error);
+            self.deps.status.failed(&self.cx, &error);
         }
     }
 }

@@ -43,7 +43,7 @@ impl DamageReporter {
         if let Some(peers) = deps.peers.clone() {
             let stop = runner.stop_token();
             runner.spawn_helper("damage forwarding", deps, move |deps| {
-                DamageForwarder::new(deps.client, deps.damage, peers.clone(), deps.clock).run(interval, stop.clone())
+                DamageForwarder::new(deps, peers.clone()).run(interval, stop.clone())
             });
         }
         Self { runner }

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{Clock, MonotonicTime, SessionId};
-use cairn_metadata::Client;
+use cairn_core::{MonotonicTime, SessionId};
 use tokio_util::sync::CancellationToken;
 
+use super::ReportingDeps;
 use crate::error::RepairError;
 use crate::lease;
-use crate::scan::damage::{DamageRecord, DamageSet, Position};
+use crate::scan::damage::{DamageRecord, Position};
 use crate::throttle::peers::RepairPeers;
 
 /// Interval after which unrepaired damage is reported again.
@@ -23,28 +23,21 @@ const BATCH_MAX: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct DamageForwarder {
-    client: Client,
-    damage: Arc<DamageSet>,
+    deps: ReportingDeps,
     peers: Arc<dyn RepairPeers>,
-    clock: Arc<dyn Clock>,
     /// The leader's session, and when reporting to it last started over.
     recipient: Option<(SessionId, MonotonicTime)>,
     sent: BTreeSet<Position>,
 }
 
 impl DamageForwarder {
-    pub(super) fn new(
-        client: Client,
-        damage: Arc<DamageSet>,
-        peers: Arc<dyn RepairPeers>,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
-        Self { client, damage, peers, clock, recipient: None, sent: BTreeSet::new() }
+    pub(super) fn new(deps: ReportingDeps, peers: Arc<dyn RepairPeers>) -> Self {
+        Self { deps, peers, recipient: None, sent: BTreeSet::new() }
     }
 
     pub(super) async fn run(mut self, interval: Duration, stop: CancellationToken) {
         while stop.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
-            if self.damage.page(None, 1).is_empty() {
+            if self.deps.damage.page(None, 1).is_empty() {
                 continue;
             }
             match stop.run_until_cancelled(self.forward()).await {
@@ -57,11 +50,11 @@ impl DamageForwarder {
 
     /// Sends the leader the entries that it has not received yet.
     async fn forward(&mut self) -> Result<(), RepairError> {
-        let view = self.client.read().await?;
-        let (leader, damaged) = (lease::leader(&view)?, self.damage.current(&view, view.index())?);
+        let view = self.deps.client.read().await?;
+        let (leader, damaged) = (lease::leader(&view)?, self.deps.damage.current(&view, view.index())?);
         drop(view);
         let Some(leader) = leader else { return Ok(()) };
-        let now = self.clock.elapsed();
+        let now = self.deps.clock.elapsed();
         let is_current = |(session, since): (SessionId, MonotonicTime)| {
             session == leader.session && now.since(since) < RESEND_INTERVAL
         };
