@@ -23,7 +23,7 @@ use crate::checkpoint::corruption_marker::CorruptionMarker;
 use crate::checkpoint::scrub::Scrubber;
 use crate::checkpoint::{Checkpointer, Compactor, MaintenanceReport, RunStore, relocation};
 use crate::client::Client;
-use crate::client::propose::{Proposer, run_batcher};
+use crate::client::propose::{Proposer, forward, run_batcher};
 use crate::client::view::RowsAt;
 use crate::config::{MetadataConfig, RunLocations, StartMode};
 use crate::device_reads::DeviceReads;
@@ -118,71 +118,62 @@ impl MetadataNode {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::start_inner(config, log, recovered, rows, clock, entropy))
-    }
-
-    async fn start_inner(
-        config: MetadataConfig,
-        log: OpLog,
-        recovered: Recovered,
-        rows: LsmOptions,
-        clock: Arc<dyn Clock>,
-        entropy: Arc<dyn Entropy>,
-    ) -> Result<Self, StartError> {
-        config.validate();
-        let read_only = check_log(&config, &recovered)?;
-        let config = Arc::new(config);
-        let (tasks, files) = (Tasks::new(), rows.files.clone());
-        let (run_locations, locations) = channel(config.run_locations());
-        let (store, device_reads) = open_store(&config, &log, &recovered, rows, locations, &tasks).await?;
-        let (lsm, directories) = (store.rows.clone(), config.run_locations().all());
-        let incoming_runs = Arc::new(config.blocking.run(move || lsm.receiver(&directories)).await);
-        let leader = start_raft(&store, &recovered, entropy.clone(), &tasks).await?;
-        let (proposer, queue) = Proposer::new(leader.clone(), read_only.clone(), config.idle.clone());
-        // A read-only node does no maintenance and leaves old sessions alone.
-        let (swept_sender, swept) = channel(read_only.is_some());
-        let monitored = config.reserves.clone().map(|reserves| (reserves, run_locations.subscribe()));
-        let inner = Arc::new(Inner {
-            config,
-            raft: leader.raft.clone(),
-            histories: leader.histories.clone(),
-            leader,
-            rows: store.rows.clone(),
-            device_reads,
-            applied: store.applied.clone(),
-            proposer,
-            transfers: store.transfers.clone(),
-            failure: store.failure.clone(),
-            tasks: tasks.clone(),
-            clock_readings: Readings::new(&*clock),
-            clock,
-            entropy,
-            log,
-            latest_checkpoint: store.latest_checkpoint.clone(),
-            maintenance_report: store.report.clone(),
-            run_locations,
-            own_sessions: Mutex::default(),
-            idle_sessions: Mutex::default(),
-            diverged: Mutex::default(),
-            swept,
-            read_only,
-        });
-        if inner.read_only.is_none() {
-            spawn_maintenance(&inner, &store, files);
-        }
-        tasks.spawn(run_batcher(queue, inner.clone()));
-        if inner.read_only.is_none() {
-            tasks.spawn(reading::refresh_while_leader(inner.clone()));
-            tasks.spawn_until_stopped(sweep_until_done(inner.clone(), swept_sender));
-            tasks.spawn_until_stopped(reap_expired_sessions(inner.clone()));
-            tasks.spawn_until_stopped(probe_members(inner.clone()));
-            tasks.spawn(divergence::compare_periodically(inner.clone()));
-            tasks.spawn(SnapshotReceiver { node: inner.clone(), store, runs: incoming_runs }.run());
-            if let Some((reserves, locations)) = monitored {
-                tasks.spawn_until_stopped(crate::checkpoint::space::monitor(inner.clone(), reserves, locations));
+        Box::pin(async move {
+            config.validate();
+            let read_only = check_log(&config, &recovered)?;
+            let config = Arc::new(config);
+            let (tasks, files) = (Tasks::new(), rows.files.clone());
+            let (run_locations, locations) = channel(config.run_locations());
+            let (store, device_reads) = open_store(&config, &log, &recovered, rows, locations, &tasks).await?;
+            let (lsm, directories) = (store.rows.clone(), config.run_locations().all());
+            let incoming_runs = Arc::new(config.blocking.run(move || lsm.receiver(&directories)).await);
+            let leader = start_raft(&store, &recovered, entropy.clone(), &tasks).await?;
+            let (proposer, queue) = Proposer::new(leader.clone(), read_only.clone(), config.idle.clone());
+            // A read-only node does no maintenance and leaves old sessions alone.
+            let (swept_sender, swept) = channel(read_only.is_some());
+            let monitored = config.reserves.clone().map(|reserves| (reserves, run_locations.subscribe()));
+            let inner = Arc::new(Inner {
+                config,
+                raft: leader.raft.clone(),
+                histories: leader.histories.clone(),
+                leader,
+                rows: store.rows.clone(),
+                device_reads,
+                applied: store.applied.clone(),
+                proposer,
+                transfers: store.transfers.clone(),
+                failure: store.failure.clone(),
+                tasks: tasks.clone(),
+                clock_readings: Readings::new(&*clock),
+                clock,
+                entropy,
+                log,
+                latest_checkpoint: store.latest_checkpoint.clone(),
+                maintenance_report: store.report.clone(),
+                run_locations,
+                own_sessions: Mutex::default(),
+                idle_sessions: Mutex::default(),
+                diverged: Mutex::default(),
+                swept,
+                read_only,
+            });
+            if inner.read_only.is_none() {
+                spawn_maintenance(&inner, &store, files);
             }
-        }
-        Ok(Self { inner })
+            tasks.spawn(run_batcher(queue, inner.clone()));
+            if inner.read_only.is_none() {
+                tasks.spawn(reading::refresh_while_leader(inner.clone()));
+                tasks.spawn_until_stopped(sweep_until_done(inner.clone(), swept_sender));
+                tasks.spawn_until_stopped(reap_expired_sessions(inner.clone()));
+                tasks.spawn_until_stopped(probe_members(inner.clone()));
+                tasks.spawn(divergence::compare_periodically(inner.clone()));
+                tasks.spawn(SnapshotReceiver { node: inner.clone(), store, runs: incoming_runs }.run());
+                if let Some((reserves, locations)) = monitored {
+                    tasks.spawn_until_stopped(crate::checkpoint::space::monitor(inner.clone(), reserves, locations));
+                }
+            }
+            Ok(Self { inner })
+        })
     }
 
     /// Bootstraps a cluster with this node as its only voter by writing the initial membership and the first operation.
@@ -379,7 +370,7 @@ impl MetadataNode {
                 PeerCall::Vote => inner.raft.handle_vote(&body, false).await,
                 PeerCall::PreVote => inner.raft.handle_vote(&body, true).await,
                 PeerCall::Transfer => inner.raft.handle_transfer(&body).await,
-                PeerCall::Propose => inner.proposer.handle_forwarded(&body).await,
+                PeerCall::Propose => forward::handle(&inner.proposer, &body).await,
                 PeerCall::ReadIndex => inner.leader.handle_read_index(&body).await,
                 PeerCall::Members => inner.leader.handle_membership_change(&body).await,
                 PeerCall::Compare => divergence::handle_compare(inner, &body).await,

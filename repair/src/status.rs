@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::lock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use cairn_core::lock::RwLock;
 use cairn_core::{Geometry, LogIndex, WallTime, watch};
 use cairn_jobs::Context;
 use serde::{Deserialize, Serialize};
@@ -174,17 +174,17 @@ impl StatusTracker {
     /// Whether this daemon is the repair leader. If not, [`Self::redundancy`] is empty and the leader's node must be
     /// queried.
     pub fn leadership(&self) -> Leadership {
-        self.read().leadership
+        self.inner.read().leadership
     }
 
     /// The findings of the last scan. Empty unless this daemon is the leader.
     pub fn redundancy(&self) -> Redundancy {
-        self.read().redundancy.clone()
+        self.inner.read().redundancy.clone()
     }
 
     /// Counts data that was fetched from the external backup, so that the status shows progress between scans.
     pub fn record_fetched(&self, bytes: u64) {
-        let redundancy = &mut self.write().redundancy;
+        let redundancy = &mut self.inner.write().redundancy;
         redundancy.bytes_in_backup = redundancy.bytes_in_backup.saturating_sub(bytes);
     }
 
@@ -206,31 +206,31 @@ impl StatusTracker {
     /// The last count of degraded objects. `None` if nothing is unavailable, no count has finished, or this daemon is
     /// not the leader.
     pub fn health_report(&self) -> Option<Arc<HealthReport>> {
-        self.read().health_report.clone()
+        self.inner.read().health_report.clone()
     }
 
     /// `None` unless this daemon is the leader, a recovery is unfinished and an adoption pass has begun.
     pub fn adoption(&self) -> Option<AdoptionReport> {
-        self.read().adoption.clone()
+        self.inner.read().adoption.clone()
     }
 
     /// For the location of the external backup that was configured at this index.
     pub fn pack_check(&self, configured: LogIndex) -> PackCheck {
-        let last = self.read().pack_check.clone();
+        let last = self.inner.read().pack_check.clone();
         last.filter(|(index, _)| *index == configured).map_or(PackCheck::Pending, |(_, check)| check)
     }
 
     pub fn publish_pack_check(&self, configured: LogIndex, check: PackCheck) {
-        self.write().pack_check = Some((configured, check));
+        self.inner.write().pack_check = Some((configured, check));
     }
 
     pub(crate) fn publish_adoption(&self, report: Option<AdoptionReport>) {
-        self.write().adoption = report;
+        self.inner.write().adoption = report;
     }
 
     /// The counters since startup.
     pub fn progress(&self) -> RepairProgress {
-        self.read().progress.clone()
+        self.inner.read().progress.clone()
     }
 
     pub fn jobs(&self) -> &RepairJobs {
@@ -239,7 +239,7 @@ impl StatusTracker {
 
     /// Sets the role. A daemon that is not the leader clears its findings, which would silently become stale.
     pub fn set_leadership(&self, leadership: Leadership) {
-        let mut state = self.write();
+        let mut state = self.inner.write();
         if leadership != Leadership::Leading {
             self.jobs.clear();
             state.redundancy = Redundancy::default();
@@ -255,7 +255,7 @@ impl StatusTracker {
     pub fn publish(&self, mut redundancy: Redundancy, mut unavailable: Unavailable) {
         unavailable.carry_over(&self.unavailable.borrow());
         redundancy.degraded_since = unavailable.oldest();
-        let mut state = self.write();
+        let mut state = self.inner.write();
         state.redundancy = redundancy;
         if unavailable.is_empty() {
             state.health_report = None;
@@ -265,23 +265,23 @@ impl StatusTracker {
 
     /// Publishes a count, unless a newer scan has found everything available again.
     pub fn publish_health_report(&self, health_report: HealthReport) {
-        let mut state = self.write();
+        let mut state = self.inner.write();
         if !self.unavailable.borrow().is_empty() {
             state.health_report = Some(Arc::new(health_report));
         }
     }
 
     pub fn update(&self, change: impl FnOnce(&mut RepairProgress)) {
-        change(&mut self.write().progress);
+        change(&mut self.inner.write().progress);
     }
 
     pub(crate) fn add_collected(&self, amount: Amount) {
-        self.write().collected.add(amount);
+        self.inner.write().collected.add(amount);
     }
 
     /// The garbage collected since the last call, for the leader to count.
     pub fn take_collected(&self) -> Amount {
-        std::mem::take(&mut self.write().collected)
+        std::mem::take(&mut self.inner.write().collected)
     }
 
     /// Reports an error after which a job goes on.
@@ -295,13 +295,5 @@ impl StatusTracker {
             progress.failures += 1;
             progress.last_failure = Some(error.to_string());
         });
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.inner.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.inner.write()
     }
 }

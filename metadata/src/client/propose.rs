@@ -19,7 +19,6 @@ mod timestamps;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_core::idle::IdleTracker;
 use cairn_state_machine::{Operation, Outcome, Rejection, RequestId};
@@ -34,7 +33,6 @@ use crate::error::{NoWriteQuorum, ProposeError};
 use crate::leader::clock::confirm::Confirmation;
 use crate::leader::{LeaderBackoff, LeaderClient, LeaderLocation};
 use crate::node::Inner as Node;
-use crate::peers::PeerError;
 use crate::raft::WriteError;
 use batch::{BatchBuilder, Versions};
 use encoded::EncodedOperations;
@@ -179,10 +177,6 @@ impl Proposer {
         let waiting = QueuedProposal { origin: Origin::Session(session.clone(), number), operations, reply };
         self.queue.send(waiting).await.expect("the node is running");
         Ok(response.await.expect("the node is running").expect("the node is the leader"))
-    }
-
-    pub(crate) async fn handle_forwarded(&self, body: &Bytes) -> Result<Bytes, PeerError> {
-        forward::handle(self, body).await
     }
 
     async fn propose_with_timeout(

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_core::admission::{Activity, Occupant, Source};
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::share::{Share, ShareAccount};
 use cairn_objects::throttle::{SourceThrottle, Throttle};
 use cairn_objects::transfer::{Transfer, Verdict};
@@ -43,7 +43,7 @@ impl Connection {
 
     pub fn begin_request(&self) -> Arc<Transfer> {
         let transfer = Arc::new(Transfer::new(self.0.source, self.0.task.clone(), Arc::clone(&self.0.throttle)));
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         state.transfers.retain(|transfer| transfer.strong_count() > 0);
         state.transfers.push(Arc::downgrade(&transfer));
         state.activity = Activity::Busy;
@@ -51,7 +51,7 @@ impl Connection {
     }
 
     pub fn set_last_share(&self, share: Share) {
-        self.state().last_share = share;
+        self.0.state.lock().last_share = share;
     }
 
     /// Accounts for the last `interval` and enforces the timeouts. The TLS handshake and the head of a request count as idle time.
@@ -59,7 +59,7 @@ impl Connection {
         if self.0.task.is_aborted() {
             return;
         }
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         let mut slowness = Vec::new();
         for transfer in state.transfers.iter().filter_map(Weak::upgrade) {
             match transfer.sample(interval, limits.transfer_timeout) {
@@ -81,19 +81,15 @@ impl Connection {
             self.0.task.abort();
         }
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock()
-    }
 }
 
 impl Occupant for Connection {
     fn activity(&self) -> Activity {
-        self.state().activity
+        self.0.state.lock().activity
     }
 
     fn share(&self) -> Share {
-        let state = self.state();
+        let state = self.0.state.lock();
         let mut shares = state.transfers.iter().filter_map(Weak::upgrade).map(|transfer| transfer.share());
         shares.find(|share| share.account != ShareAccount::Anonymous).unwrap_or(state.last_share)
     }

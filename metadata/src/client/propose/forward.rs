@@ -127,7 +127,7 @@ pub(super) async fn send(leader: &LeaderClient, member: u64, node: NodeId, body:
 }
 
 /// Handles forwarded proposals. Responds when all have completed or the timeout passes.
-pub(super) async fn handle(proposer: &Proposer, body: &Bytes) -> Result<Bytes, PeerError> {
+pub(crate) async fn handle(proposer: &Proposer, body: &Bytes) -> Result<Bytes, PeerError> {
     let reject = |error: &dyn std::fmt::Display| PeerError::Rejected(error.to_string());
     let (mut forwarded, payload) = ForwardRequest::from_body_with(body).map_err(|error| reject(&error))?;
     proposer.leader.raft.check_target(forwarded.to)?;
