@@ -4,22 +4,17 @@
 //! recovery once that is finished.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 
 use cairn_core::StripeId;
 use cairn_state_machine::rows::backup::BackupFileRow;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::stripe::StripeLiveRow;
-use cairn_state_machine::{Row, RowError, RowSource, Table};
+use cairn_state_machine::{Row, RowError, RowSource};
 
-use super::{PAGE, scan_table};
+use super::PAGE;
 
 pub(crate) async fn stripes(rows: &(impl RowSource + Sync)) -> Result<BTreeSet<StripeId>, RowError> {
-    let mut extents = Vec::new();
-    scan_table::<BackupFileRow>(rows, Table::BackupFile, &[Table::BackupFile as u8], &mut |_, file| {
-        extents.push(file.extent);
-        Ok(ControlFlow::Continue(()))
-    })?;
+    let extents: Vec<_> = BackupFileRow::all(rows)?.into_iter().map(|(_, file)| file.extent).collect();
     let (mut files, mut stripes) = (BTreeMap::<StripeId, u32>::new(), BTreeSet::new());
     for page in extents.chunks(PAGE) {
         for extent in page {

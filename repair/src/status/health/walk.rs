@@ -12,6 +12,7 @@ use cairn_core::{BucketId, ObjectKey, StripeId};
 use cairn_metadata::query::{self, LocatedPlace, StoredAs, StoredVersion, VERSION_TABLES};
 use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::history::bucket_prefix;
 use cairn_state_machine::rows::object::{Content, ExtentRange, ObjectRow};
 use cairn_state_machine::rows::pack::PackPosition;
 use cairn_state_machine::rows::stripe::StripeRow;
@@ -242,11 +243,7 @@ enum Visit {
 }
 
 fn prefix(table: Table, bucket: Option<BucketId>) -> Vec<u8> {
-    let mut prefix = vec![table as u8];
-    if let Some(bucket) = bucket {
-        prefix.extend_from_slice(&bucket.to_bytes());
-    }
-    prefix
+    bucket.map_or_else(|| vec![table as u8], |bucket| bucket_prefix(table, bucket))
 }
 
 /// Formats a URL-safe continuation token: `bucket.key.offset.health`, with the first three in hexadecimal.
