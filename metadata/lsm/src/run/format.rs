@@ -29,29 +29,13 @@ const SEPARATOR_AT: usize = 4 + 8 + BLOCK_HASH_BYTES;
 const BLOCK_FIXED_BYTES: usize = SEPARATOR_AT + 2;
 
 /// BLAKE3 of the header and footer. The footer covers every block, directly or through an index block.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct RunHash(pub [u8; 32]);
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Encode, Decode)]
+#[cbor(transparent)]
+pub struct RunHash(#[cbor(n(0), with = "minicbor::bytes")] pub [u8; 32]);
 
 impl fmt::Debug for RunHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", blake3::Hash::from_bytes(self.0).to_hex())
-    }
-}
-
-impl<C> Encode<C> for RunHash {
-    fn encode<W: minicbor::encode::Write>(
-        &self,
-        e: &mut minicbor::Encoder<W>,
-        _: &mut C,
-    ) -> Result<(), minicbor::encode::Error<W::Error>> {
-        e.bytes(&self.0)?.ok()
-    }
-}
-
-impl<'b, C> Decode<'b, C> for RunHash {
-    fn decode(d: &mut minicbor::Decoder<'b>, _: &mut C) -> Result<Self, minicbor::decode::Error> {
-        let bytes = d.bytes()?.try_into();
-        bytes.map(Self).map_err(|_| minicbor::decode::Error::message("a run's hash has 32 bytes"))
     }
 }
 
