@@ -13,16 +13,8 @@ use super::spec::{ALL_CONDITIONS, BodyKind, PAYER, XML, requires};
 use crate::http::body::document::DocumentLimits;
 use crate::http::body::xml::check_xml;
 
-const READ_PARAMETERS: &[&str] = &[
-    "partNumber",
-    "response-cache-control",
-    "response-content-disposition",
-    "response-content-encoding",
-    "response-content-language",
-    "response-content-type",
-    "response-expires",
-    "versionId",
-];
+/// Validation accepts [`RESPONSE_OVERRIDES`](super::parameters::RESPONSE_OVERRIDES) without their being listed here.
+const READ_PARAMETERS: &[&str] = &["partNumber", "versionId"];
 
 /// `mc` sends the tagging directive with its downloads, and the AWS SDK for Java a checksum of the empty request body. As on AWS,
 /// they have no effect there. With `x-amz-te`, that SDK offers to accept an MD5 after the body, which a server need not send.
