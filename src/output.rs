@@ -45,6 +45,15 @@ pub fn print_interim(json: bool, text: &str) {
     if json { writeln!(io::stderr(), "{}", text.trim_end()).unwrap_or_default() } else { println(text.trim_end()) }
 }
 
+/// Prints a page of a stream, with one line of text or JSON for each item.
+pub fn print_lines<T: Serialize>(json: bool, items: &[T], render: impl Fn(&T) -> String) -> io::Result<()> {
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    for item in items {
+        writeln!(out, "{}", if json { serde_json::to_string(item)? } else { render(item) })?;
+    }
+    out.flush()
+}
+
 /// Escapes control characters, so that text chosen by a client cannot break a line or control the terminal.
 pub fn escape(text: &str) -> String {
     let changes_direction = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');

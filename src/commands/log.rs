@@ -1,6 +1,6 @@
 //! `cairn log tail`: prints the operation log, one line per operation.
 
-use std::io::{self, Write};
+use std::io;
 
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::log::{LogChange, LogOutcome, LogRequest, is_bucket_filter};
@@ -50,7 +50,7 @@ pub async fn run(command: LogCommand) -> anyhow::Result<()> {
                 page.from
             ));
         }
-        match print(&page.changes, connection.json) {
+        match output::print_lines(connection.json, &page.changes, render) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
             result => result?,
         }
@@ -61,14 +61,6 @@ pub async fn run(command: LogCommand) -> anyhow::Result<()> {
         request.from = Some(page.next);
         request.wait = if at_end { WAIT_SECONDS_MAX } else { 0 };
     }
-}
-
-fn print(changes: &[LogChange], json: bool) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    for change in changes {
-        writeln!(out, "{}", if json { serde_json::to_string(change)? } else { render(change) })?;
-    }
-    out.flush()
 }
 
 fn render(change: &LogChange) -> String {

@@ -77,7 +77,7 @@ async fn follow(
         page.records.truncate(left);
         left -= page.records.len();
         output.nodes(&page.nodes)?;
-        output.records(&page.records)?;
+        output::print_lines(output.json, &page.records, |record| escape(&render(record)))?;
         request.cursor = Some(page.cursor);
     }
     Ok(())
@@ -115,14 +115,6 @@ impl Output {
             }
         }
         Ok(())
-    }
-
-    fn records(&self, records: &[TraceRecord]) -> io::Result<()> {
-        let mut out = io::BufWriter::new(io::stdout().lock());
-        for record in records {
-            writeln!(out, "{}", if self.json { serde_json::to_string(record)? } else { escape(&render(record)) })?;
-        }
-        out.flush()
     }
 }
 

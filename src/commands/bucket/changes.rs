@@ -1,6 +1,6 @@
 //! `cairn bucket changes`: prints a bucket's change feed, one line per change.
 
-use std::io::{self, Write};
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -67,7 +67,7 @@ pub async fn run(ChangesArgs { bucket, mut after, prefix, follow, connection }: 
             Err(error) if has_cursor => return Err(anyhow::Error::new(error).context(format!("after cursor {after}"))),
             Err(error) => return Err(error.into()),
         };
-        match print(&page.changes, connection.json) {
+        match output::print_lines(connection.json, &page.changes, render) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
             result => result?,
         }
@@ -78,14 +78,6 @@ pub async fn run(ChangesArgs { bucket, mut after, prefix, follow, connection }: 
         (after, has_cursor, is_failing) = (page.cursor, true, false);
         wait = if follow { WAIT_SECONDS } else { 0 };
     }
-}
-
-fn print(changes: &[Value], json: bool) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    for change in changes {
-        writeln!(out, "{}", if json { change.to_string() } else { render(change) })?;
-    }
-    out.flush()
 }
 
 fn render(change: &Value) -> String {

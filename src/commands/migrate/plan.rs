@@ -156,11 +156,7 @@ pub async fn start(args: &PlanArgs, no_read_through: bool, yes: bool) -> anyhow:
             "the migration of {bucket} is finished and cannot be resumed; to copy the source again, name a new destination with {source_bucket}=NEW"
         );
     }
-    if args.connection.json {
-        eprint!("{}", render(&plans))
-    } else {
-        output::println(render(&plans).trim_end())
-    }
+    output::print_interim(args.connection.json, &render(&plans));
     let new: Vec<_> = plans.iter().filter(|plan| !plan.is_started).collect();
     output::confirm(yes || new.is_empty(), &format!("Migrate {}?", counted(new.len(), "bucket")))?;
     for plan in new {
