@@ -191,9 +191,6 @@ async fn compression(
 }
 
 fn render(buckets: &[Bucket]) -> String {
-    if buckets.is_empty() {
-        return "there are no buckets\n".to_owned();
-    }
     let mut table = Table::new(&["BUCKET", "OBJECTS", "VERSIONS", "SIZE", "HISTORY", "QUOTA", "VERSIONING", "CREATED"]);
     for bucket in buckets {
         let objects = bucket.quota_objects.map(|objects| counted(objects, "object"));
@@ -211,5 +208,5 @@ fn render(buckets: &[Bucket]) -> String {
             &timestamp(WallTime(bucket.created_ms)),
         ]);
     }
-    table.align_right(1..=5).render()
+    table.align_right(1..=5).render_or("there are no buckets")
 }

@@ -281,8 +281,7 @@ async fn undelete(UndeleteArgs { bucket, id, name, connection }: UndeleteArgs) -
         let snapshots = or_dash(Some(it.snapshots).filter(|count| *count > 0));
         table.row(&[&it.name, &it.id, &timestamp(WallTime(it.deleted_ms)), &bytes(it.bytes), &snapshots]);
     }
-    let text = if buckets.is_empty() { "no deleted bucket has history\n".to_owned() } else { table.render() };
-    output::print(connection.json, &buckets, text)
+    output::print(connection.json, &buckets, table.render_or("no deleted bucket has history"))
 }
 
 async fn purge(PurgeArgs { bucket, key, prefix, id, yes, connection, .. }: PurgeArgs) -> anyhow::Result<()> {

@@ -178,9 +178,6 @@ async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Limits>> {
 }
 
 fn render(all: &[Limits]) -> String {
-    if all.is_empty() {
-        return "no limits are set\n".to_owned();
-    }
     let number = |number: u64| number.to_string();
     let cell = |value: Option<u64>, format: &dyn Fn(u64) -> String| value.map_or_else(|| "-".to_owned(), format);
     let usage = |used, quota: Option<u64>, format: &dyn Fn(u64) -> String| match quota {
@@ -211,7 +208,7 @@ fn render(all: &[Limits]) -> String {
             &usage(limits.used_buckets, limits.max_buckets, &number),
         ]);
     }
-    table.align_right(3..=8).render()
+    table.align_right(3..=8).render_or("no limits are set")
 }
 
 #[cfg(test)]

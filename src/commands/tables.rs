@@ -183,8 +183,7 @@ async fn list_dropped(ListArgs { bucket, connection, .. }: ListArgs) -> anyhow::
         let purge = if it.is_purging { "incomplete" } else { "-" };
         table.row(&[&it.directory.to_string(), &it.files.to_string(), &bytes(it.bytes), &written, purge]);
     }
-    let text = if dropped.is_empty() { format!("{bucket} has no files of dropped tables\n") } else { table.render() };
-    output::print(connection.json, &dropped, text)?;
+    output::print(connection.json, &dropped, table.render_or(&format!("{bucket} has no files of dropped tables")))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -230,14 +230,11 @@ fn advice(target: &Target) -> String {
 }
 
 fn render(targets: &[Target]) -> String {
-    if targets.is_empty() {
-        return "there are no targets: see `cairn target add --help`\n".to_owned();
-    }
     let mut table = Table::new(&["NAME", "URL", "ARN", "ACCOUNT", "BUCKETS"]);
     for Target { name, url, arn, account, buckets, .. } in targets {
         table.row(&[name, url, arn, account, &if buckets.is_empty() { "all".to_owned() } else { buckets.join(",") }]);
     }
-    table.render()
+    table.render_or("there are no targets: see `cairn target add --help`")
 }
 
 async fn failures(FailuresArgs { name, bucket, clear, retry, connection }: FailuresArgs) -> anyhow::Result<()> {

@@ -29,6 +29,11 @@ impl Table {
     pub fn render(&self) -> String {
         self.0.lines().map(|line| format!("{}\n", line.trim_end())).collect()
     }
+
+    /// The table as text or, if it has no rows, the line `empty`.
+    pub fn render_or(&self, empty: &str) -> String {
+        if self.0.is_empty() { format!("{empty}\n") } else { self.render() }
+    }
 }
 
 pub fn or_dash(value: Option<impl ToString>) -> String {

@@ -90,8 +90,7 @@ pub async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
                 let protected = if it.protected { "yes" } else { "no" };
                 table.row(&[&it.name, &timestamp(WallTime(it.at.time_ms)), protected, &it.alias]);
             }
-            let text = if snapshots.is_empty() { "there are no snapshots\n".to_owned() } else { table.render() };
-            output::print(connection.json, &snapshots, text)?;
+            output::print(connection.json, &snapshots, table.render_or("there are no snapshots"))?;
         }
         SnapshotCommand::Rm { bucket, name, connection } => {
             let text = format!("Deleted snapshot {name}.\n");

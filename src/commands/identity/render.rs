@@ -14,27 +14,21 @@ fn time(ms: Option<u64>) -> String {
 }
 
 pub fn list(kind: &str, identities: &[Summary]) -> String {
-    if identities.is_empty() {
-        return format!("there are no {kind}s\n");
-    }
     let mut table = Table::new(&[&kind.to_uppercase(), "ARN", "CREATED"]);
     for identity in identities {
         table.row(&[&identity.name, &identity.arn, &time(identity.created_ms)]);
     }
-    table.render()
+    table.render_or(&format!("there are no {kind}s"))
 }
 
 pub fn keys(keys: &[Key]) -> String {
-    if keys.is_empty() {
-        return "there are no access keys\n".to_owned();
-    }
     let mut table = Table::new(&["ACCESS KEY", "USER", "STATUS", "CREATED", "EXPIRES", "LAST USED"]);
     for key in keys {
         let [created, expires, used] = [Some(key.created_ms), key.expires_ms, key.last_used_ms].map(time);
         let user = key.user.as_deref().unwrap_or("(root)");
         table.row(&[&key.access_key, user, key.status(), &created, &expires, &used]);
     }
-    table.render()
+    table.render_or("there are no access keys")
 }
 
 pub fn identity(identity: &Identity) -> String {

@@ -256,8 +256,7 @@ async fn list(kind: ConsumerKind, ListArgs { bucket, connection }: ListArgs) -> 
         table.row(&[target, &escape(arn), &escape(&filter.join(" ")), &escape(&sends.join(","))]);
         rules.push(json!({ "target": target, "arn": arn, "filter": filter, "sends": sends }));
     }
-    let text = if rules.is_empty() { format!("{bucket} has no {kind} rules\n") } else { table.render() };
-    output::print(connection.json, &rules, text)?;
+    output::print(connection.json, &rules, table.render_or(&format!("{bucket} has no {kind} rules")))?;
     Ok(ExitCode::SUCCESS)
 }
 
