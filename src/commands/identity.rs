@@ -61,24 +61,14 @@ pub struct Permissions {
     #[arg(long, value_name = "BUCKET[/PREFIX]", requires = "access")]
     bucket: Vec<String>,
     /// What may be done with those objects; `replica` is for the key of a cluster that replicates to them, and `none` removes an earlier grant
-    #[arg(long, requires = "bucket", value_parser = PossibleValuesParser::new(ACCESS.map(|(name, _)| name)).map(access))]
+    #[arg(long, requires = "bucket", value_parser = PossibleValuesParser::new(ACCESS_LEVELS).try_map(|level| serde_json::from_value::<BucketAccess>(level.into())))]
     access: Option<BucketAccess>,
     /// Attach a managed or built-in policy; repeatable
     #[arg(long, value_name = "NAME")]
     policy: Vec<String>,
 }
 
-const ACCESS: [(&str, BucketAccess); 5] = [
-    ("read-only", BucketAccess::ReadOnly),
-    ("read-write", BucketAccess::ReadWrite),
-    ("write-only", BucketAccess::WriteOnly),
-    ("replica", BucketAccess::Replica),
-    ("none", BucketAccess::None),
-];
-
-fn access(text: String) -> BucketAccess {
-    ACCESS.into_iter().find(|(name, _)| *name == text).expect("clap accepts only these names").1
-}
+const ACCESS_LEVELS: [&str; 5] = ["read-only", "read-write", "write-only", "replica", "none"];
 
 impl Permissions {
     fn changes(&self) -> Vec<Change> {

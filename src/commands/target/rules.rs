@@ -10,6 +10,7 @@ use cairn_admin_api::client::{Client, ClientError, HttpRequest};
 use cairn_core::BucketName;
 use cairn_s3_client::xml::{Element, to_xml};
 use clap::{Args, Subcommand};
+use http::Method;
 use serde_json::json;
 
 use super::status::{self, StatusArgs};
@@ -214,26 +215,22 @@ fn filter_of(rule: &Element) -> Vec<(String, &str)> {
 
 async fn send(
     client: &Client,
-    method: &str,
+    method: Method,
     bucket: &BucketName,
     kind: ConsumerKind,
     body: String,
-) -> anyhow::Result<Vec<u8>> {
-    let request = HttpRequest::s3(method.parse()?, format!("/{bucket}"), format!("{kind}="), body.into());
+) -> Result<Vec<u8>, ClientError> {
+    let request = HttpRequest::s3(method, format!("/{bucket}"), format!("{kind}="), body.into());
     Ok(client.send_any(&request).await?.1.into())
 }
 
-fn has_s3_code(error: &anyhow::Error, code: &str) -> bool {
-    error.downcast_ref::<ClientError>().is_some_and(|error| error.has_s3_code(code))
-}
-
 async fn read(client: &Client, bucket: &BucketName, kind: ConsumerKind) -> anyhow::Result<Element> {
-    match send(client, "GET", bucket, kind, String::new()).await {
+    match send(client, Method::GET, bucket, kind, String::new()).await {
         Ok(body) => Element::parse(&body).context("the response of the server is malformed"),
-        Err(error) if has_s3_code(&error, "ReplicationConfigurationNotFoundError") => {
+        Err(error) if error.has_s3_code("ReplicationConfigurationNotFoundError") => {
             Ok(to_xml("ReplicationConfiguration", &json!({ "Role": "" })))
         }
-        Err(error) => Err(error),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -261,9 +258,9 @@ async fn list(kind: ConsumerKind, ListArgs { bucket, connection }: ListArgs) -> 
 }
 
 /// Adds the requirements for targets to a rejection of a rule. S3 has only the code InvalidArgument for these.
-fn with_advice(error: anyhow::Error, kind: ConsumerKind) -> anyhow::Error {
-    if !has_s3_code(&error, "InvalidArgument") {
-        return error;
+fn with_advice(error: ClientError, kind: ConsumerKind) -> anyhow::Error {
+    if !error.has_s3_code("InvalidArgument") {
+        return error.into();
     }
     let replica = match kind {
         ConsumerKind::Notification => "",
@@ -298,10 +295,10 @@ async fn change(kind: ConsumerKind, args: &RuleArgs, new: Option<Element>) -> an
         }
     };
     match is_replication && configuration.get("Rule").is_none() {
-        true => send(&client, "DELETE", &bucket, kind, String::new()).await?,
-        false => {
-            send(&client, "PUT", &bucket, kind, configuration.to_string()).await.map_err(|it| with_advice(it, kind))?
-        }
+        true => send(&client, Method::DELETE, &bucket, kind, String::new()).await?,
+        false => send(&client, Method::PUT, &bucket, kind, configuration.to_string())
+            .await
+            .map_err(|it| with_advice(it, kind))?,
     };
     output::print(args.connection.json, &Empty {}, text)?;
     Ok(ExitCode::SUCCESS)
