@@ -1,14 +1,12 @@
 //! The two kinds of consumers of the change feed, as transfers.
 
-use std::ops::ControlFlow;
-
 use cairn_core::BucketId;
 use cairn_metadata::{Client, View};
 use cairn_state_machine::operation::{ConsumerChange, ConsumerProgress};
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::consumer::ConsumerRow;
 use cairn_state_machine::rows::target::TargetRow;
-use cairn_state_machine::{Operation, Outcome, Row, RowError, Table};
+use cairn_state_machine::{Operation, Outcome, Row, RowError};
 
 use crate::Deps;
 use crate::error::{TargetError, WorkerError};
@@ -32,14 +30,13 @@ impl Transfer for Consumers {
         // This may be a clone, which would overwrite the replicas of production.
         let is_displaced = BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced();
         let mut work = Work::default();
-        ConsumerRow::scan(rows, &[Table::Consumer as u8], |(bucket, target), row| {
+        for ((bucket, target), row) in ConsumerRow::all(rows)? {
             match (self, row.is_replication()) {
                 (Self::Notification, true) | (Self::Replication, false) => {}
                 (Self::Replication, true) if is_displaced => work.problem = Some(DISPLACED.to_owned()),
                 _ => work.add(target, bucket, row.error.map(|error| error.reason)),
             }
-            ControlFlow::Continue(())
-        })?;
+        }
         Ok(work)
     }
 

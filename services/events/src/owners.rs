@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::ops::ControlFlow;
 
 use cairn_core::{BucketId, NodeId};
 use cairn_metadata::View;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::rows::target::TargetRow;
-use cairn_state_machine::{Row, RowError, Table};
+use cairn_state_machine::{Row, RowError};
 
 use crate::Deps;
 
@@ -29,11 +28,10 @@ impl Owners {
     pub fn read(rows: &View, deps: &Deps) -> Result<Self, RowError> {
         let session = deps.client.session();
         let mut owners = Self::default();
-        SessionRow::scan(rows, &[Table::Session as u8], |id, row| {
+        for (id, row) in SessionRow::all(rows)? {
             owners.nodes.extend((row.kind == SessionKind::Gateway).then_some(row.node));
             owners.local = owners.local.or((id == session).then_some(row.node));
-            ControlFlow::Continue(())
-        })?;
+        }
         owners.nodes.retain(|node| deps.roles.as_ref().is_none_or(|roles| roles.may_transfer(*node)));
         Ok(owners)
     }

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::share::Share;
 use cairn_core::{BucketId, ObjectKey, VersionId};
 use cairn_metadata::query::{self, Pending};
@@ -250,15 +250,11 @@ impl Worker<'_> {
         }
     }
 
-    fn busy_keys(&self) -> MutexGuard<'_, BTreeSet<ObjectKey>> {
-        self.busy_keys.lock()
-    }
-
     /// Waits until no other task works on the key.
     async fn lock_key<'k>(&'k self, key: &'k ObjectKey) -> KeyGuard<'k> {
         loop {
             let released = self.key_released.notified();
-            if self.busy_keys().insert(key.clone()) {
+            if self.busy_keys.lock().insert(key.clone()) {
                 return KeyGuard { worker: self, key };
             }
             released.await;
@@ -273,7 +269,7 @@ struct KeyGuard<'k> {
 
 impl Drop for KeyGuard<'_> {
     fn drop(&mut self) {
-        self.worker.busy_keys().remove(self.key);
+        self.worker.busy_keys.lock().remove(self.key);
         self.worker.key_released.notify_waiters();
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::time::Duration;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::{ObjectKey, VersionId};
 use cairn_metadata::query;
 use cairn_state_machine::operation::{ConsumerChange, ConsumerProgress, PROGRESS_KEYS_MAX};
@@ -58,12 +58,8 @@ impl Reporter {
         Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn change(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_dirty = true;
         change(&mut state);
     }
@@ -81,7 +77,7 @@ impl Reporter {
     }
 
     pub(super) fn delivered_total(&self) -> u64 {
-        self.state().delivered_total
+        self.state.lock().delivered_total
     }
 
     pub(super) fn settle(&self, key: &ObjectKey, failure: Option<FailureRow>) {
@@ -106,7 +102,7 @@ impl Worker<'_> {
     pub(super) async fn report_periodically(&self) -> Result<(), WorkerError> {
         loop {
             tokio::time::sleep(REPORT_INTERVAL).await;
-            if self.reporter.state().is_dirty {
+            if self.reporter.state.lock().is_dirty {
                 self.report(|_| {}).await?;
             }
         }
@@ -116,17 +112,17 @@ impl Worker<'_> {
     pub(super) async fn report(&self, complete: impl FnOnce(&mut ConsumerProgress)) -> Result<(), WorkerError> {
         let _turn = self.reporter.turn.lock().await;
         let (cursor, Unreported { gap, delivered, bytes, failures }) = {
-            let mut state = self.reporter.state();
+            let mut state = self.reporter.state.lock();
             state.is_dirty = false;
             (state.cursor, take(&mut state.unreported))
         };
         let view = self.deps.client.read().await?;
         let row = self.row(&view)?;
         let is_comparing = row.running_comparison().is_some() || query::needs_comparison(&view, self.id.0, &row)?;
-        let is_idle = self.busy_keys().is_empty() && !is_comparing;
+        let is_idle = self.busy_keys.lock().is_empty() && !is_comparing;
         let to = cursor.max(row.cursor);
         let error = {
-            let mut state = self.reporter.state();
+            let mut state = self.reporter.state.lock();
             state.error.take_if(|_| is_idle);
             state.error.clone()
         };

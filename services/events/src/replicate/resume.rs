@@ -97,7 +97,7 @@ impl Worker<'_> {
         let mut uploads = self.uploads.lock().await;
         let mut replaced = uploads.iter().position(|it| it.key == new.key);
         if replaced.is_none() && uploads.len() == UPLOADS_MAX {
-            let Some(idle) = uploads.iter().position(|it| !self.busy_keys().contains(&it.key)) else {
+            let Some(idle) = uploads.iter().position(|it| !self.busy_keys.lock().contains(&it.key)) else {
                 return Ok(false);
             };
             replaced = Some(idle);
