@@ -10,7 +10,7 @@ mod export;
 mod filter;
 pub(super) mod history;
 mod items;
-mod json;
+pub(super) mod json;
 mod lifecycle;
 mod list;
 mod lock;

@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
+use crate::pages::buckets::json::elements;
 use crate::ui::{self, Tone, text};
 
 /// The order in which people write the members. Others follow them.
@@ -89,16 +90,7 @@ pub fn summary(document: &str) -> Markup {
 /// Each statement in plain words.
 pub fn statements(document: &str) -> Vec<Markup> {
     let document: Value = serde_json::from_str(document).unwrap_or_default();
-    each(&document["Statement"]).iter().map(statement).collect()
-}
-
-/// A value, or the elements of a list.
-pub fn each(value: &Value) -> &[Value] {
-    match value {
-        Value::Null => &[],
-        Value::Array(values) => values,
-        value => core::slice::from_ref(value),
-    }
+    elements(&document["Statement"]).iter().map(statement).collect()
 }
 
 fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -106,7 +98,7 @@ fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 pub fn strings(value: &Value) -> impl Iterator<Item = &str> {
-    each(value).iter().filter_map(Value::as_str)
+    elements(value).iter().filter_map(Value::as_str)
 }
 
 fn code(content: &str) -> Markup {
@@ -139,7 +131,7 @@ fn statement(statement: &Value) -> Markup {
                 (element("Where", "Resource", |value| join(strings(value).map(resource))))
                 @for (operator, keys) in members(&statement["Condition"]) {
                     @for (key, values) in members(keys) {
-                        @let values = each(values).iter().map(|it| code(it.as_str().unwrap_or(&it.to_string())));
+                        @let values = elements(values).iter().map(|it| code(it.as_str().unwrap_or(&it.to_string())));
                         dt { "Only if" } dd { (code(key)) " " (text(operator)) " " (join(values)) }
                     }
                 }

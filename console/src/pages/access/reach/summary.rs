@@ -8,7 +8,8 @@ use cairn_iam::matching::{StepBudget, wildcard_match};
 use cairn_iam::policy::S3_ARN_PREFIX;
 use serde_json::Value;
 
-use crate::pages::access::document::{each, strings};
+use crate::pages::access::document::strings;
+use crate::pages::buckets::json::elements;
 
 /// The most entries of one effect that a summary keeps.
 pub const ENTRIES_MAX: usize = 32;
@@ -91,7 +92,7 @@ impl Summary {
         let Ok(document) = document.parse::<Value>() else { return Self::omitted("A policy is not valid JSON.") };
         let mut summary = Self::default();
         let mut steps = StepBudget::new(|_| {});
-        for statement in each(&document["Statement"]) {
+        for statement in elements(&document["Statement"]) {
             let allows = statement["Effect"] == "Allow";
             summary.has_permissions |= allows;
             let verbs = verbs(statement, &mut steps);

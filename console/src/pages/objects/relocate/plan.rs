@@ -5,6 +5,7 @@ use maud::{Markup, html};
 
 use crate::context::Context;
 use crate::error::{Error, Result};
+use crate::pages::buckets::setting::edited;
 use crate::pages::objects::copy::ObjectCopy;
 use crate::pages::objects::selection::{Item, Selection};
 use crate::pages::objects::target::Target;
@@ -72,14 +73,8 @@ fn name_of<'a>(selection: &Selection<'_>, item: &'a Item) -> &'a str {
     selection.relative(&item.key).trim_end_matches('/')
 }
 
-/// A field cannot hold control characters, so it shows escapes. If it was not edited, it stands for the original.
-fn entered<'a>(cx: &'a Context<'_>, name: &str, original: &'a str) -> &'a str {
-    let value = cx.optional(name).unwrap_or_default();
-    if value == printable(original) { original } else { value }
-}
-
 fn destination_folder(cx: &Context<'_>, current: &str) -> Result<String> {
-    let folder = entered(cx, "to_folder", current);
+    let folder = edited(cx, "to_folder", current);
     if folder.starts_with('/') && !current.starts_with('/') {
         return Err(Error::invalid("the folder must not begin with a slash; leave it empty for the top of the bucket"));
     }
@@ -100,7 +95,7 @@ impl<'a> Plan<'a> {
         }
         if let Some(item) = selection.single() {
             let old_name = name_of(&selection, item);
-            let name = entered(cx, "name", old_name);
+            let name = edited(cx, "name", old_name);
             if name.is_empty() || name.contains('/') {
                 return Err(Error::invalid("the name must not be empty or contain a slash"));
             }
