@@ -130,7 +130,7 @@ fn parse_compression(node: &Node<'_>) -> Parsed<Compression> {
     match node.value {
         DeValue::Boolean(true) => Ok(Compression::On),
         DeValue::Boolean(false) => Ok(Compression::Off),
-        DeValue::String(text) => Compression::ALL.into_iter().find(|it| text == it.name()).ok_or_else(invalid),
+        DeValue::String(text) => Compression::ALL.into_iter().find(|it| *text == it.to_string()).ok_or_else(invalid),
         _ => Err(invalid()),
     }
 }

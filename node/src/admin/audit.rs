@@ -10,7 +10,7 @@ use cairn_admin_api::api::audit::{
 };
 use cairn_core::lock::Mutex;
 use cairn_core::{Clock, Drives};
-use cairn_jobs::{Jobs, OnDemand, catalog};
+use cairn_jobs::{Jobs, OnDemand, Report as _, catalog};
 use cairn_metadata::Client;
 use cairn_repair::scan::audit::{self, Comparison, inventory};
 use cairn_repair::scan::drive_states;

@@ -57,13 +57,6 @@ pub enum AuditProgress {
     },
 }
 
-impl AuditProgress {
-    /// Whether the audit has finished or failed.
-    pub fn is_finished(&self) -> bool {
-        matches!(self, Self::Done(_) | Self::Failed { .. })
-    }
-}
-
 /// The result of an audit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditReport {
@@ -159,7 +152,7 @@ pub struct Mismatch {
 
 impl cairn_jobs::Report for AuditProgress {
     fn is_finished(&self) -> bool {
-        Self::is_finished(self)
+        matches!(self, Self::Done(_) | Self::Failed { .. })
     }
 
     fn fail(&mut self, reason: String) {

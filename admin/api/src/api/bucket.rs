@@ -75,16 +75,10 @@ pub enum Compression {
     Encrypted,
 }
 
+display_as_json!(Compression);
+
 impl Compression {
     pub const ALL: [Self; 3] = [Self::Off, Self::On, Self::Encrypted];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Off => "off",
-            Self::On => "on",
-            Self::Encrypted => "encrypted",
-        }
-    }
 
     /// What happens to new objects, as a sentence.
     pub fn describe(self) -> &'static str {

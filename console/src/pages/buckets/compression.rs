@@ -39,10 +39,10 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
         .when("compression", "off", |it| it.words("off"))
         .when("compression", "on", |it| it.words("on"))
         .when("compression", "encrypted", |it| it.words("on --encrypted"));
-    let options = Compression::ALL.map(|compression| (compression.name(), label(compression)));
+    let options = Compression::ALL.map(|compression| (compression, label(compression)));
     let fields = html! {
         p { "Clients see no difference. Existing objects stay as they are." }
-        (Field::select("compression", "Compression", options).value(current.name())
+        (Field::select("compression", "Compression", options).value(current)
             .help("The stored length of a compressed object reveals something about its content, even if it is encrypted."))
     };
     Ok(Reply::dialog(
@@ -53,7 +53,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
 
 pub async fn save(cx: &Context<'_>) -> Result<Reply> {
     let (bucket, name) = (cx.required("bucket")?.to_owned(), cx.required("compression")?);
-    let compression = Compression::ALL.into_iter().find(|compression| compression.name() == name);
+    let compression = Compression::ALL.into_iter().find(|compression| compression.to_string() == name);
     let compression = compression.ok_or_else(|| Error::invalid("the setting is unknown"))?;
     cx.admin(endpoints::SET_COMPRESSION, &SetCompressionRequest { bucket, compression }).await?;
     Ok(Reply::done(compression.describe()))
