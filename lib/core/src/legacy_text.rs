@@ -15,6 +15,9 @@ const NO_SPACE: [&str; 4] = ["no storage space", "No space left", "quota exceede
 const DISPLACED: &str = "another copy of this cluster has written to the backup location";
 const DRILL: &str = "a drill with ";
 
+/// Ends the reason of a migration's failed key if that is a conflict.
+pub const CONFLICT: &str = "; resolve it by hand";
+
 /// Why a node has no position in a recovery survey, if it has a log that it does not offer.
 pub const WITHHELD_LOG: &str = "it has no usable log";
 
@@ -69,6 +72,10 @@ pub fn is_displaced(reason: &str) -> bool {
 
 pub fn write_backup_failure(reason: String, is_displaced: bool) -> String {
     begin_with(DISPLACED, is_displaced, reason)
+}
+
+pub fn is_conflict(reason: &str) -> bool {
+    reason.ends_with(CONFLICT)
 }
 
 /// Reads from the source of a recovery whether it is a drill.

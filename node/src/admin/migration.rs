@@ -13,7 +13,7 @@ use cairn_admin_api::api::migration::{
 use cairn_admin_api::api::repair::StalledJob;
 use cairn_admin_api::api::target::TargetRequest;
 use cairn_apply::{BucketCopy, is_minio_acl};
-use cairn_core::BucketId;
+use cairn_core::{BucketId, legacy_text};
 use cairn_events::Target;
 use cairn_gateway::MINIO_ADMIN_PREFIX;
 use cairn_jobs::catalog;
@@ -276,7 +276,8 @@ pub(super) async fn report(client: Client, MigrationRequest { bucket }: Migratio
                 Finding::AssumedOlder => (api::ASSUMED, Some(ASSUMED_REASON.to_owned())),
                 Finding::Extra => ("extra", None),
                 Finding::Different => ("different", None),
-                Finding::Failed(reason) if cairn_migration::is_conflict(&reason) => ("different", Some(reason)),
+                Finding::Conflict(reason) => ("different", Some(reason)),
+                Finding::Failed(reason) if legacy_text::is_conflict(&reason) => ("different", Some(reason)),
                 Finding::Failed(reason) => ("failed", Some(reason)),
             };
             MigrationFinding { key, kind: kind.into(), reason }

@@ -26,11 +26,6 @@ const LATE_VERSION: &str = "a client has written or deleted it here, and the sou
 const UNRECORDED_REMOVAL: &str = "the source has versions that are not here, and a client may have removed them before the \
     upgrade from 0.1.0 was finalized; resolve it by hand";
 
-/// Whether the reason of a [`Finding::Failed`] describes a difference that no repair resolves.
-pub fn is_conflict(reason: &str) -> bool {
-    [BOTH_CHANGED, LATE_VERSION, UNRECORDED_REMOVAL].contains(&reason)
-}
-
 /// A key in the destination. Its ETags must be revealed before a comparison.
 #[derive(Debug, Default)]
 pub struct LocalKey {
@@ -78,9 +73,9 @@ impl Difference<'_> {
         let latest = |time: WallTime| time.0.saturating_add(if time == whole_seconds(time) { 999 } else { 0 });
         let is_late = self.superseded.iter().any(|(time, limit)| latest(*time).saturating_add(clock_lag) > limit.0);
         match self.above.len() + self.beneath.len() + self.extra.len() + usize::from(self.has_conflict) {
-            1 if self.has_conflict && local.state.changed => Some(Finding::Failed(BOTH_CHANGED.to_owned())),
-            0 if is_late => Some(Finding::Failed(LATE_VERSION.to_owned())),
-            0 if self.is_uncertain => Some(Finding::Failed(UNRECORDED_REMOVAL.to_owned())),
+            1 if self.has_conflict && local.state.changed => Some(Finding::Conflict(BOTH_CHANGED.to_owned())),
+            0 if is_late => Some(Finding::Conflict(LATE_VERSION.to_owned())),
+            0 if self.is_uncertain => Some(Finding::Conflict(UNRECORDED_REMOVAL.to_owned())),
             0 => self.is_assumed.then_some(Finding::AssumedOlder),
             _ if source.is_empty() => Some(Finding::Extra),
             _ if local.versions.is_empty() && !self.has_conflict => Some(Finding::Missing),

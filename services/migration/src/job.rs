@@ -259,7 +259,7 @@ impl Pass {
             (_, None | Some(Finding::Leftover)) => counts.equal += 1,
             (_, Some(Finding::Missing)) => counts.missing += 1,
             (_, Some(Finding::Extra)) => counts.extra += 1,
-            (_, Some(Finding::Different | Finding::Failed(_))) => counts.different += 1,
+            (_, Some(Finding::Different | Finding::Failed(_) | Finding::Conflict(_))) => counts.different += 1,
         }
         if finding == Some(Finding::AssumedOlder) {
             // The report has room for only a few, and the next verification replaces it.
@@ -271,6 +271,7 @@ impl Pass {
         // A key that failed may have gone since. Otherwise its reason says more than the difference that results.
         findings.retain(|(other, _)| *other <= self.last_key || *other >= key);
         self.last_key.clone_from(&key);
+        let finding = finding.map(|finding| finding.stored_in(self.importer.client.machine_version()));
         match (findings.binary_search_by(|(other, _)| other.cmp(&key)), finding) {
             (Ok(at), None) => drop(findings.remove(at)),
             (Ok(at), Some(finding)) if is_remark || !findings[at].1.is_difference() => findings[at].1 = finding,

@@ -27,7 +27,6 @@ use std::sync::Arc;
 use cairn_events::{Deps, Supervisor};
 use cairn_jobs::{Runner, catalog};
 
-pub use crate::compare::is_conflict;
 pub use crate::files::{FileBucket, Files, OpenDrives};
 pub use crate::read_through::ReadThrough;
 pub use crate::source::Source;

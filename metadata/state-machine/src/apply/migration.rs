@@ -188,7 +188,9 @@ fn restart_verification(
     keeps_failures: bool,
 ) -> Result<(), Stop> {
     let mut report = rows.get::<MigrationReportRow>(&id)?.as_deref().cloned().unwrap_or_default();
-    report.findings.retain(|(_, finding)| keeps_failures && matches!(finding, Finding::Failed(_)));
+    report
+        .findings
+        .retain(|(_, finding)| keeps_failures && matches!(finding, Finding::Failed(_) | Finding::Conflict(_)));
     (row.state, row.progress.verification) = (MigrationState::Verifying, Verification::default());
     (row.progress.cursor, row.progress.error) = (None, None);
     put_report(rows, id, report)
@@ -197,7 +199,8 @@ fn restart_verification(
 fn validate(progress: &MigrationProgress, report: Option<&MigrationReportRow>) -> Result<(), Stop> {
     let findings = report.map_or(&[][..], |report| &report.findings);
     let is_bounded = |(key, finding): &(String, Finding)| {
-        key.len() <= OBJECT_KEY_BYTES_MAX && !matches!(finding, Finding::Failed(why) if why.len() > MESSAGE_BYTES_MAX)
+        key.len() <= OBJECT_KEY_BYTES_MAX
+            && !matches!(finding, Finding::Failed(why) | Finding::Conflict(why) if why.len() > MESSAGE_BYTES_MAX)
     };
     let is_valid = progress.error.as_ref().is_none_or(|error| error.len() <= MESSAGE_BYTES_MAX)
         && findings.len() <= FINDINGS_MAX

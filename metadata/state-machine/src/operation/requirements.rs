@@ -1,7 +1,8 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
-use super::{BackupChange, Operation, ProfileChange};
+use super::{BackupChange, MigrationChange, Operation, ProfileChange};
 use crate::batch::{RELEASE_0_2_VERSION, RELEASE_0_3_VERSION};
+use crate::rows::migration::Finding;
 
 impl Operation {
     /// The lowest state machine version that supports this operation. An upgrade requires its target version.
@@ -14,6 +15,11 @@ impl Operation {
             Self::UpgradeStateMachine { to } => *to,
             Self::Backup(BackupChange::Report { progress, .. })
                 if progress.failure.as_ref().is_some_and(|failure| failure.kind.is_some()) =>
+            {
+                RELEASE_0_3_VERSION
+            }
+            Self::Migration(_, MigrationChange::Advance { report: Some(report), .. })
+                if report.findings.iter().any(|(_, finding)| matches!(finding, Finding::Conflict(_))) =>
             {
                 RELEASE_0_3_VERSION
             }

@@ -2,11 +2,12 @@
 
 use cairn_core::{BucketId, BucketName, LogIndex, NodeId, VersionId, WallTime};
 use cairn_state_machine::batch::RELEASE_0_3_VERSION;
-use cairn_state_machine::operation::{BackupChange, Operation, ProfileChange, RecoveryStart};
+use cairn_state_machine::operation::{BackupChange, MigrationChange, Operation, ProfileChange, RecoveryStart};
 use cairn_state_machine::rows::backup::{BackupFailure, BackupFailureKind, BackupProgress, BackupTarget, LogPoint};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
 use cairn_state_machine::rows::encryption::DefaultEncryption;
 use cairn_state_machine::rows::logging::{BucketLogging, LogKeyFormat};
+use cairn_state_machine::rows::migration::{Finding, MigrationProgress, MigrationReportRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
 
 use super::{Examples, key};
@@ -46,7 +47,15 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let report = BackupChange::Report { target: BackupTarget::External, configured: LogIndex(9), progress };
     let drill =
         RecoveryStart { node: NodeId(4), recovered: POINT, source: "a".into(), began: WallTime(2), drill: Some(true) };
+    let findings = vec![("a".into(), Finding::Conflict("why".into()))];
+    let advance = MigrationChange::Advance {
+        step: version,
+        progress: MigrationProgress::default(),
+        report: Some(MigrationReportRow { findings }),
+        is_complete: false,
+    };
     vec![
+        ("migration_conflict", Operation::Migration(BUCKET, advance)),
         ("rename_class", Operation::Profile(change)),
         ("backup_report_displaced", Operation::Backup(report)),
         ("begin_drill", Operation::BeginRecovery(drill)),
@@ -59,4 +68,11 @@ fn nothing_new_is_proposed_before_version_12() {
     for (name, operation) in operations().into_iter().chain(puts) {
         assert_eq!(operation.min_version(), RELEASE_0_3_VERSION, "{name}");
     }
+}
+
+#[test]
+fn conflict_of_a_migration_is_recognizable_in_version_11_in_any_wording() {
+    let conflict = Finding::Conflict("new words".into());
+    assert_eq!(conflict.clone().stored_in(RELEASE_0_3_VERSION), conflict);
+    assert_eq!(conflict.stored_in(RELEASE_0_3_VERSION - 1), Finding::Failed("new words; resolve it by hand".into()));
 }
