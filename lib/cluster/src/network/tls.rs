@@ -28,7 +28,7 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{Acceptor, BoxStream, Network, TransportSecurity};
@@ -226,9 +226,10 @@ impl Acceptor for TlsListener {
     }
 }
 
-async fn open(mut stream: BoxStream, config: Arc<ServerConfig>, allow_plaintext: bool) -> io::Result<BoxStream> {
-    let first = stream.read_u8().await?;
-    let stream = PeekedStream { first: Some(first), stream };
+async fn open(stream: BoxStream, config: Arc<ServerConfig>, allow_plaintext: bool) -> io::Result<BoxStream> {
+    // The buffer holds only the byte that is inspected here. Later reads bypass it.
+    let mut stream = BufReader::with_capacity(1, stream);
+    let first = stream.fill_buf().await?.first().copied().ok_or(io::ErrorKind::UnexpectedEof)?;
     if first == TLS_HANDSHAKE_RECORD {
         return Ok(Box::new(TlsAcceptor::from(config).accept(stream).await?));
     }
@@ -294,53 +295,5 @@ impl AsyncWrite for LazyTlsStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_done(context))?.poll_shutdown(context)
-    }
-}
-
-/// A stream whose first byte has been read ahead.
-struct PeekedStream {
-    first: Option<u8>,
-    stream: BoxStream,
-}
-
-impl AsyncRead for PeekedStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if buffer.remaining() > 0
-            && let Some(first) = self.first.take()
-        {
-            buffer.put_slice(&[first]);
-            return Poll::Ready(Ok(()));
-        }
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for PeekedStream {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
