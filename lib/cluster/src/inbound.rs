@@ -1,12 +1,11 @@
 //! Reads a message from an HTTP body. Each length is checked before memory is allocated, and each MAC is verified
 //! before the content is used.
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
 use http_body::Body;
 use hyper::body::Incoming;
@@ -76,7 +75,7 @@ impl Inbound {
         memory: Option<&InboundBudget>,
         accept: impl FnOnce(&Preamble) -> Result<(), Malformed>,
     ) -> Result<Self, InboundError> {
-        let mut reader = BodyReader { body, buffered: VecDeque::new(), bytes: 0 };
+        let mut reader = BodyReader { body, buffered: Bytes::new() };
         let header = reader.read_exact(HEADER_BYTES).await?;
         let (preamble_bytes, tag) = header.split_at(PREAMBLE_BYTES);
         let preamble = Preamble::decode(preamble_bytes.try_into().expect("the slice has the expected length"))?;
@@ -113,39 +112,34 @@ impl Inbound {
 /// Reads chosen lengths from a hyper body.
 struct BodyReader {
     body: Incoming,
-    buffered: VecDeque<Bytes>,
-    bytes: usize,
+    buffered: Bytes,
 }
 
 impl BodyReader {
-    /// Waits for more data. Returns `false` at the end of the body.
+    /// Waits until some data is buffered. Returns `false` at the end of the body.
     async fn fill(&mut self) -> Result<bool, InboundError> {
-        loop {
-            match poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await {
-                None => return Ok(false),
-                Some(frame) => {
-                    if let Ok(data) = frame?.into_data()
-                        && !data.is_empty()
-                    {
-                        self.bytes += data.len();
-                        self.buffered.push_back(data);
-                        return Ok(true);
-                    }
-                }
-            }
+        while self.buffered.is_empty() {
+            let Some(frame) = poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await else {
+                return Ok(false);
+            };
+            self.buffered = frame?.into_data().unwrap_or_default();
         }
+        Ok(true)
     }
 
     /// Reads `length` contiguous bytes, without copying if they arrived in one buffer.
     async fn read_exact(&mut self, length: usize) -> Result<Bytes, InboundError> {
-        let Some(first) = self.read_some(length).await? else { return Ok(Bytes::new()) };
+        if length == 0 {
+            return Ok(Bytes::new());
+        }
+        let first = self.read_some(length).await?;
         if first.len() == length {
             return Ok(first);
         }
         let mut joined = BytesMut::with_capacity(length);
         joined.extend_from_slice(&first);
         while joined.len() < length {
-            let next = self.read_some(length - joined.len()).await?.expect("the requested length is not zero");
+            let next = self.read_some(length - joined.len()).await?;
             joined.extend_from_slice(&next);
         }
         Ok(joined.freeze())
@@ -156,7 +150,7 @@ impl BodyReader {
         let mut parts: Vec<Bytes> = Vec::new();
         let mut taken = 0;
         while taken < length {
-            let next = self.read_some(length - taken).await?.expect("the requested length is not zero");
+            let next = self.read_some(length - taken).await?;
             taken += next.len();
             parts.push(next);
             if parts.len() > PARTS_MAX {
@@ -166,26 +160,17 @@ impl BodyReader {
         Ok(parts)
     }
 
-    /// Reads between 1 and `length_max` bytes. Returns `None` only if `length_max` is 0.
-    async fn read_some(&mut self, length_max: usize) -> Result<Option<Bytes>, InboundError> {
-        if length_max == 0 {
-            return Ok(None);
-        }
-        if self.buffered.is_empty() && !self.fill().await? {
+    /// Reads between 1 and `length_max` bytes. `length_max` must not be 0.
+    async fn read_some(&mut self, length_max: usize) -> Result<Bytes, InboundError> {
+        if !self.fill().await? {
             return Err(InboundError::Truncated);
         }
-        let first = self.buffered.front_mut().expect("the buffer is not empty");
-        let taken = first.split_to(first.len().min(length_max));
-        if !first.has_remaining() {
-            self.buffered.pop_front();
-        }
-        self.bytes -= taken.len();
-        Ok(Some(taken))
+        Ok(self.buffered.split_to(self.buffered.len().min(length_max)))
     }
 
     /// Checks that no data remains. This also lets hyper see the end of the body, so that the connection can be reused.
     async fn expect_end(&mut self) -> Result<(), InboundError> {
-        if self.bytes > 0 || self.fill().await? { Err(InboundError::Overlong) } else { Ok(()) }
+        if self.fill().await? { Err(InboundError::Overlong) } else { Ok(()) }
     }
 
     /// Reads the next frame of a stream, and whether it is the last.
