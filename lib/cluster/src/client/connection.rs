@@ -186,7 +186,8 @@ impl Connection {
         *request.method_mut() = hyper::Method::POST;
         let lost = |reason: &dyn std::fmt::Display| CallError::ConnectionLost(target, Arc::from(reason.to_string()));
         let http_response = timeout_at(deadline, self.sender.send_request(request)).await.map_err(|_| timed_out())?;
-        let http_response = http_response.map_err(|error| lost(&ErrorChain(&error)))?;
+        // The top-level messages of hyper are not specific enough, so the sources are included.
+        let http_response = http_response.map_err(|error| lost(&format!("{:#}", anyhow::Error::from(error))))?;
         if http_response.status() != hyper::StatusCode::OK {
             return Err(lost(&"the peer is an HTTP server but not a Cairn node"));
         }
@@ -206,20 +207,5 @@ impl Connection {
             }
             body => CallOutcome::Completed(CallResponse { body, ..response }, (!streams).then_some(self)),
         })
-    }
-}
-
-/// Displays an error with its sources, since hyper's top-level messages are not specific enough.
-struct ErrorChain<'a>(&'a dyn std::error::Error);
-
-impl std::fmt::Display for ErrorChain<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}", self.0)?;
-        let mut cause = self.0.source();
-        while let Some(error) = cause {
-            write!(f, ": {error}")?;
-            cause = error.source();
-        }
-        Ok(())
     }
 }

@@ -5,7 +5,6 @@
 //! is quadratic in the cluster size, which is why production uses gossip.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use minicbor::{Decode, Encode};
 use tokio::time::{MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{DetectorConfig, FailureDetector, Members, Membership, NodeInfo, NodeInfoTooLong};
 use crate::call::{Call, Target};
@@ -72,6 +71,8 @@ struct Shared {
     clock: Arc<dyn Clock>,
 }
 
+cairn_core::opaque_debug!(Shared, node);
+
 struct State {
     detector: FailureDetector,
     number: u64,
@@ -79,13 +80,8 @@ struct State {
 }
 
 /// Receives heartbeats. Register it under [`ServiceId::MEMBERSHIP`].
+#[derive(Debug)]
 pub struct HeartbeatService(Arc<Shared>);
-
-impl fmt::Debug for HeartbeatService {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HeartbeatService").field("node", &self.0.node).finish_non_exhaustive()
-    }
-}
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
@@ -145,15 +141,10 @@ impl Service for HeartbeatService {
 }
 
 /// Heartbeats stop when this is dropped.
+#[derive(Debug)]
 pub struct HeartbeatMembership {
     shared: Arc<Shared>,
-    stopping: CancellationToken,
-}
-
-impl fmt::Debug for HeartbeatMembership {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HeartbeatMembership").field("node", &self.shared.node).finish_non_exhaustive()
-    }
+    _stopping: DropGuard,
 }
 
 /// A [`HeartbeatMembership`] that has not been started yet.
@@ -184,7 +175,7 @@ impl Heartbeats {
         let sending = beat(shared.clone(), pool, self.options.seeds, self.options.detector_config.interval);
         let stop = stopping.clone();
         tokio::spawn(essential("heartbeats", async move { stop.run_until_cancelled(sending).await }));
-        HeartbeatMembership { shared, stopping }
+        HeartbeatMembership { shared, _stopping: stopping.drop_guard() }
     }
 }
 
@@ -220,12 +211,6 @@ async fn beat(shared: Arc<Shared>, pool: Arc<Pool>, seeds: Vec<SocketAddr>, peri
             .collect();
         join_all(calls).await;
         shared.tick();
-    }
-}
-
-impl Drop for HeartbeatMembership {
-    fn drop(&mut self) {
-        self.stopping.cancel();
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) struct Link {
     machines: [IpAddr; 2],
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Pipe {
     /// Writes in flight, with their arrival times.
     written: VecDeque<(Instant, Bytes)>,
@@ -40,18 +40,6 @@ struct Pipe {
 }
 
 impl Pipe {
-    fn new(allowance: Option<u64>) -> Mutex<Self> {
-        Mutex::new(Self {
-            written: VecDeque::new(),
-            bytes: 0,
-            allowance,
-            ended: false,
-            broken: false,
-            reader: None,
-            writer: None,
-        })
-    }
-
     fn wake(&mut self) {
         self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
     }
@@ -59,7 +47,8 @@ impl Pipe {
 
 impl Link {
     pub(super) fn new(world: Arc<World>, from: IpAddr, to: IpAddr, allowances: [Option<u64>; 2]) -> Arc<Self> {
-        Arc::new(Self { world, pipes: allowances.map(Pipe::new), machines: [from, to] })
+        let pipes = allowances.map(|allowance| Mutex::new(Pipe { allowance, ..Pipe::default() }));
+        Arc::new(Self { world, pipes, machines: [from, to] })
     }
 
     fn pipe(&self, index: usize) -> MutexGuard<'_, Pipe> {
