@@ -181,7 +181,7 @@ impl Drive {
         let scrub = *inner.scrub.lock();
         let queued_blocks = (inner.write_queue_blocks as usize).saturating_sub(inner.write_queue.available());
         DriveStats {
-            chunks: inner.totals().chunks,
+            chunks: inner.totals.lock().chunks,
             space: inner.journal.usage().into(),
             errors: inner.faults.errors(),
             load: Load {
@@ -196,7 +196,7 @@ impl Drive {
     }
 
     pub fn chunks(&self) -> u64 {
-        self.inner.totals().chunks
+        self.inner.totals.lock().chunks
     }
 
     /// Starts a new scrub pass immediately at the given rate, abandoning any pass in progress. Later passes follow the
@@ -310,10 +310,6 @@ impl DriveInner {
         }
         result
     }
-
-    fn totals(&self) -> cairn_core::lock::MutexGuard<'_, Totals> {
-        self.totals.lock()
-    }
 }
 
 /// Converts bytes to journal blocks, at least one.
@@ -383,7 +379,7 @@ impl ChunkStore for Drive {
             }
             cairn_journal::files::Space { available_bytes: 0, total_bytes: 0 }
         });
-        let (totals, usage) = (*inner.totals(), inner.journal.usage());
+        let (totals, usage) = (*inner.totals.lock(), inner.journal.usage());
         DriveHealth {
             writable: inner.write_status(),
             chunks: totals.chunks,

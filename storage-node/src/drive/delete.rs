@@ -121,7 +121,7 @@ impl DriveInner {
         // The order matters; see `DriveInner::deletes`.
         self.deletes.fetch_add(1, Ordering::SeqCst);
         self.heads.remove(name);
-        let mut totals = self.totals();
+        let mut totals = self.totals.lock();
         totals.chunks -= 1;
         totals.live_bytes -= location.stored_bytes();
         Ok(())

@@ -73,7 +73,7 @@ impl DriveInner {
     }
 
     pub(super) fn add_to_totals(&self, location: RecordLocation) {
-        let mut totals = self.totals();
+        let mut totals = self.totals.lock();
         totals.chunks += 1;
         totals.live_bytes += location.stored_bytes();
     }

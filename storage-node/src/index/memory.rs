@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use cairn_core::lock::{RwLock, RwLockReadGuard};
+use cairn_core::lock::RwLock;
 use cairn_core::{ChunkName, SessionId, StripeId, WriteId};
 use cairn_journal::RecordLocation;
 
@@ -77,19 +77,13 @@ impl Tree {
 impl fmt::Debug for MemoryIndex {
     /// Prints only the number of entries.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "MemoryIndex({} chunks)", self.read().count)
-    }
-}
-
-impl MemoryIndex {
-    fn read(&self) -> RwLockReadGuard<'_, Tree> {
-        self.tree.read()
+        write!(f, "MemoryIndex({} chunks)", self.tree.read().count)
     }
 }
 
 impl ChunkIndex for MemoryIndex {
     fn get(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError> {
-        let tree = self.read();
+        let tree = self.tree.read();
         let (key, leaf) = tree.leaf_of(name);
         Ok(leaf.get(key, name))
     }
@@ -103,14 +97,14 @@ impl ChunkIndex for MemoryIndex {
     }
 
     fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<Entry>, IndexError> {
-        let tree = self.read();
+        let tree = self.tree.read();
         let (first, _) = tree.leaf_of(after.unwrap_or(&LOWEST_NAME));
         let entries = tree.leaves.range(first..).flat_map(|(key, leaf)| leaf.entries(key));
         Ok(entries.skip_while(|(name, _)| Some(name) <= after).take(limit).collect())
     }
 
     fn count(&self) -> Result<u64, IndexError> {
-        Ok(self.read().count)
+        Ok(self.tree.read().count)
     }
 }
 
@@ -155,7 +149,7 @@ mod tests {
             assert_eq!(index.page(None, usize::MAX).unwrap(), model.clone().into_iter().collect::<Vec<_>>());
             assert_eq!(index.count().unwrap(), model.len() as u64);
         }
-        assert_eq!(index.read().leaves.len(), 1);
+        assert_eq!(index.tree.read().leaves.len(), 1);
     }
 
     /// A full drive of which half was rebuilt in random order, before and after most chunks are deleted.
@@ -177,7 +171,7 @@ mod tests {
         names.shuffle(&mut random);
         for remaining in [40_000, 20_000, 4000] {
             names.drain(remaining..).for_each(|name| assert!(index.remove(&name).unwrap().is_some()));
-            let bytes: usize = index.read().leaves.values().map(|leaf| leaf.bytes() + LEAF_OVERHEAD_BYTES).sum();
+            let bytes: usize = index.tree.read().leaves.values().map(|leaf| leaf.bytes() + LEAF_OVERHEAD_BYTES).sum();
             println!("{remaining} chunks: {:.1} bytes each", bytes as f64 / remaining as f64);
             assert!(bytes <= 32 * remaining);
         }

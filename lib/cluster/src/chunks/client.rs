@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest};
 use cairn_core::fault::{Fault, FaultKind};
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, NodeId, watch};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
@@ -63,7 +63,7 @@ async fn refresh_node(drives: &[&RemoteDrive]) {
         Err(error) => Err(error.to_string()),
     };
     for drive in drives {
-        let mut cache = drive.health_cache();
+        let mut cache = drive.health_cache.lock();
         match reports.as_ref().map(|reports| reports.get(&drive.drive)) {
             Ok(Some(Some(report))) => cache.record_report(report.clone()),
             Ok(Some(None)) => {
@@ -103,17 +103,13 @@ impl RemoteDrive {
     /// Marks the node as down. Calls in progress fail immediately with an unknown outcome, and new calls fail until
     /// [`Self::mark_up`]. This is not meant for a drive that is merely slow.
     pub fn mark_down(&self, reason: Arc<str>) {
-        self.health_cache().record_failure(Fault::new(FaultKind::Unreachable, reason.clone()));
+        self.health_cache.lock().record_failure(Fault::new(FaultKind::Unreachable, reason.clone()));
         self.down_reason.replace(Some(reason));
     }
 
     /// Allows calls again. The drive becomes writable after its next response.
     pub fn mark_up(&self) {
         self.down_reason.send_if_modified(|reason| reason.take().is_some());
-    }
-
-    fn health_cache(&self) -> MutexGuard<'_, HealthCache> {
-        self.health_cache.lock()
     }
 
     fn unavailable(&self, reason: impl Into<Arc<str>>) -> ChunkError {
@@ -153,15 +149,15 @@ impl RemoteDrive {
             }
             Err(error) => {
                 let reason: Arc<str> = Arc::from(error.to_string());
-                self.health_cache().record_failure(Fault::new(FaultKind::Unreachable, reason.clone()));
+                self.health_cache.lock().record_failure(Fault::new(FaultKind::Unreachable, reason.clone()));
                 return Err(self.unavailable(reason));
             }
         };
         let head = wire::decode_response(self.drive, &response.head).map_err(|malformed| self.malformed(malformed))?;
         match (head.health, &head.result) {
-            (Some(report), _) => self.health_cache().record_report(report),
+            (Some(report), _) => self.health_cache.lock().record_report(report),
             (None, Err(ChunkError::Unavailable(..))) => {}
-            (None, _) => self.health_cache().record_response(),
+            (None, _) => self.health_cache.lock().record_response(),
         }
         Ok((head.result?, response.body))
     }
@@ -298,6 +294,6 @@ impl ChunkStore for RemoteDrive {
     }
 
     fn health(&self) -> DriveHealth {
-        self.health_cache().health()
+        self.health_cache.lock().health()
     }
 }

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::task::essential;
 use cairn_core::{Clock, NodeId, watch};
 use futures::FutureExt as _;
@@ -84,12 +84,8 @@ struct State {
 pub struct HeartbeatService(Arc<Shared>);
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn next_heartbeat(&self) -> Vec<u8> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.number += 1;
         let others = state.detector.members().0.into_values();
         let others = others.filter_map(|member| {
@@ -108,7 +104,7 @@ impl Shared {
     fn receive(&self, from: NodeId, bytes: &[u8]) -> Result<(), minicbor::decode::Error> {
         let heartbeat: Heartbeat = minicbor::decode(bytes)?;
         let now = self.clock.elapsed();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.detector.record_heartbeat(from, heartbeat.generation, heartbeat.number, Some(heartbeat.info), now);
         for other in heartbeat.others.into_iter().take(LISTED_PEERS_MAX) {
             // Second-hand information adds a node to the list but never marks it alive.
@@ -120,7 +116,7 @@ impl Shared {
     }
 
     fn tick(&self) {
-        let members = self.state().detector.tick(self.clock.elapsed());
+        let members = self.state.lock().detector.tick(self.clock.elapsed());
         if let Some(members) = members {
             self.published.replace(Arc::new(members));
         }
@@ -186,10 +182,10 @@ async fn beat(shared: Arc<Shared>, pool: Arc<Pool>, seeds: Vec<SocketAddr>, peri
     loop {
         ticks.tick().await;
         shared.tick();
-        let members = shared.state().detector.members();
+        let members = shared.state.lock().detector.members();
         let known: BTreeMap<SocketAddr, NodeId> =
             members.0.values().filter_map(|member| Some((member.info.as_ref()?.address, member.node))).collect();
-        let own = shared.state().info.address;
+        let own = shared.state.lock().info.address;
         let unknown = seeds.iter().filter(|seed| **seed != own && !known.contains_key(seed)).map(|seed| (*seed, None));
         let targets = known.iter().map(|(address, node)| (*address, Some(*node))).chain(unknown);
         let calls: Vec<_> = targets
@@ -229,7 +225,7 @@ impl Membership for HeartbeatMembership {
 
     fn announce(&self, info: NodeInfo) -> Result<(), NodeInfoTooLong> {
         info.encode()?;
-        self.shared.state().info = info;
+        self.shared.state.lock().info = info;
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use cairn_core::Entropy as _;
 use cairn_core::entropy::SeededEntropy;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, mpsc};
@@ -70,21 +70,17 @@ struct State {
 }
 
 impl World {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn one_in(&self, n: u64) -> bool {
         n > 0 && self.entropy.next_u64().is_multiple_of(n)
     }
 
     fn is_blocked(&self, from: IpAddr, to: IpAddr) -> bool {
-        self.state().blocked.contains(&(from, to))
+        self.state.lock().blocked.contains(&(from, to))
     }
 
     fn delay(&self, from: IpAddr, to: IpAddr) -> Duration {
-        let latency = self.state().latencies.get(&(from, to)).copied().unwrap_or_default();
-        let delay = self.state().faults.delay.clone();
+        let latency = self.state.lock().latencies.get(&(from, to)).copied().unwrap_or_default();
+        let delay = self.state.lock().faults.delay.clone();
         let spread = delay.end().saturating_sub(*delay.start()).as_nanos() as u64;
         if spread == 0 {
             return latency + *delay.start();
@@ -112,17 +108,17 @@ impl SimulatedNetwork {
 
     /// Changes the faults. Resets already scheduled for open streams remain.
     pub fn set_faults(&self, faults: Faults) {
-        self.0.state().faults = faults;
+        self.0.state.lock().faults = faults;
     }
 
     /// Sets the time that data takes in one direction.
     pub fn set_latency(&self, from: IpAddr, to: IpAddr, latency: Duration) {
-        self.0.state().latencies.insert((from, to), latency);
+        self.0.state.lock().latencies.insert((from, to), latency);
     }
 
     /// Blocks traffic from `from` to `to`. Data in flight is delayed rather than lost, as with TCP retransmission.
     pub fn block(&self, from: IpAddr, to: IpAddr) {
-        self.0.state().blocked.insert((from, to));
+        self.0.state.lock().blocked.insert((from, to));
     }
 
     /// Blocks traffic between two machines in both directions.
@@ -133,14 +129,14 @@ impl SimulatedNetwork {
 
     /// Removes all partitions and delivers the delayed data.
     pub fn heal(&self) {
-        self.0.state().blocked.clear();
+        self.0.state.lock().blocked.clear();
         self.0.healed.notify_waiters();
         self.each_link(|link| link.wake());
     }
 
     /// Simulates a power failure: resets the machine's streams and removes its listeners.
     pub fn crash(&self, machine: IpAddr) {
-        self.0.state().listeners.retain(|address, _| address.ip() != machine);
+        self.0.state.lock().listeners.retain(|address, _| address.ip() != machine);
         self.reset(machine);
     }
 
@@ -155,7 +151,7 @@ impl SimulatedNetwork {
 
     fn each_link(&self, act: impl Fn(&Link)) {
         let links: Vec<_> = {
-            let mut state = self.0.state();
+            let mut state = self.0.state.lock();
             state.links.retain(|link| link.strong_count() > 0);
             state.links.iter().filter_map(Weak::upgrade).collect()
         };
@@ -179,11 +175,11 @@ impl Endpoint {
             healed.await;
         }
         sleep(self.world.delay(self.machine, to.ip())).await;
-        let faults = self.world.state().faults.clone();
+        let faults = self.world.state.lock().faults.clone();
         let should_reset = self.world.one_in(faults.reset_one_in);
         let allowance = || should_reset.then(|| self.world.entropy.next_u64() % faults.reset_bytes_max.max(1));
         let link = Link::new(self.world.clone(), self.machine, to.ip(), [allowance(), allowance()]);
-        let mut state = self.world.state();
+        let mut state = self.world.state.lock();
         let from = SocketAddr::new(self.machine, state.next_port);
         state.next_port = state.next_port.checked_add(1).unwrap_or(10_000);
         let listener = state.listeners.get(&to).ok_or(io::ErrorKind::ConnectionRefused)?;
@@ -204,7 +200,7 @@ impl Network for Endpoint {
 
     fn listen(&self, at: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Acceptor>>> {
         async move {
-            let mut state = self.world.state();
+            let mut state = self.world.state.lock();
             let mut address = SocketAddr::new(self.machine, at.port());
             while at.port() == 0 {
                 address.set_port(state.next_port);

@@ -153,7 +153,7 @@ impl AsyncWrite for End {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let world = &self.link.world;
         let delay = world.delay(self.link.machines[self.out], self.link.machines[1 - self.out]);
-        let flips = world.state().faults.flip_one_in;
+        let flips = world.state.lock().faults.flip_one_in;
         let flip = world.one_in(flips).then(|| world.entropy.next_u64());
         let mut pipe = self.link.pipe(self.out);
         if pipe.broken || pipe.ended {
