@@ -229,10 +229,7 @@ impl Members {
 }
 
 pub trait Membership: Send + Sync + fmt::Debug {
-    /// The local node, which is not included in [`Self::members`].
-    fn node(&self) -> NodeId;
-
-    /// The current view. Does not block.
+    /// The current view, which does not include the local node. Does not block.
     fn members(&self) -> Arc<Members>;
 
     fn watch(&self) -> watch::Receiver<Arc<Members>>;

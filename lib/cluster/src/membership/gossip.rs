@@ -125,10 +125,6 @@ impl Drop for GossipMembership {
 }
 
 impl Membership for GossipMembership {
-    fn node(&self) -> NodeId {
-        self.node
-    }
-
     fn members(&self) -> Arc<Members> {
         self.members.borrow().clone()
     }

@@ -211,10 +211,6 @@ async fn beat(shared: Arc<Shared>, pool: Arc<Pool>, seeds: Vec<SocketAddr>, peri
 }
 
 impl Membership for HeartbeatMembership {
-    fn node(&self) -> NodeId {
-        self.shared.node
-    }
-
     fn members(&self) -> Arc<Members> {
         self.shared.published.borrow().clone()
     }
