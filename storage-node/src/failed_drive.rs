@@ -20,7 +20,6 @@ use crate::reconcile::OpenError;
 pub struct FailedDrive {
     drive: DriveId,
     path: PathBuf,
-    error: OpenError,
     reason: Fault,
 }
 
@@ -29,15 +28,11 @@ impl FailedDrive {
     pub fn new(drive: DriveId, path: &Path, error: OpenError) -> Self {
         let reason = error.fault();
         tracing::error!(%drive, path = %path.display(), %reason, "cannot open drive; continuing without it");
-        Self { drive, path: path.to_owned(), error, reason }
+        Self { drive, path: path.to_owned(), reason }
     }
 
     pub fn path(&self) -> &Path {
         &self.path
-    }
-
-    pub fn error(&self) -> &OpenError {
-        &self.error
     }
 
     /// Its message includes the causes of the error.
