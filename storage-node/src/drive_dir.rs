@@ -570,10 +570,7 @@ fn read_small(files: &dyn FileSystem, path: &Path, bytes_max: u64) -> Result<Opt
 fn write_atomically(files: &dyn FileSystem, dir: &Path, name: &str, content: Vec<u8>) -> Result<(), DirError> {
     let (temporary, path) = (dir.join(format!("{name}.new")), dir.join(name));
     let write = || -> io::Result<()> {
-        match files.remove(&temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        generation_dirs::unless_absent(files.remove(&temporary))?;
         let file = files.create(&temporary)?;
         file.write_all_vectored_at(&[Bytes::from(content)], 0)?;
         file.sync_data()?;

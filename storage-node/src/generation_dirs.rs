@@ -75,7 +75,7 @@ impl GenerationDirs {
     }
 }
 
-fn unless_absent(result: io::Result<()>) -> io::Result<()> {
+pub(crate) fn unless_absent(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 

@@ -40,19 +40,16 @@ impl NameLocks {
             match held.entry(name) {
                 Entry::Vacant(free) => {
                     free.insert(Waiters::new());
-                    None
+                    return NameGuard { locks: self.clone(), name };
                 }
                 Entry::Occupied(mut taken) => {
                     let (send, handoff) = oneshot::channel();
                     taken.get_mut().push_back(send);
-                    Some(handoff)
+                    handoff
                 }
             }
         };
-        match handoff {
-            None => NameGuard { locks: self.clone(), name },
-            Some(handoff) => handoff.await.expect("every waiter receives the guard before the entry is removed"),
-        }
+        handoff.await.expect("every waiter receives the guard before the entry is removed")
     }
 }
 

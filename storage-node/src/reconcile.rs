@@ -264,17 +264,12 @@ impl<'a> Reconciler<'a> {
     }
 
     fn check_counts(&self) -> Result<(), String> {
-        match &self.mismatch {
-            Some(reason) => Err(reason.clone()),
-            None => {
-                let count = self.candidate.index.count().map_err(|error| error.to_string())?;
-                let chunks = self.chunks;
-                if count == chunks {
-                    return Ok(());
-                }
-                Err(format!("it has {count} chunks where the journal has {chunks}"))
-            }
+        if let Some(reason) = &self.mismatch {
+            return Err(reason.clone());
         }
+        let count = self.candidate.index.count().map_err(|error| error.to_string())?;
+        let chunks = self.chunks;
+        if count == chunks { Ok(()) } else { Err(format!("it has {count} chunks where the journal has {chunks}")) }
     }
 
     fn index_record(&mut self, name: ChunkName, location: RecordLocation) -> Result<(), IndexError> {

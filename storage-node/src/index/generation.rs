@@ -15,6 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::SledIndex;
+use crate::generation_dirs::unless_absent;
 
 const CURRENT: &str = "current";
 const GENERATION: &str = "gen-";
@@ -103,10 +104,7 @@ fn quarantine(directory: &Path, number: u64) -> io::Result<()> {
             remove_all(&entry.path())?;
         }
     }
-    match fs::rename(database(directory, number), directory.join(format!("{BROKEN}{number}"))) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
+    unless_absent(fs::rename(database(directory, number), directory.join(format!("{BROKEN}{number}"))))
 }
 
 /// Removes a file or a directory tree, if it exists.
@@ -116,8 +114,5 @@ fn remove_all(path: &Path) -> io::Result<()> {
         Ok(_) => fs::remove_file(path),
         Err(error) => Err(error),
     };
-    match removed {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
+    unless_absent(removed)
 }

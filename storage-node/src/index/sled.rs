@@ -101,14 +101,7 @@ impl ChunkIndex for SledIndex {
     }
 
     fn count(&self) -> Result<u64, IndexError> {
-        catch_failures(|| {
-            let mut count = 0;
-            for entry in self.db.iter() {
-                entry?;
-                count += 1;
-            }
-            Ok(count)
-        })
+        catch_failures(|| self.db.iter().try_fold(0, |count, entry| entry.map(|_| count + 1)))
     }
 }
 

@@ -179,27 +179,21 @@ impl ScrubTask {
         }
     }
 
-    /// Returns whether the chunk is intact or deleted. Retries while the drive is busy, so that no chunk is skipped.
+    /// Returns whether the chunk is intact or deleted, and reports it otherwise. Retries while the drive is busy, so
+    /// that no chunk is skipped.
     async fn verify_chunk(&mut self, stat: &ChunkStat, position: &Position) -> Result<bool, PassEnd> {
-        loop {
-            if let Some(intact) = self.read_back(stat, position).await {
-                return Ok(intact);
+        let error = loop {
+            match self.drive.read_back(stat.name).await {
+                // A chunk that is not found was deleted since it was listed.
+                Ok(_) | Err(ChunkError::NotFound(..)) => return Ok(true),
+                Err(ChunkError::Busy(_)) => {}
+                Err(error) => break error,
             }
             self.pause(BUSY_RETRY_DELAY).await?;
-        }
-    }
-
-    /// Returns whether the chunk is intact or deleted, and reports it otherwise. Returns `None` if the drive is busy.
-    async fn read_back(&self, stat: &ChunkStat, position: &Position) -> Option<bool> {
-        let error = match self.drive.read_back(stat.name).await {
-            // Deleted since it was listed.
-            Ok(_) | Err(ChunkError::NotFound(..)) => return Some(true),
-            Err(ChunkError::Busy(_)) => return None,
-            Err(error) => error,
         };
         tracing::warn!(pass = position.pass, %error, "scrub found a damaged chunk");
         self.sink.damaged(stat.name, self.drive.drive(), &error);
-        Some(false)
+        Ok(false)
     }
 
     /// Waits during a pass, and returns an error if the pass must end.
