@@ -35,7 +35,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
 use self::listener::MetricsSource;
-use crate::status::{StatusService, raft};
+use crate::status::{StatusService, engine, raft};
 
 /// Timeout for the cluster status. Prometheus gives up after ten seconds by default, and the other metrics matter most
 /// when the status is slow.
@@ -96,7 +96,7 @@ impl MetricsSource for Metrics {
             Err(error) => tracing::debug!(error, "omitting the cluster status from the metrics"),
         }
         background::register(cairn, &self.source.jobs.statuses());
-        engines::register(cairn, &self.source.engines());
+        engines::register(cairn, &engine::of_all(&self.source.local_drives));
         capacity::register_reserves(cairn, &self.source.local_drives.opened());
         register::counter(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());
         let metadata = self.source.node.status();

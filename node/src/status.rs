@@ -30,7 +30,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::certificate::check_expiry;
-use cairn_admin_api::api::drive::EngineStats;
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::repair::{RestartedTask, StalledJob};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
@@ -222,9 +221,5 @@ impl StatusService {
         status.undecryptable_access_keys = self.secret_cipher.count_undecryptable(&view)?;
         status.backups = backup::read(&view, &self.node, self.clock.wall())?.backups;
         Ok(status)
-    }
-
-    pub fn engines(&self) -> Vec<(DriveId, EngineStats)> {
-        engine::of_all(&self.local_drives)
     }
 }

@@ -68,10 +68,8 @@ pub fn read(
         let info = local_view.map(|cluster| &cluster.info).or_else(|| gossip.0.get(&id)?.info.as_ref());
         let member =
             members.iter().filter(|member| member.node == id).max_by_key(|member| (member.is_voter, member.member));
-        nodes.push(node(id, row, liveness, info, member, leader));
-        if let Some(node) = nodes.last_mut() {
-            node.drives = drives.get(&id).copied().unwrap_or(0);
-        }
+        let drives = drives.get(&id).copied().unwrap_or(0);
+        nodes.push(Node { drives, ..node(id, row, liveness, info, member, leader) });
     }
     nodes.sort_by(|a, b| {
         // By machine first: the S3 address of a node that is down may be unknown.
@@ -132,11 +130,6 @@ fn node(
         is_voter: member.is_some_and(|member| member.is_voter),
         is_leader: leader == Some(id),
         matched_index: member.and_then(|member| member.matched).map(|index| index.0),
-        drives: 0,
-        metadata: None,
-        down_since_ms: None,
-        diverged: None,
-        halted_at: None,
-        metadata_error: None,
+        ..Node::default()
     }
 }

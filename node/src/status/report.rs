@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::repair::{RepairJob, RepairJobKind, RepairStatus, StalledJob, ThrottleStatus};
-use cairn_admin_api::api::status::{Capacity, ClusterStatus, DataRedundancy, MetadataRedundancy, Usage};
+use cairn_admin_api::api::status::{ClusterStatus, DataRedundancy, MetadataRedundancy, Usage};
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::legacy_text;
 use cairn_core::{ChunkStore as _, DriveId, Drives, MonotonicTime, WallTime};
@@ -56,12 +56,6 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         version: env!("CARGO_PKG_VERSION").to_owned(),
         as_of_ms: sources.wall.as_millis(),
         cluster: cluster.map(|row| row.id.to_string()).unwrap_or_default(),
-        verdict: None,
-        fully_redundant: false,
-        reasons: Vec::new(),
-        advice: Vec::new(),
-        undecryptable_access_keys: 0,
-        capacity: Capacity::default(),
         standard: standard.map(|row| row.geometry.to_string()).unwrap_or_default(),
         classes: classes::usage(rows, sources.drives)?,
         data: data(&redundancy),
@@ -72,12 +66,8 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         drives,
         repair: repair(rows, progress, sources)?,
         quarantine: quarantine::summarize(&redundancy),
-        recovery: None,
-        upgrade: Default::default(),
-        clock: Default::default(),
-        durability: None,
-        backups: Vec::new(),
         transfers: super::transfers::summarize(rows, sources.wall)?,
+        ..ClusterStatus::default()
     };
     status.recovery = recovery::build(rows, &status, sources.repair_status, &names)?;
     for reason in status.repair.jobs.iter_mut().filter_map(|job| job.blocked_by.as_mut()) {
