@@ -4,7 +4,6 @@ mod leader_zone;
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use cairn_metadata::{Client, MemberStatus, MetadataNode, MetadataStatus};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{NodeRow, VoterRow};
-use cairn_state_machine::{Row, RowError, RowSource, Table};
+use cairn_state_machine::{Row, RowError, RowSource};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
@@ -63,10 +62,9 @@ pub fn excluded(rows: &impl RowSource) -> Result<BTreeSet<NodeId>, RowError> {
 pub fn member_ids(rows: &impl RowSource, node: NodeId) -> Result<BTreeSet<u64>, RowError> {
     // The bootstrap voter was not added by `AddMember`, so only its node's row records it.
     let mut members = BTreeSet::from_iter(NodeRow::get(rows, &node)?.and_then(|row| row.voter));
-    VoterRow::scan(rows, &[Table::Voter as u8], |member, row| {
+    for (member, row) in VoterRow::all(rows)? {
         members.extend((row.node == Some(node)).then_some(member));
-        ControlFlow::Continue(())
-    })?;
+    }
     Ok(members)
 }
 

@@ -2,14 +2,13 @@
 //! lost entries, and with them version ids, are not issued again (ADR 0100). The old log is only read.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 
 use cairn_core::{DriveId, LogIndex};
 use cairn_metadata::restore::{RestoreError, RestoreTarget};
+use cairn_state_machine::Row;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
-use cairn_state_machine::{Row, Table};
 use cairn_storage_node::MemberRecord;
 
 use crate::drives::locked::LockedDrives;
@@ -52,11 +51,10 @@ pub(crate) async fn absent_drives(store: &MetadataStore, locked: &LockedDrives) 
     let mut absent: BTreeSet<DriveId> = store.failed_at_start.iter().map(|failure| failure.drive).collect();
     let attached: Vec<_> = locked.log_dirs().iter().map(|dir| dir.identity().drive).collect();
     absent.extend(store.report.epoch.quorum.drive_set.iter().filter(|drive| !attached.contains(drive)));
-    DriveRow::scan(&view, &[Table::Drive as u8], |drive, row| {
+    for (drive, row) in DriveRow::all(&view)? {
         let is_in_use = matches!(row.state, DriveState::Active | DriveState::Draining);
         absent.extend((is_in_use && !locked.has(drive)).then_some(drive));
-        ControlFlow::Continue(())
-    })?;
+    }
     Ok(absent)
 }
 

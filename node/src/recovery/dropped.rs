@@ -2,7 +2,6 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{BufWriter, Write as _};
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -10,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use cairn_core::{LogIndex, NodeId};
 use cairn_metadata::export::{MetadataSource, describe_operations};
 use cairn_state_machine::rows::topology::VoterRow;
-use cairn_state_machine::{Row, RowError, RowSource, Table};
+use cairn_state_machine::{Row, RowError, RowSource};
 use serde::Serialize;
 
 use super::commit::Attempt;
@@ -47,14 +46,13 @@ pub(super) fn doubts(
     let copies = attempt.survey.copies().map(|(node, _, copy)| (node, copy)).chain(local);
     let earlier_ids = own.record.generation..index.0;
     let answered: Vec<_> = copies.filter(|(_, copy)| earlier_ids.contains(&copy.member)).collect();
-    VoterRow::scan(rows, &[Table::Voter as u8], |member, row| {
+    for (member, row) in VoterRow::all(rows)? {
         if !answered.iter().any(|(node, copy)| copy.member == member || row.node == Some(*node)) {
             let node = nodes.iter().find(|(id, node)| row.node == Some(*id) || node.voter == Some(member));
             let name = node.and_then(|(_, node)| node.address.clone()).unwrap_or_else(|| format!("member {member}"));
             doubts.push(format!("{name} is down or has lost its log"));
         }
-        ControlFlow::Continue(())
-    })?;
+    }
     Ok(doubts)
 }
 

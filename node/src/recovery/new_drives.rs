@@ -88,10 +88,9 @@ impl NewNode {
         operations.extend(replace_drives(&rows, node)?);
         operations.extend(findings.is_drill.then_some(Operation::Backup(BackupChange::SetDrives(false))));
         operations.push(Operation::SetZone(node.locked.node(), self.zone.clone()));
-        BackupFileRow::scan(&rows, &[BackupFileRow::TABLE as u8], |name, _| {
+        for (name, _) in BackupFileRow::all(&rows)? {
             operations.push(Operation::Backup(BackupChange::RemoveFile(name)));
-            ControlFlow::Continue(())
-        })?;
+        }
         let destination = destination(&rows, node, settings, self.as_of)?;
         let before = BackupRow::of(&rows, BackupTarget::External)?;
         if !findings.is_drill && before.is_locked() && before.destination.is_some_and(|to| to.url != destination.url) {

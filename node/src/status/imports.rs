@@ -1,7 +1,6 @@
 //! The status as it concerns a migration from files: the space for the copy, and whether the source may be pruned.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,13 +9,13 @@ use cairn_core::{ChunkName, DriveId, StripeId};
 use cairn_erasure::FaultReporter as _;
 use cairn_events::TargetError;
 use cairn_migration::Storage;
+use cairn_state_machine::Row;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::takeover::PruneRow;
 use cairn_state_machine::rows::target::TargetRow;
-use cairn_state_machine::{Row, Table};
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, TryFutureExt};
 
@@ -74,11 +73,8 @@ impl StatusService {
 
     async fn capacity_above_reserve(&self) -> Result<u64> {
         self.protect_own_directories()?;
-        let mut is_pruning = false;
-        PruneRow::scan(&self.client.read_stale(), &[Table::Prune as u8], |_, row| {
-            is_pruning |= row.has_work() && row.progress.error.is_none();
-            ControlFlow::Continue(())
-        })?;
+        let prunes = PruneRow::all(&self.client.read_stale())?;
+        let is_pruning = prunes.iter().any(|(_, row)| row.has_work() && row.progress.error.is_none());
         let mut space = self.drive_space().await?;
         for (drive, space) in &mut space {
             let total_bytes = self.drives.get(*drive).map_err(conflict)?.health().total_bytes;

@@ -182,11 +182,7 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
 }
 
 fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
-    let mut ledgers = Vec::new();
-    BucketLedgerRow::scan(rows, &[Table::BucketLedger as u8], |id, ledger| {
-        ledgers.push((id, ledger));
-        ControlFlow::Continue(())
-    })?;
+    let ledgers = BucketLedgerRow::all(rows)?;
     let bytes_in_metadata = InlineLedgerRow::get(rows, &())?.map_or(0, |ledger| ledger.bytes);
     let compressed = CompressionLedgerRow::get(rows, &())?.unwrap_or_default();
     let mut total = Usage {

@@ -1,7 +1,6 @@
 //! The state of consumers and migrations. It comes from their rows, so every node reports the same.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 use cairn_admin_api::api::consumer::{
     self as api, Consumer, ConsumerKind, ConsumerTotals, ReplicaDifference, ReplicaDifferenceKind, Transfers,
@@ -15,7 +14,7 @@ use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::consumer::{Comparison, ComparisonCause, ConsumerRow, Difference, DifferenceKind};
 use cairn_state_machine::rows::migration::{MigrationRow, Settled};
 use cairn_state_machine::rows::takeover::PruneRow;
-use cairn_state_machine::{Row, RowError, RowSource, Table};
+use cairn_state_machine::{Row, RowError, RowSource};
 
 const PAUSED: &str = "paused, because another copy of this cluster uses the external backup; see `cairn backup status`";
 
@@ -106,7 +105,7 @@ pub fn summarize(rows: &impl RowSource, now: WallTime) -> Result<Transfers, RowE
         totals.failures += it.failures + it.failures_unlisted;
     }
     let mut transfers = Transfers { targets: targets.into_values().collect(), ..Transfers::default() };
-    MigrationRow::scan(rows, &[Table::Migration as u8], |_, MigrationRow { state, progress, settings, .. }| {
+    for (_, MigrationRow { state, progress, settings, .. }) in MigrationRow::all(rows)? {
         if state.is_open() {
             transfers.buckets_in_files += u64::from(settings.files.is_some() && progress.settled != Settled::All);
             transfers.migrations += 1;
@@ -116,22 +115,16 @@ pub fn summarize(rows: &impl RowSource, now: WallTime) -> Result<Transfers, RowE
             // The verification counts a key that could not be copied again.
             transfers.migration_findings += progress.failed.max(progress.verification.differences());
         }
-        ControlFlow::Continue(())
-    })?;
-    PruneRow::scan(rows, &[Table::Prune as u8], |_, row| {
+    }
+    for (_, row) in PruneRow::all(rows)? {
         transfers.pruned_bytes = transfers.pruned_bytes.saturating_add(row.progress.freed_bytes);
         transfers.migrations_failing += u64::from(row.has_work() && row.progress.error.is_some());
-        ControlFlow::Continue(())
-    })?;
+    }
     Ok(transfers)
 }
 
 /// Counts the buckets with objects that are still only at the source of a migration.
 pub fn uncopied_buckets(rows: &impl RowSource) -> Result<u64, RowError> {
-    let mut buckets = 0;
-    MigrationRow::scan(rows, &[Table::Migration as u8], |_, migration| {
-        buckets += u64::from(migration.state.is_open() && migration.progress.settled != Settled::All);
-        ControlFlow::Continue(())
-    })?;
-    Ok(buckets)
+    let is_uncopied = |row: &MigrationRow| row.state.is_open() && row.progress.settled != Settled::All;
+    Ok(MigrationRow::all(rows)?.iter().filter(|(_, row)| is_uncopied(row)).count() as u64)
 }
