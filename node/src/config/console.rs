@@ -1,7 +1,6 @@
 //! The settings of the web console.
 
 use std::net::SocketAddr;
-use std::str::FromStr;
 
 use cairn_console::PublicUrl;
 use serde::{Deserialize, Serialize};
@@ -65,22 +64,14 @@ pub fn default_address_warning(cause: impl std::fmt::Display) -> String {
     )
 }
 
-impl FromStr for ConsoleListen {
-    type Err = ConsoleSettingsError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "off" => Ok(Self::Off),
-            _ => address::parse_listen(text).map(Self::At).map_err(|_| ConsoleSettingsError::Listen),
-        }
-    }
-}
-
 impl TryFrom<String> for ConsoleListen {
     type Error = ConsoleSettingsError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
+        match text.as_str() {
+            "off" => Ok(Self::Off),
+            _ => address::parse_listen(&text).map(Self::At).map_err(|_| ConsoleSettingsError::Listen),
+        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! The networks of the proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are believed.
 
 use std::net::IpAddr;
-use std::str::FromStr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -19,20 +18,12 @@ pub fn networks(proxies: &[TrustedProxy]) -> Vec<IpNet> {
     proxies.iter().map(|proxy| proxy.0).collect()
 }
 
-impl FromStr for TrustedProxy {
-    type Err = InvalidNetwork;
-
-    fn from_str(text: &str) -> Result<Self, InvalidNetwork> {
-        let network = text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
-        network.map(Self).ok_or_else(|| InvalidNetwork(text.to_owned()))
-    }
-}
-
 impl TryFrom<String> for TrustedProxy {
     type Error = InvalidNetwork;
 
     fn try_from(text: String) -> Result<Self, InvalidNetwork> {
-        text.parse()
+        let network = text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
+        network.map(Self).ok_or(InvalidNetwork(text))
     }
 }
 
