@@ -131,9 +131,7 @@ impl Credentials {
         let written = || -> io::Result<()> {
             let mut text = serde_json::to_vec_pretty(self)?;
             text.push(b'\n');
-            key_files::write_temporary(&temporary, &text)?;
-            fs::rename(&temporary, &path)?;
-            key_files::sync_parent(&path)
+            key_files::replace(&path, &temporary, &text)
         };
         written().map_err(|source| CredentialsError::File { path: path.clone(), source })
     }

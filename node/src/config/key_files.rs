@@ -96,6 +96,13 @@ pub fn write_temporary(path: &Path, content: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
+/// Replaces `path` atomically and durably with a private file. `temporary` must be in the same directory.
+pub fn replace(path: &Path, temporary: &Path, content: &[u8]) -> io::Result<()> {
+    write_temporary(temporary, content)?;
+    fs::rename(temporary, path)?;
+    sync_parent(path)
+}
+
 /// Makes the directory entry of a path durable.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());

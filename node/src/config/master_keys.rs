@@ -81,14 +81,9 @@ pub fn create_if_missing(dir: &Path, entropy: &dyn Entropy) -> Result<PathBuf, K
     }
     let name = format!("key-{:08x}", entropy.next_u64() >> 32);
     let temporary = dir.join(".master.keys.new");
-    let written = || -> io::Result<()> {
-        let text = Zeroizing::new([HEADER, &MasterKeys::generate_line(&name, entropy)].concat());
-        key_files::write_temporary(&temporary, text.as_bytes())?;
-        fs::rename(&temporary, &path)?;
-        // The directory entry must be durable before anything is encrypted with the key.
-        key_files::sync_parent(&path)
-    };
-    match written() {
+    let text = Zeroizing::new([HEADER, &MasterKeys::generate_line(&name, entropy)].concat());
+    // The directory entry must be durable before anything is encrypted with the key.
+    match key_files::replace(&path, &temporary, text.as_bytes()) {
         Ok(()) => Ok(path),
         Err(source) => Err(KeyFileError::File { path, source }),
     }

@@ -236,9 +236,7 @@ impl KeyMove {
         key_files::create_directory(&self.to, 0o700)?;
         let temporary = self.to.join(TEMPORARY_FILE);
         for file in self.files()?.iter().filter(|file| !self.copy_of(file).exists()) {
-            key_files::write_temporary(&temporary, &fs::read(file)?)?;
-            fs::rename(&temporary, self.copy_of(file))?;
-            key_files::sync_parent(&temporary)?;
+            key_files::replace(&self.copy_of(file), &temporary, &fs::read(file)?)?;
         }
         Ok(())
     }

@@ -202,9 +202,7 @@ fn write(state: &Path, node: NodeId, open: &[PathBuf], change: Change) -> io::Re
     }
     nodes.push(record);
     let temporary = state.join(".drives.json.new");
-    key_files::write_temporary(&temporary, &serde_json::to_vec_pretty(&Contents { version: VERSION, nodes })?)?;
-    std::fs::rename(&temporary, &file)?;
-    key_files::sync_parent(&file)
+    key_files::replace(&file, &temporary, &serde_json::to_vec_pretty(&Contents { version: VERSION, nodes })?)
 }
 
 #[cfg(test)]

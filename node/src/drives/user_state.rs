@@ -176,11 +176,7 @@ pub fn record_paths(state: &Path, drives: &[PathBuf]) -> Result<(), StateFileErr
     }
     let path = state.join(PATHS_FILE);
     let temporary = path.with_extension("new");
-    let write = || {
-        key_files::write_temporary(&temporary, &serde_json::to_vec_pretty(&paths)?)?;
-        std::fs::rename(&temporary, &path)?;
-        key_files::sync_parent(&path)
-    };
+    let write = || key_files::replace(&path, &temporary, &serde_json::to_vec_pretty(&paths)?);
     write().map_err(|source| StateFileError { path, source })
 }
 
