@@ -13,6 +13,7 @@ use cairn_admin_api::api::drive::{
 use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_cluster::Liveness;
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
+use cairn_jobs::error_chain;
 use cairn_metadata::Client;
 use cairn_repair::scan::drive_states;
 use cairn_storage_node::device;
@@ -20,7 +21,6 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::api_error::{AdminError, Result, conflict, invalid, unavailable};
-use crate::drives::dev_layout::error_chain;
 use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
 use crate::drives::replacement::{AddDriveError, DriveAdder};

@@ -157,11 +157,6 @@ pub fn plan_with_added(
     Ok(Plan { total, present, added, to_format: missing, failing, bootstrapped })
 }
 
-pub fn error_chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |line, cause| format!("{line}: {cause}"))
-}
-
 fn require_one_cluster(dir: &Path, drives: &BTreeMap<u16, DriveIdentity>) -> Result<(), DevLayoutError> {
     let mut first: Option<(u16, ClusterId)> = None;
     let mut seen: BTreeMap<DriveId, u16> = BTreeMap::new();

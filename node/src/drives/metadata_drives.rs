@@ -19,6 +19,7 @@ use cairn_admin_api::api::metadata::{MetadataDrive, MetadataLocation};
 use cairn_admin_api::format::shell::quote;
 use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, NodeId};
+use cairn_jobs::error_chain;
 use cairn_journal::FileSystem;
 use cairn_lsm::RunId;
 use cairn_storage_node::{
@@ -26,7 +27,6 @@ use cairn_storage_node::{
 };
 
 use crate::config::node::MetadataDriveSettings;
-use crate::drives::dev_layout::error_chain;
 use crate::environment::Environment;
 
 /// The directories do not allow a start. No existing drive was changed.

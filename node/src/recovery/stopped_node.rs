@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_core::{ClusterId, LogIndex};
+use cairn_jobs::error_chain;
 use cairn_journal::FileSystem;
 use cairn_storage_node::{
     DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, MemberRecord, RESTORE_MARKER,
@@ -15,7 +16,6 @@ use super::{RecoveryOptions, Refusal};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::join_token::SharedSecret;
-use crate::drives::dev_layout::error_chain;
 use crate::drives::generation;
 use crate::drives::locked::{LockedDrives, majority_node};
 use crate::drives::markers::log::LogMarker;
