@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
-use cairn_cluster::{Call, Class, Liveness, Members, Pool, Service, ServiceId};
+use cairn_cluster::{Call, Class, Liveness, Service, ServiceId};
 use cairn_core::latency::ClientLatencyReport;
-use cairn_core::{LogIndex, NodeId, StripeId, WriteId, watch};
+use cairn_core::{LogIndex, NodeId, StripeId, WriteId};
 use cairn_metadata::Client;
 use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BatchReport, MoveTask};
@@ -103,18 +103,7 @@ impl Service for RepairService {
     }
 }
 
-#[derive(Debug)]
-pub struct RepairClient {
-    local: NodeId,
-    members: watch::Receiver<Arc<Members>>,
-    pool: Arc<Pool>,
-}
-
-impl RepairClient {
-    pub fn new(view: &ClusterView) -> Arc<Self> {
-        Arc::new(Self { local: view.local.node, members: view.members.clone(), pool: view.pool.clone() })
-    }
-
+impl ClusterView {
     /// Returns a node's client latencies, and the chunks and bytes of garbage that it has collected.
     async fn poll_node(&self, node: NodeId, request: Bytes) -> Option<(ClientLatencyReport, u64, u64)> {
         let call = Call::new(ServiceId::CONTROL, CLIENT_LATENCY, request);
@@ -144,12 +133,13 @@ impl RepairClient {
     }
 }
 
-impl RepairPeers for RepairClient {
+impl RepairPeers for ClusterView {
     fn poll<'a>(&'a self, cluster: &'a ClientLatencyReport) -> BoxFuture<'a, (ClientLatencyReport, Amount)> {
         async move {
             let request = Bytes::from(minicbor::to_vec(cluster).expect("encoding to memory cannot fail"));
             let members = self.members.borrow().clone();
-            let peers = members.0.values().filter(|peer| peer.liveness == Liveness::Alive && peer.node != self.local);
+            let peers =
+                members.0.values().filter(|peer| peer.liveness == Liveness::Alive && peer.node != self.local.node);
             let peers = peers.filter(|peer| !peer.is_storage_only());
             let responses = join_all(peers.map(|peer| self.poll_node(peer.node, request.clone()))).await;
             let (mut latencies, mut collected) = (ClientLatencyReport::default(), Amount::default());
@@ -164,7 +154,7 @@ impl RepairPeers for RepairClient {
 
     fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool> {
         // A local repair leader shares the damage set and needs no report.
-        async move { leader == self.local || self.report_damage(leader, damaged).await }.boxed()
+        async move { leader == self.local.node || self.report_damage(leader, damaged).await }.boxed()
     }
 
     fn move_chunks<'a>(

@@ -33,7 +33,7 @@ use crate::peers::certificates::Certificates;
 use crate::peers::move_chunks::MoveService;
 use crate::peers::rate_demand;
 use crate::peers::recovery::BackupExports;
-use crate::peers::repair::{RepairClient, RepairService};
+use crate::peers::repair::RepairService;
 use crate::start::{CoreComponents, DriveAddition, LogDriveTask, NodeRuntime};
 use crate::status::StatusService;
 
@@ -147,7 +147,7 @@ impl<'a> Shared<'a> {
             damage: Arc::default(),
             repair_status: StatusTracker::default(),
             repair_limiter: RateLimiter::new(env.clock.clone()),
-            repair_peers: core.cluster_view.as_ref().map(|view| RepairClient::new(view) as Arc<dyn RepairPeers>),
+            repair_peers: core.cluster_view.clone().map(|view| Arc::new(view) as Arc<dyn RepairPeers>),
             worker: MoveWorker::new(core.drives.clone(), env.coding_pool(), env.clock.clone(), env.memory.repair),
             secret_cipher: SecretCipher::new(secret),
             directory: Arc::new(directory.with_observer(cairn_gateway::note_identity_action)),
