@@ -3,8 +3,6 @@
 //! Drives are identified by this file rather than by path, so disks may be mounted in any order, and a drive of another
 //! cluster is recognized before anything is written to it.
 
-use core::fmt;
-
 use cairn_core::{ClusterId, DriveId, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -23,15 +21,6 @@ pub enum Formation {
     Forming,
     /// The operation log has acknowledged writes with this drive, so an empty log means data loss.
     Formed,
-}
-
-impl fmt::Display for Formation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Forming => "forming",
-            Self::Formed => "formed",
-        })
-    }
 }
 
 /// What a drive stores. It is fixed when the drive is formatted.
@@ -87,8 +76,8 @@ pub enum InvalidIdentity {
 
 /// The only field common to all versions, which is read first.
 #[derive(Deserialize)]
-struct Versioned {
-    format: u32,
+pub(crate) struct Versioned {
+    pub format: u32,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::identity::Versioned;
+
 /// The format version that this release writes, and the newest that it can read.
 pub const MEMBER_FORMAT_VERSION: u32 = 1;
 
@@ -49,11 +51,6 @@ pub enum InvalidMemberRecord {
     /// Written by a newer release.
     #[error("format version {found}, but this release supports up to {MEMBER_FORMAT_VERSION}")]
     Newer { found: u32 },
-}
-
-#[derive(Deserialize)]
-struct Versioned {
-    format: u32,
 }
 
 #[derive(Serialize, Deserialize)]
