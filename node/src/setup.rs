@@ -209,9 +209,7 @@ pub fn inspect_drives(
                 Some(expected) => return Err(DirError::OtherCluster { path, found: identity.cluster, expected }.into()),
                 None => return Err(SetupError::Formed(path)),
             },
-            DirState::Foreign(names) => return Err(DirError::Foreign { path, names }.into()),
-            DirState::Corrupt(reason) => return Err(DirError::Corrupt { file: path, reason }.into()),
-            DirState::Newer(found) => return Err(DirError::Newer { path, found }.into()),
+            unusable => unusable.require_formattable(&path)?,
         }
     }
     discovery::require_one_node(&present)?;
