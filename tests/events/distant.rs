@@ -303,6 +303,44 @@ async fn backlog_spares_what_clients_wrote_at_the_replica_after_a_failover() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backlog_spares_a_copy_that_a_client_made_at_the_replica() {
+    let sites = Sites::start().await;
+    sites.fill(2).await;
+    sites.replicate().await;
+    sites.replicated().await;
+    sites.pause(catalog::REPLICATION).await;
+    sites.data.delete("k1", Vec::new()).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    // Like CopyObject, this keeps the metadata of `k0`.
+    let metadata = sites.copy.head(ObjectRef::current("k0")).await.unwrap().metadata;
+    let headers = metadata.into_iter().map(|(name, value)| (format!("x-amz-meta-{name}"), value)).collect();
+    sites.copy.put("k1", headers, "only copy".into()).await.unwrap();
+    assert!(sites.node.control("resume", catalog::REPLICATION).await);
+    assert_eq!(sites.replicated().await.failures, 1);
+    assert_eq!(read(&sites.copy, "k1").await, "only copy");
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_replica_is_not_completed_and_a_replaced_target_is_filled() {
+    let sites = Sites::start().await;
+    sites.fill(2).await;
+    sites.replicate().await;
+    sites.replicated().await;
+    let status =
+        async |key| sites.data.head(ObjectRef::current(key)).await.unwrap().headers["x-amz-replication-status"].clone();
+    sites.copy.delete("k1", Vec::new()).await.unwrap();
+    sites.verify(false).await;
+    assert_eq!([status("k0").await, status("k1").await], ["COMPLETED", "PENDING"]);
+
+    let (empty, key) = (sites.data.client().bucket("empty"), sites.node.0.credentials());
+    empty.client().send(empty.request(Method::PUT)).await.unwrap();
+    let target = json!({"name": "far", "kind": "s3", "url": "http://localhost/empty", "user": key.access_key, "secret": key.secret_key, "replace": true});
+    sites.post("targets", target).await;
+    sites.replicated().await;
+    assert_eq!([read(&empty, "k0").await, read(&empty, "k1").await], ["text", "text"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn buckets_that_replicate_to_each_other_are_stopped_or_refused() {
     let sites = Sites::start().await;
     sites.replicate().await;
@@ -314,10 +352,12 @@ async fn buckets_that_replicate_to_each_other_are_stopped_or_refused() {
     // An empty bucket does not show that it has a rule.
     configure(Method::PUT, reverse.clone()).await.unwrap();
     write(&sites.data, "key", "first").await;
-    sites.stopped("copy").await;
+    sites.stopped("data").await;
+    // If the object had arrived, it could return after it is deleted at its source.
+    assert!(sites.copy.head(ObjectRef::current("key")).await.is_err_and(|error| error.status == 404));
     write(&sites.copy, "key", "second").await;
     write(&sites.data, "key", "third").await;
-    sites.stopped("data").await;
+    sites.stopped("copy").await;
     assert_eq!([read(&sites.copy, "key").await, read(&sites.data, "key").await], ["second", "third"]);
 
     configure(Method::DELETE, String::new()).await.unwrap();

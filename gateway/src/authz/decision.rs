@@ -22,7 +22,7 @@ use cairn_state_machine::rows::lifecycle::CATALOG_PREFIX;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use cairn_state_machine::rows::migration::{self, MigrationRow};
 use cairn_state_machine::rows::object::Attributes;
-use cairn_state_machine::rows::replication::{SOURCE_ENTRY, Stamp};
+use cairn_state_machine::rows::replication::{SOURCE_ENTRY, SOURCE_HEADER, Stamp};
 use cairn_state_machine::{Rejection, Row};
 use s3s::dto::CopySource;
 use s3s::s3_error;
@@ -390,10 +390,10 @@ impl Decision {
         Ok(self.bucket_access()?.evaluate(&requirements::REPLICATE_OBJECT, object, None, request_context)?.allowed)
     }
 
-    /// A source of release 0.2.0 does not stop when this bucket replicates to it. It would return what it has received, and so
-    /// overwrite later writes. With this error code it keeps its changes, and shows the message in its status.
+    /// If two buckets replicate to each other, each could return what it has received, and so undo later writes and deletes. With this
+    /// error code a source keeps its changes, and shows the message in its status. One of release 0.2.0 is recognized by its stamp.
     fn refuse_two_way_replication(&self, request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
-        if request_context.headers.contains_key(Stamp::HEADER)
+        if (request_context.headers.contains_key(SOURCE_HEADER) || request_context.headers.contains_key(Stamp::HEADER))
             && let Some(key) = self.target.key.as_deref()
             && let Some(BucketConfig::Replication(replication)) = self.config(ConfigKind::Replication)?
             && replication.rules.iter().any(|rule| rule.enabled && key.starts_with(rule.filter.prefix()))

@@ -4,7 +4,7 @@ use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
 use cairn_state_machine::rows::clock::ClockRow;
-use cairn_state_machine::rows::consumer::{ConsumerRow, FailureRow};
+use cairn_state_machine::rows::consumer::{Comparison, ConsumerRow, DifferenceKind, FailureRow};
 use cairn_state_machine::rows::history::{HistoryRow, bucket_prefix};
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::rows::quarantine::QuarantineRow;
@@ -166,16 +166,18 @@ pub fn predates_rollback<S: RowSource + ?Sized>(rows: &S, consumer: &ConsumerRow
     Ok(Rollback::last(rows)?.is_some_and(|rollback| rollback.is_after(pass.id)))
 }
 
-/// Whether no comparison has started since a rollback, or since a correction of the time that may have extended locks.
+/// Whether no comparison has started since a rollback, since a correction of the time that may have extended locks, or since the target
+/// was replaced, which may have given it another bucket.
 pub fn needs_comparison<S: RowSource + ?Sized>(
     rows: &S,
-    bucket: BucketId,
+    (bucket, target): (BucketId, &str),
     consumer: &ConsumerRow,
 ) -> Result<bool, RowError> {
     let Some(pass) = &consumer.comparison else { return Ok(false) };
     let has_corrected_locks = ClockRow::read(rows)?.corrections.last().is_some_and(|last| pass.id.index < last.index)
         && BucketRow::get(rows, &bucket)?.is_some_and(|row| row.lock.is_some());
-    Ok(has_corrected_locks || predates_rollback(rows, consumer)?)
+    let is_replaced = TargetRow::get(rows, &target.to_owned())?.is_some_and(|row| pass.id.index < row.changed);
+    Ok(has_corrected_locks || is_replaced || predates_rollback(rows, consumer)?)
 }
 
 /// With several targets, the greatest status counts.
@@ -184,6 +186,13 @@ pub enum ReplicationStatus {
     Completed,
     Pending,
     Failed,
+}
+
+/// Whether a comparison that repairs nothing has listed the key, or has found more missing and different keys than it could list.
+fn may_have_found(pass: &Comparison, key: &ObjectKey) -> bool {
+    let mut listed = pass.differences.iter().filter(|difference| difference.kind != DifferenceKind::Extra);
+    let is_complete = listed.clone().count() as u64 == pass.missing.saturating_add(pass.different);
+    !pass.repair && (!is_complete || listed.any(|difference| difference.key.as_str() == key.as_str()))
 }
 
 /// The status of a version. A noncurrent one is not replicated, and has none.
@@ -204,13 +213,19 @@ pub fn replication_status<S: RowSource + ?Sized>(
         let awaits_comparison = consumer.running_comparison().is_some_and(|pass| {
             pass.repair && (pass.repeat || revision < pass.id && pass.after.as_deref() < Some(key.as_str()))
         });
+        let may_differ =
+            consumer.comparison.as_ref().is_some_and(|pass| revision < pass.id && may_have_found(pass, key));
         let has_failed =
             consumer.failures > 0 && FailureRow::get(rows, &FailureRow::id(bucket, &target, key))?.is_some();
         status = status.max(Some(if revision > consumer.cursor {
             ReplicationStatus::Pending
         } else if has_failed {
             ReplicationStatus::Failed
-        } else if awaits_comparison || consumer.unlisted_failures > 0 || needs_comparison(rows, bucket, &consumer)? {
+        } else if awaits_comparison
+            || may_differ
+            || consumer.unlisted_failures > 0
+            || needs_comparison(rows, (bucket, &target), &consumer)?
+        {
             // Any key may be among the unlisted failures, and clients delete what is completed.
             ReplicationStatus::Pending
         } else {

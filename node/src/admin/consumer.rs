@@ -125,7 +125,7 @@ pub(super) async fn verify_all(client: &Client) -> Result<()> {
     let view = client.read().await?;
     let mut operations = Vec::new();
     for ((bucket, target), row) in query::consumers(&view, None)? {
-        if row.is_replication() && !query::needs_comparison(&view, bucket, &row)? {
+        if row.is_replication() && !query::needs_comparison(&view, (bucket, &target), &row)? {
             operations.push(Operation::Consumer(bucket, target, ConsumerChange::Compare { repair: false }));
         }
     }
@@ -145,8 +145,8 @@ pub(super) async fn verify_all(client: &Client) -> Result<()> {
 async fn change((client, clock): Deps, request: ConsumerRequest, change: ConsumerChange) -> Result<Consumer> {
     let view = client.read().await?;
     let (id, before) = find(&view, &request)?;
-    let is_repairing =
-        query::needs_comparison(&view, id.0, &before)? || before.running_comparison().is_some_and(|it| it.repair);
+    let is_repairing = query::needs_comparison(&view, (id.0, &id.1), &before)?
+        || before.running_comparison().is_some_and(|it| it.repair);
     // Only a comparison can find the failures that are not listed.
     if change == ConsumerChange::RetryFailures && before.is_replication() && before.unlisted_failures > 0 {
         require_finalized(&view)?;

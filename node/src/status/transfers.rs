@@ -26,7 +26,7 @@ pub fn consumer(
     now: WallTime,
 ) -> Result<Consumer, RowError> {
     let lag = query::lag(rows, (bucket, &row), lag_limit)?;
-    let is_unknown = query::needs_comparison(rows, bucket, &row)?;
+    let is_unknown = query::needs_comparison(rows, (bucket, &target), &row)?;
     let is_configured = row.comparison.as_ref().is_some_and(|pass| pass.cause == ComparisonCause::Configured);
     let after_rollback = row.mismatch().is_some() || (query::Rollback::last(rows)?.is_some() && !is_configured);
     let pause = pause_reason(rows, &row)?;

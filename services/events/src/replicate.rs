@@ -219,7 +219,7 @@ impl Worker<'_> {
         let mut next_daily_check = Instant::now();
         loop {
             let row = self.row(&self.deps.client.read_stale())?;
-            if query::needs_comparison(&self.deps.client.read_stale(), self.id.0, &row)? {
+            if query::needs_comparison(&self.deps.client.read_stale(), (self.id.0, &self.id.1), &row)? {
                 let row = self.row(&self.deps.client.read().await?)?;
                 Box::pin(self.replace_obsolete_comparison(&row)).await?;
                 continue;

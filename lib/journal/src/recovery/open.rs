@@ -144,7 +144,7 @@ pub(crate) fn open(
     let next_ordinal = match opener.last_ordinal {
         None => 1,
         Some(last) => last.checked_add(1).ok_or_else(|| {
-            let source = io::Error::new(io::ErrorKind::InvalidData, "segment ordinals are exhausted");
+            let source = io::Error::other("segment ordinals are exhausted");
             JournalError::io("number a new segment in", dir, source)
         })?,
     };
@@ -327,7 +327,7 @@ impl Opener<'_> {
     fn recover_sealed(&mut self, ordinal: u32) -> Result<bool, JournalError> {
         let (path, file, length) = self.open_file(ordinal)?;
         let Some(mut footer) = read_owned_footer(&*file, ordinal, length, &path, self.options.owner)? else {
-            let source = io::Error::new(io::ErrorKind::InvalidData, "the footer changed while the journal was opened");
+            let source = io::Error::other("the footer changed while the journal was opened");
             return Err(JournalError::io("read", &path, source));
         };
         let holes = self.holes(&*file, length, &path)?;

@@ -17,8 +17,10 @@ pub(crate) fn check_conditions(
     if conditions.is_empty() {
         return Ok(());
     }
+    // After a failover, a source of release 0.2.0 may send its backlog. It compares no dates itself, so an object that a client has
+    // written here must outrank an older stamp in version 12 too.
     if let Some((stamp, row)) = conditions.replica.zip(row)
-        && context.has_stamps()
+        && (context.has_stamps() || (row.object().is_some() && !row.is_replica() && !row.names_source()))
         && stamp < row.corrected_stamp(&*clock::read(rows)?)
     {
         return Err(Rejection::Superseded.into());

@@ -17,7 +17,7 @@ use crate::rows::identity::EntityId;
 use crate::rows::lock::VersionLock;
 use crate::rows::manifest::ManifestId;
 use crate::rows::profile::ProfileId;
-use crate::rows::replication::{Origin, Stamp};
+use crate::rows::replication::{Origin, SOURCE_ENTRY, Stamp};
 use crate::rows::upload::UploadId;
 use crate::source::RowError;
 
@@ -283,6 +283,11 @@ impl ObjectRow {
 
     pub fn is_replica(&self) -> bool {
         matches!(self.origin, Some(Origin::Replica(_)))
+    }
+
+    /// Whether it is an object that was received as a replica, or is a copy of one.
+    pub fn names_source(&self) -> bool {
+        self.object().is_some_and(|(attributes, _)| attributes.metadata.iter().any(|(name, _)| name == SOURCE_ENTRY))
     }
 
     /// What an entry of version 11 compares a received replica with.

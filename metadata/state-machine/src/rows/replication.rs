@@ -9,6 +9,9 @@ use crate::rows::object::Attributes;
 /// The metadata entry in which a replica names the cluster and the version that it was made from.
 pub const SOURCE_ENTRY: &str = "cairn-source";
 
+/// The header by which a source marks its writes and deletes. Release 0.2.0 would refuse a name that begins with `x-cairn-`.
+pub const SOURCE_HEADER: &str = "cairn-replication";
+
 /// The S3 limit.
 pub const REPLICATION_RULES_MAX: usize = 1000;
 

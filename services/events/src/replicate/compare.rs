@@ -34,7 +34,7 @@ impl Worker<'_> {
     /// Replaces the comparison in `row`, even if it is still running, if a rollback or a correction of the time has made it obsolete.
     pub(super) async fn replace_obsolete_comparison(&self, row: &ConsumerRow) -> Result<(), WorkerError> {
         let view = self.deps.client.read().await?;
-        let is_needed = query::needs_comparison(&view, self.id.0, row)?;
+        let is_needed = query::needs_comparison(&view, (self.id.0, &self.id.1), row)?;
         let was_rolled_back = query::predates_rollback(&view, row)?;
         drop(view);
         let Some(obsolete) = row.comparison.as_ref().filter(|_| is_needed) else { return Ok(()) };

@@ -84,7 +84,7 @@ impl Local {
     /// change that waited in the feed. An object that was itself received as a replica can be older than its date says.
     fn is_later_than(&self, remote: &ObjectHead, cause: Cause) -> bool {
         let changed = self.newest.as_ref().map_or(cause.time, |row| row.modified.displayed());
-        remote.modified <= changed && !self.newest.as_ref().is_some_and(state::was_received)
+        remote.modified <= changed && !self.newest.as_ref().is_some_and(ObjectRow::names_source)
     }
 
     /// A bucket without versions has no locks. Nor may a replica that reports no retention, so that is not reported as a difference.
@@ -128,7 +128,7 @@ impl Worker<'_> {
         let clock = ClockRow::read(view)?;
         let corrected = newest.as_ref().and_then(|row| state::corrected_retention(row, &clock, now));
         let properties = newest.as_ref().and_then(|row| {
-            Some(state::properties(row.object()?.0, rule, &Source::new(self.deps.cluster, row), corrected, now))
+            Some(state::properties(row.object()?.0, rule, &Source::new(self.deps.cluster, key, row), corrected, now))
         });
         let is_lock_ahead = corrected.is_some()
             && clock.corrections.last().is_some_and(|it| it.date.0.saturating_sub(now.0) > CORRECTION_AHEAD_MS_MAX);
@@ -149,7 +149,7 @@ impl Worker<'_> {
         if state::is_replicated_by_target(remote) {
             return Ok(Replica::Replicated);
         }
-        let sent = Source::of(self.deps.cluster, remote);
+        let sent = Source::of(self.deps.cluster, key, remote);
         let is_change = matches!(cause.trigger, Trigger::Change | Trigger::Retry);
         let is_equal = match local.version(key) {
             // The change may be one that a comparison overlooks, such as a new lock, so the replica must name this very state.
@@ -171,11 +171,11 @@ impl Worker<'_> {
     }
 
     async fn has_content(&self, version: Version<'_>, remote: &ObjectHead) -> Result<bool, AttemptError> {
-        let (_, row, attributes) = version;
+        let (key, row, attributes) = version;
         if remote.size != attributes.size {
             return Ok(false);
         }
-        let was_sent = Source::of(self.deps.cluster, remote).is_some_and(|source| source.has_content_of(row));
+        let was_sent = Source::of(self.deps.cluster, key, remote).is_some_and(|source| source.has_content_of(row));
         // A client of the replica can replace the bytes and keep the metadata, which only a digest reveals.
         Ok((was_sent && !state::has_md5_etag(remote))
             || remote.etag == self.deps.objects.keys().visible_etag(attributes).await?.to_string()

@@ -118,7 +118,8 @@ impl Worker<'_> {
         };
         let view = self.deps.client.read().await?;
         let row = self.row(&view)?;
-        let is_comparing = row.running_comparison().is_some() || query::needs_comparison(&view, self.id.0, &row)?;
+        let is_comparing =
+            row.running_comparison().is_some() || query::needs_comparison(&view, (self.id.0, &self.id.1), &row)?;
         let is_idle = self.busy_keys.lock().is_empty() && !is_comparing;
         let to = cursor.max(row.cursor);
         let error = {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use cairn_core::{ClusterId, VersionId, WallTime};
+use cairn_core::{ClusterId, ObjectKey, VersionId, WallTime};
 use cairn_metadata::query::Rollback;
 use cairn_s3_client::ObjectHead;
 use cairn_state_machine::rows::clock::ClockRow;
@@ -15,8 +15,8 @@ use crate::properties::Properties;
 /// The S3 limit on user metadata, counting names and values.
 const METADATA_BYTES_MAX: usize = 2 * 1024;
 
-/// The value of [`SOURCE_ENTRY`]. It identifies what a replica was made from, because its ETag depends on the part size and the encryption. It has no digest,
-/// which would disclose something about encrypted content.
+/// The value of [`SOURCE_ENTRY`]. It identifies what a replica was made from, because its ETag depends on the part size and the encryption. It has no digest
+/// of the bytes, which would disclose something about encrypted content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Source {
     cluster: String,
@@ -25,29 +25,38 @@ pub(super) struct Source {
     pub revision: VersionId,
     /// Distinguishes versions to which two copies of a cluster gave the same id. Replicas that release 0.1.0 sent lack it.
     modified: Option<WallTime>,
+    key_digest: String,
+}
+
+/// A client's copy at the target keeps the metadata, and must not be taken for a replica of its new key.
+fn key_digest(key: &ObjectKey) -> String {
+    blake3::hash(key.as_str().as_bytes()).to_hex()[..8].to_owned()
 }
 
 impl Source {
-    pub(super) fn new(cluster: ClusterId, row: &ObjectRow) -> Self {
+    pub(super) fn new(cluster: ClusterId, key: &ObjectKey, row: &ObjectRow) -> Self {
         Self {
             cluster: cluster.to_string(),
             version: row.version,
             revision: row.revision(),
             modified: Some(row.modified.displayed()),
+            key_digest: key_digest(key),
         }
     }
 
-    /// The source of a replica that this cluster has sent.
-    pub(super) fn of(cluster: ClusterId, replica: &ObjectHead) -> Option<Self> {
+    /// The source of a replica that this cluster has sent for this key. One that release 0.2.0 sent has no digest.
+    pub(super) fn of(cluster: ClusterId, key: &ObjectKey, replica: &ObjectHead) -> Option<Self> {
         let (_, text) = replica.metadata.iter().find(|(name, _)| name == SOURCE_ENTRY)?;
         let (cluster, mut fields) = (cluster.to_string(), text.split('/'));
         fields.next().filter(|sender| *sender == cluster)?;
-        Some(Self {
+        let source = Self {
             cluster,
             version: fields.next()?.parse().ok()?,
             revision: fields.next()?.parse().ok()?,
             modified: fields.next().and_then(|millis| millis.parse().ok()).map(WallTime),
-        })
+            key_digest: key_digest(key),
+        };
+        fields.next().is_none_or(|digest| digest == source.key_digest).then_some(source)
     }
 
     pub(super) fn has_content_of(&self, row: &ObjectRow) -> bool {
@@ -71,7 +80,7 @@ impl Source {
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}/{}", self.cluster, self.version, self.revision)?;
-        self.modified.map_or(Ok(()), |modified| write!(f, "/{}", modified.0))
+        self.modified.map_or(Ok(()), |modified| write!(f, "/{}/{}", modified.0, self.key_digest))
     }
 }
 
@@ -140,9 +149,4 @@ pub(super) fn has_md5_etag(remote: &ObjectHead) -> bool {
 pub(super) fn is_replicated_by_target(remote: &ObjectHead) -> bool {
     remote.headers.contains_key("x-cairn-revision")
         && remote.headers.get("x-amz-replication-status").is_some_and(|status| status != "REPLICA")
-}
-
-/// Whether an object was received as a replica, or is a copy of one.
-pub(super) fn was_received(row: &ObjectRow) -> bool {
-    row.object().is_some_and(|(attributes, _)| attributes.metadata.iter().any(|(name, _)| name == SOURCE_ENTRY))
 }

@@ -12,6 +12,7 @@ use cairn_s3_client::{ErrorKind, ObjectHead, S3Error, is_etag_of};
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::lock::VersionLock;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
+use cairn_state_machine::rows::replication::SOURCE_HEADER;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::Worker;
@@ -47,13 +48,14 @@ impl Condition {
         })
     }
 
-    /// Repeats the request without its condition if the server does not implement that.
+    /// Marks the request as that of a source. Repeats it without its condition if the server does not implement that.
     pub(super) async fn send<F: Future<Output = Result<(), S3Error>>>(
         &self,
         request: impl Fn(Vec<(String, String)>) -> F,
     ) -> Result<(), S3Error> {
-        match request(vec![self.0.clone()]).await {
-            Err(error) if error.status == 501 => request(Vec::new()).await,
+        let mark = (SOURCE_HEADER.to_owned(), "true".to_owned());
+        match request(vec![self.0.clone(), mark.clone()]).await {
+            Err(error) if error.status == 501 => request(vec![mark]).await,
             result => result,
         }
     }
@@ -108,7 +110,7 @@ impl Worker<'_> {
         condition: &Condition,
     ) -> Result<(), AttemptError> {
         let (size, part_bytes) = (attributes.size, attributes.size.div_ceil(PARTS_MAX.into()).max(PART_BYTES));
-        let source = Source::new(self.deps.cluster, row);
+        let source = Source::new(self.deps.cluster, key, row);
         let fingerprint = (size >= RESUMABLE_BYTES_MIN).then(|| fingerprint(&source, part_bytes, &headers));
         let open = self.open_upload(key, headers, fingerprint).await?;
         let parts = (0..size.div_ceil(part_bytes)).map(|index| {

@@ -49,7 +49,7 @@ struct Writer {
     sequence: u64,
     /// The copy of the table that a commit writes first: not the one that was loaded, which may be the only whole one.
     first_slot: u64,
-    failure: Option<String>,
+    failure: Option<(io::ErrorKind, String)>,
 }
 
 /// The part of one file that is in the reserve. Dropping it frees its extents.
@@ -299,7 +299,9 @@ impl Store {
     fn change<T>(&self, change: impl FnOnce(&mut Writer) -> io::Result<T>) -> io::Result<T> {
         let mut writer = self.writer.lock();
         match &writer.failure {
-            Some(reason) => Err(io::Error::other(format!("an earlier write to {RESERVE_FILE} failed: {reason}"))),
+            Some((kind, reason)) => {
+                Err(io::Error::new(*kind, format!("an earlier write to {RESERVE_FILE} failed: {reason}")))
+            }
             None => change(&mut writer),
         }
     }
@@ -325,6 +327,6 @@ impl Store {
 
 impl Writer {
     fn check(&mut self, result: io::Result<()>) -> io::Result<()> {
-        result.inspect_err(|error| self.failure = Some(error.to_string()))
+        result.inspect_err(|error| self.failure = Some((error.kind(), error.to_string())))
     }
 }

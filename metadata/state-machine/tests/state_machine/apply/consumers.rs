@@ -269,7 +269,7 @@ fn with_stamps() -> (Harness, BucketId) {
 }
 
 #[test]
-fn version_12_neither_compares_nor_writes_stamps() {
+fn version_12_writes_no_stamps_and_compares_them_only_with_writes_of_clients() {
     let (mut stamped, bucket) = with_stamps();
     let versioning = Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled };
     stamped.succeed(vec![replicate(bucket, "site"), versioning, put_empty(bucket, "a")]);
@@ -295,6 +295,9 @@ fn version_12_neither_compares_nor_writes_stamps() {
         let origin = newest(&harness).and_then(|row| row.origin);
         assert_eq!((origin, change.replica, change.stamp_time, floor), (None, None, None, None), "{operations:?}");
     }
+    let mut harness = Harness { machine_version: STATE_MACHINE_VERSION, ..stamped };
+    harness.succeed(vec![put_empty(bucket, "a")]);
+    assert_eq!(harness.refusal(replica_of(bucket, &first)), Some(Rejection::Superseded));
 }
 
 /// Sends a version as a replication worker of release 0.2.0 does.
