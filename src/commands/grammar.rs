@@ -14,11 +14,11 @@ const SYNONYMS: [(&str, &[&str]); 5] =
 
 /// The spellings of release 0.1.0 that are refused: the command, or "" for all, its verb or option, and what to do instead.
 const REMOVED: [(&str, &str, &str); 9] = [
-    ("bucket", "usage", "use `cairn bucket show`"),
-    ("bucket", "quota", "use `cairn limit set --bucket NAME`, or `show` or `rm` in place of `set`"),
-    ("bucket", "limit", "use `cairn limit set --max-buckets N` with --account or --all-accounts"),
-    ("limit", "clear", "use `cairn limit rm`"),
-    ("group", "remove-user", "use `cairn group rm-user`"),
+    ("bucket", "usage", "use `bucket show`"),
+    ("bucket", "quota", "use `limit set --bucket NAME`, or `show` or `rm` in place of `set`"),
+    ("bucket", "limit", "use `limit set --max-buckets N` with --account or --all-accounts"),
+    ("limit", "clear", "use `limit rm`"),
+    ("group", "remove-user", "use `group rm-user`"),
     ("init", "--out", "use --dir"),
     ("join", "--out", "use --dir"),
     ("", "--state", "use --dir"),

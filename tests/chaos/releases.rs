@@ -254,7 +254,7 @@ async fn finalized_store_of_0_1_0_is_served_and_loses_its_need_for_old_entries()
     let refused = scan();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("Restore it with release 0.2.0"), "{refused:?}");
 
-    let server = launch(home.path()).start();
+    let server = launch(home.path()).args(&["--backup-interval-seconds", "1"]).start();
     check_all(&server, &expected.reads).await;
     let log = cli(&server, "raft status").await;
     assert!(log.contains("\nlog ") && !log.contains("\nlog 1 to "), "the old entries were not purged:\n{log}");

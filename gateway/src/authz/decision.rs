@@ -399,7 +399,7 @@ impl Decision {
             && replication.rules.iter().any(|rule| rule.enabled && key.starts_with(rule.filter.prefix()))
         {
             let reason = "This bucket has a replication rule of its own. Replication is one-way, and a replica cannot be a \
-                          source: remove one of the two rules with `cairn replication rm`.";
+                          source: remove one of the two rules; see `cairn replication rm`.";
             request_notes::denial(&reason);
             return Err(s3_error!(OperationAborted, "{reason}").into());
         }

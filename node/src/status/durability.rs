@@ -221,6 +221,9 @@ mod tests {
         let (grace, reencode_delay) = (Duration::from_secs(900), Duration::from_secs(86_400));
         let mut report = HealingReport { automatic: true, grace, reencode_delay, rebuild_bytes_per_second: None };
         change(&mut status, &mut report);
+        let verdict = status.verdict.get_or_insert_default();
+        verdict.data.drives = status.data.survives_drives.map(i32::from);
+        verdict.metadata.drives = Some(status.metadata.survives_drives.into());
         estimate(&status, assigned, &[], report).unwrap()
     }
 

@@ -90,11 +90,11 @@ fn error_for_an_unknown_verb_names_the_others() {
 fn removed_spellings_are_refused_with_their_replacements() {
     let mut definition = help::command();
     for (line, remedy) in [
-        ("cairn bucket usage photos", "use `cairn bucket show`"),
-        ("cairn bucket quota photos --bytes 1TiB", "use `cairn limit set --bucket NAME`"),
-        ("cairn bucket limit --max 100", "use `cairn limit set --max-buckets N`"),
-        ("cairn limit clear --user app", "use `cairn limit rm`"),
-        ("cairn group remove-user staff app", "use `cairn group rm-user`"),
+        ("cairn bucket usage photos", "use `bucket show`"),
+        ("cairn bucket quota photos --bytes 1TiB", "use `limit set --bucket NAME`"),
+        ("cairn bucket limit --max 100", "use `limit set --max-buckets N`"),
+        ("cairn limit clear --user app", "use `limit rm`"),
+        ("cairn group remove-user staff app", "use `group rm-user`"),
         ("cairn init disk --out node", "use --dir"),
         ("cairn join disk --out=node", "use --dir"),
         ("cairn status --state node", "use --dir"),

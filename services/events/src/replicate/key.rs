@@ -25,7 +25,7 @@ const SUSPECT_ATTEMPTS_MIN: u32 = 4;
 const SUSPECT_ATTEMPTS_MAX: u32 = 32;
 
 const TWO_WAY: &str = "stopped, because the target's bucket has a replication rule of its own. Replication is one-way, and a \
-                       replica cannot be a source: remove one of the two rules with `cairn replication rm`";
+                       replica cannot be a source: remove one of the two rules; see `cairn replication rm`";
 
 /// A difference that was found, and whether it was repaired.
 pub(super) type Finding = Option<(DifferenceKind, bool)>;
