@@ -52,6 +52,7 @@ struct State {
     calls: BTreeMap<PeerCall, u64>,
     run_bytes: u64,
     declined: Option<PeerCall>,
+    has_empty_comparisons: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -75,6 +76,7 @@ impl Net {
             calls: BTreeMap::new(),
             run_bytes: 0,
             declined: None,
+            has_empty_comparisons: false,
         })))
     }
 
@@ -85,6 +87,11 @@ impl Net {
     /// Separates the named machines from all others. An empty list heals the partition.
     pub(super) fn partition(&self, isolated: &[usize]) {
         self.0.lock().unwrap().partitions = isolated.iter().map(|&machine| (node_id(machine), 1)).collect();
+    }
+
+    /// Makes all nodes respond to a comparison as if they had nothing left to compare.
+    pub(super) fn empty_comparisons(&self) {
+        self.0.lock().unwrap().has_empty_comparisons = true;
     }
 
     /// Makes all nodes decline a call, as a release does that does not know it.
@@ -144,6 +151,10 @@ impl Peers for Endpoint {
             let node = net.node(to).ok_or_else(|| lost("the connection"))?;
             if net.0.lock().unwrap().declined == Some(call) {
                 return Err(PeerError::Rejected("no such method".into()));
+            }
+            if call == PeerCall::Compare && net.0.lock().unwrap().has_empty_comparisons {
+                // The version, the length of the header, and a fingerprint that has only the index 0.
+                return Ok(Bytes::from(vec![body[0], 0, 0, 0, 2, 0x81, 0]));
             }
             let (reply, response) = oneshot::channel();
             let target = node.clone();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
-use cairn_metadata::{NodeFailure, PeerCall};
+use cairn_metadata::NodeFailure;
 use cairn_state_machine::rows::session::SessionKind;
 use tokio::time::sleep;
 
@@ -67,7 +67,7 @@ fn rolled_back_majority_replaces_no_entry() {
     for (lost, new, history_bytes) in [(20, 2, 1 << 30), (20, 60, 1 << 30), (20, 1000, 0)] {
         Cluster::run(new, async |cluster| {
             cluster.history_bytes = history_bytes;
-            cluster.net.decline(PeerCall::Compare);
+            cluster.net.empty_comparisons();
             cluster.bootstrap(3).await.close().await;
             let snapshots = [1, 2].map(|machine| (machine, cluster.machines[machine].files.snapshot()));
             write_through(cluster, 0, 0..lost).await;

@@ -120,9 +120,9 @@ fn reads_queued_behind_lost_read_index_time_out() {
 }
 
 #[test]
-fn leader_reports_a_diverged_member_of_the_previous_release() {
+fn probe_reports_a_diverged_member_that_no_comparison_has_found() {
     Cluster::run(12, async |cluster| {
-        cluster.net.decline(PeerCall::Compare);
+        cluster.net.empty_comparisons();
         let client = cluster.bootstrap(3).await;
         let leader = cluster.leader().await;
         let follower = (leader + 1) % 3;

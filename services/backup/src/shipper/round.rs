@@ -260,6 +260,7 @@ impl<'a> Round<'a> {
                 let is_unusable = self.has_other_secret(base) || self.may_be_outdated(base);
                 is_unusable.then_some(after_settings).or(self.base_due_beyond(base))
             }
+            None if newest.is_some_and(|base| self.may_be_outdated(&base)) => Some(LogIndex(0)),
             // That base can wait for a change. Replacing a base creates garbage, and the flush that frees it may purge the log
             // again, so an idle cluster would never stop writing bases.
             None if newest.is_some_and(|base| self.catalog.next_index(&base) > node.applied_point().last_change) => {
