@@ -207,6 +207,14 @@ groups:
           summary: "Changes expired before the target {{ $labels.target }} received them"
           runbook: docs/how-to/alerts.md#cairnconsumergap
 
+      - alert: CairnReplicaDiffers
+        expr: max by (namespace, job, target) (cairn_consumer_differences) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} keys differ from their replicas at the target {{ $labels.target }}"
+          runbook: docs/how-to/alerts.md#cairnreplicadiffers
+
       - alert: CairnDeliveryFailures
         expr: max by (namespace, job, target) (cairn_consumer_failures) > 0
         for: 15m

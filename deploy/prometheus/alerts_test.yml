@@ -124,6 +124,7 @@ tests:
       - { series: 'cairn_consumer_lag_seconds{job="cairn",target="slow"}', values: 0+30x70 }
       - { series: 'cairn_consumers_failing{job="cairn",target="down"}', values: 2x70 }
       - { series: 'cairn_consumer_gaps{job="cairn",target="down"}', values: 1x70 }
+      - { series: 'cairn_consumer_differences{job="cairn",target="slow"}', values: 4x70 }
       - { series: 'cairn_consumer_failures{job="cairn",target="slow"}', values: 3x70 }
     promql_expr_test:
       - expr: *firing
@@ -131,6 +132,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="CairnConsumerStuck"}', value: 2 }
           - { labels: '{alertname="CairnConsumerGap"}', value: 1 }
+          - { labels: '{alertname="CairnReplicaDiffers"}', value: 1 }
           - { labels: '{alertname="CairnDeliveryFailures"}', value: 1 }
 
   - name: the remaining alerts fire

@@ -14,6 +14,7 @@ pub fn register(registry: &mut Registry, transfers: &Transfers) {
     counters(registry, "consumer_sent", "Events or objects sent", each(|it| it.sent));
     counters(registry, "consumer_sent_bytes", "Bytes of the objects sent", each(|it| it.sent_bytes));
     gauges(registry, "consumer_gaps", "Consumers that have missed changes", each(|it| it.gaps));
+    gauges(registry, "consumer_differences", "Keys that differ from their replicas", each(|it| it.differences));
     gauges(registry, "consumer_failures", "Changes that could not be delivered", each(|it| it.failures));
     for (name, help, value) in [
         ("migrations", "Migrations that have not been finished or cancelled", transfers.migrations),

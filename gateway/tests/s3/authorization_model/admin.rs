@@ -49,7 +49,7 @@ impl Generator {
             ("POST", "snapshots" | "snapshots/remove") => json!({"name": "new"}),
             (_, "moment") => json!({"at": "old"}),
             (_, "diff") => json!({"from": "old", "prefix": prefix}),
-            (_, "deleted-objects") => json!({"prefix": prefix}),
+            (_, "activity" | "deleted-objects") => json!({"prefix": prefix}),
             (_, "rewind") => json!({"to": "old", "prefix": prefix}),
             (_, "fork") => json!({"name": BUCKETS[1 - base.place.bucket]}),
             _ => json!({}),
