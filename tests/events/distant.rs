@@ -332,12 +332,17 @@ async fn missing_replica_is_not_completed_and_a_replaced_target_is_filled() {
     sites.verify(false).await;
     assert_eq!([status("k0").await, status("k1").await], ["COMPLETED", "PENDING"]);
 
-    let (empty, key) = (sites.data.client().bucket("empty"), sites.node.0.credentials());
-    empty.client().send(empty.request(Method::PUT)).await.unwrap();
-    let target = json!({"name": "far", "kind": "s3", "url": "http://localhost/empty", "user": key.access_key, "secret": key.secret_key, "replace": true});
-    sites.post("targets", target).await;
-    sites.replicated().await;
-    assert_eq!([read(&empty, "k0").await, read(&empty, "k1").await], ["text", "text"]);
+    // The old worker and its supervisor race to notice the replacement, so it is repeated at different times.
+    for number in 0..10 {
+        sleep(Duration::from_millis(number * 70)).await;
+        let name = format!("empty-{number}");
+        let (empty, key) = (sites.data.client().bucket(&name), sites.node.0.credentials());
+        empty.client().send(empty.request(Method::PUT)).await.unwrap();
+        let target = json!({"name": "far", "kind": "s3", "url": format!("http://localhost/{name}"), "user": key.access_key, "secret": key.secret_key, "replace": true});
+        sites.post("targets", target).await;
+        sites.replicated().await;
+        assert_eq!([read(&empty, "k0").await, read(&empty, "k1").await], ["text", "text"]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -58,10 +58,12 @@ async fn configuration_is_validated_and_selects_the_pending_objects() {
     for method in ["PUT", "DELETE"] {
         receive(method, "/bucket/in/other").await.assert_error(409, "OperationAborted");
     }
-    receive("PUT", "/bucket/out").await.ok();
+    receive("PUT", "/bucket/new").await.ok();
+    // Its backlog does not replace what a client has written later.
+    receive("PUT", "/bucket/out").await.assert_error(409, "ReplicaSuperseded");
 
     assert_eq!(http.delete("/bucket?replication=").await.status, 204);
-    receive("PUT", "/bucket/in/other").await.ok();
+    receive("PUT", "/bucket/in/new").await.ok();
     assert_eq!(status("/bucket/in/k").await, None);
 }
 
@@ -75,11 +77,9 @@ async fn replica_needs_its_own_permission_and_a_signed_stamp() {
         http.put("/bucket?policy=", format!(r#"{{"Statement": {{{statement}, "Action": [{actions}]}}}}"#)).await.ok();
     };
     let send = async |method: &str, target: &str, stamp: &str| {
-        as_user(http.request(method, target))
-            .header("content-length", "0")
-            .header("x-cairn-replica", stamp)
-            .send()
-            .await
+        let request = as_user(http.request(method, target));
+        let request = if method == "PUT" { request.header("x-amz-meta-cairn-source", "a/b/c") } else { request };
+        request.header("content-length", "0").header("x-cairn-replica", stamp).send().await
     };
     allow(r#""s3:PutObject", "s3:DeleteObject""#).await;
     for method in ["PUT", "DELETE"] {

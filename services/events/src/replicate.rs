@@ -149,7 +149,9 @@ enum Step {
 impl Worker<'_> {
     /// The consumer's row, or `Conflict` if this worker is obsolete.
     fn row(&self, rows: &impl RowSource) -> Result<ConsumerRow, WorkerError> {
-        let row = ConsumerRow::get(rows, &self.id)?.filter(|row| row.configured == self.configured);
+        // If the target was replaced, this worker may be connected to the wrong bucket, and must not take the comparison of the new one.
+        let is_replaced = TargetRow::get(rows, &self.id.1)?.is_some_and(|row| row.changed > self.target.row.changed);
+        let row = ConsumerRow::get(rows, &self.id)?.filter(|row| row.configured == self.configured && !is_replaced);
         Ok(row.ok_or(Rejection::Conflict)?)
     }
 

@@ -53,9 +53,8 @@ impl Condition {
         &self,
         request: impl Fn(Vec<(String, String)>) -> F,
     ) -> Result<(), S3Error> {
-        let mark = (SOURCE_HEADER.to_owned(), "true".to_owned());
-        match request(vec![self.0.clone(), mark.clone()]).await {
-            Err(error) if error.status == 501 => request(vec![mark]).await,
+        match request(vec![self.0.clone(), source_mark()]).await {
+            Err(error) if error.status == 501 => request(vec![source_mark()]).await,
             result => result,
         }
     }
@@ -112,7 +111,8 @@ impl Worker<'_> {
         let (size, part_bytes) = (attributes.size, attributes.size.div_ceil(PARTS_MAX.into()).max(PART_BYTES));
         let source = Source::new(self.deps.cluster, key, row);
         let fingerprint = (size >= RESUMABLE_BYTES_MIN).then(|| fingerprint(&source, part_bytes, &headers));
-        let open = self.open_upload(key, headers, fingerprint).await?;
+        // A target that refuses this source does so before it has received the parts.
+        let open = self.open_upload(key, [headers, vec![source_mark()]].concat(), fingerprint).await?;
         let parts = (0..size.div_ceil(part_bytes)).map(|index| {
             self.put_part(version, &open, index as usize + 1, index * part_bytes..size.min((index + 1) * part_bytes))
         });
@@ -179,6 +179,10 @@ impl Worker<'_> {
         }
         Ok(bytes.freeze())
     }
+}
+
+fn source_mark() -> (String, String) {
+    (SOURCE_HEADER.to_owned(), "true".to_owned())
 }
 
 /// Uploads of a key with equal fingerprints have the same parts, and yield the same object.
