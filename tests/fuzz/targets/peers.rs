@@ -212,7 +212,7 @@ pub fn call_samples() -> Vec<Vec<u8>> {
         "56": [node, peer],
     });
     let in_json = json!({
-        "2": {}, "6": {"bucket": "data"}, "7": {"identify": FIXTURE.drive.to_string()}, "20": "describe",
+        "6": {"bucket": "data"}, "7": {"identify": FIXTURE.drive.to_string()}, "20": "describe",
         "21": {"position": {"epoch": 1, "sequence": 2}, "filters": {}, "bytes_max": 1000},
         "22": {"start": 1000, "step": 10, "points": 5}, "59": "/backup",
     });

@@ -135,7 +135,7 @@ fn cases() -> Vec<Case> {
             },
             CancelFailover("no space".to_owned()),
         ),
-        case("The witness cannot vote for `--without`", mirror(), |e| fail_to_vote(e), Fail),
+        case("The witness cannot vote for `--without`", mirror(), fail_to_vote, Fail),
         case("An entry panics", mirror(), |e| log(e).is_halted = true, Halt),
         case(
             "`--without` has forced an epoch that no witness confirms",
