@@ -258,7 +258,7 @@ fn retry_of_unlisted_failures_starts_no_verification() {
     let id = (bucket, "site".to_owned());
     let row = ConsumerRow { unlisted_failures: 1, ..harness.consumer(bucket, "site") };
     harness.rows.0.insert(ConsumerRow::key(&id), row.encode());
-    harness.succeed(vec![on_site(bucket, ConsumerChange::RetryFailures)]);
+    harness.succeed(vec![to_site(bucket, ConsumerChange::RetryFailures)]);
     assert_eq!(harness.consumer(bucket, "site").running_comparison().unwrap().cause, ComparisonCause::Gap);
 }
 
@@ -398,7 +398,7 @@ fn unexpected_marker_is_a_mismatch_until_a_later_comparison_finds_no_difference(
 
 const VERIFY: ConsumerChange = ConsumerChange::CompareListings { repair: false };
 
-fn on_site(bucket: BucketId, change: ConsumerChange) -> Operation {
+fn to_site(bucket: BucketId, change: ConsumerChange) -> Operation {
     Operation::Consumer(bucket, "site".into(), change)
 }
 
@@ -451,10 +451,10 @@ fn comparison_is_deep_whenever_listings_could_hide_a_difference() {
         if left.is_some() {
             harness.finish_comparison(bucket, left);
         }
-        harness.succeed(vec![on_site(bucket, VERIFY)]);
+        harness.succeed(vec![to_site(bucket, VERIFY)]);
         harness.delivered_through(bucket).is_none()
     };
-    let deep = on_site(bucket, ConsumerChange::Compare { repair: false });
+    let deep = to_site(bucket, ConsumerChange::Compare { repair: false });
     assert!(!is_deep_after(vec![deep.clone()], Some(DifferenceKind::Extra)));
     assert!(is_deep_after(vec![deep.clone()], Some(DifferenceKind::Different)));
     let foreign = Some(MarkerToken { sequence: 6, random: 1 });
@@ -464,7 +464,7 @@ fn comparison_is_deep_whenever_listings_could_hide_a_difference() {
     let target = equal.get::<TargetRow>(&"site".to_owned()).unwrap();
     for operations in [
         vec![deep],
-        vec![equal.advance(bucket, "site", |it| it.failed = failed), on_site(bucket, ConsumerChange::Clear)],
+        vec![equal.advance(bucket, "site", |it| it.failed = failed), to_site(bucket, ConsumerChange::Clear)],
         vec![equal.advance(bucket, "site", |it| it.error = Some("refused".into()))],
         vec![Operation::Target("site".into(), TargetChange::Replace(target.changed, target))],
     ] {
@@ -477,7 +477,7 @@ fn comparison_by_listings_needs_a_replica_marker_only_before_version_12() {
     for ((mut harness, bucket), is_deep) in [(with_stamps(), true), (with_targets(), false)] {
         harness.succeed(vec![replicate(bucket, "site")]);
         harness.finish_comparison(bucket, None);
-        harness.succeed(vec![on_site(bucket, VERIFY)]);
+        harness.succeed(vec![to_site(bucket, VERIFY)]);
         assert_eq!(harness.delivered_through(bucket).is_none(), is_deep);
     }
 }
@@ -496,9 +496,9 @@ fn comparison_after_a_rollback_of_the_source_is_deep() {
 fn claim_fences_the_previous_worker() {
     let (mut harness, bucket) = with_equal_replica();
     for (worker, previous) in [(REPAIR, GATEWAY), (GATEWAY, REPAIR)] {
-        assert_eq!(harness.one(worker, on_site(bucket, ConsumerChange::Claim)), Outcome::Done);
+        assert_eq!(harness.one(worker, to_site(bucket, ConsumerChange::Claim)), Outcome::Done);
         for report in
-            [harness.advance(bucket, "site", |_| {}), found_marker(bucket, None), on_site(bucket, uploads(UPLOADS_MAX))]
+            [harness.advance(bucket, "site", |_| {}), found_marker(bucket, None), to_site(bucket, uploads(UPLOADS_MAX))]
         {
             assert_eq!(harness.one(previous, report.clone()), Outcome::Rejected(Rejection::LeaseHeld));
             assert_eq!(harness.one(worker, report), Outcome::Done);
