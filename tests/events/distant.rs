@@ -304,6 +304,15 @@ async fn backlog_spares_what_clients_wrote_at_the_replica_after_a_failover() {
 
 #[tokio::test(start_paused = true)]
 async fn backlog_spares_a_copy_that_a_client_made_at_the_replica() {
+    assert_backlog_spares_a_copy(|source| source).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_spares_a_copy_of_a_replica_that_the_previous_release_sent() {
+    assert_backlog_spares_a_copy(|source| source.rsplit_once('/').unwrap().0).await;
+}
+
+async fn assert_backlog_spares_a_copy(stored_source: fn(&str) -> &str) {
     let sites = Sites::start().await;
     sites.fill(2).await;
     sites.replicate().await;
@@ -313,7 +322,10 @@ async fn backlog_spares_a_copy_that_a_client_made_at_the_replica() {
     sleep(Duration::from_secs(2)).await;
     // Like CopyObject, this keeps the metadata of `k0`.
     let metadata = sites.copy.head(ObjectRef::current("k0")).await.unwrap().metadata;
-    let headers = metadata.into_iter().map(|(name, value)| (format!("x-amz-meta-{name}"), value)).collect();
+    let headers = metadata
+        .into_iter()
+        .map(|(name, value)| (format!("x-amz-meta-{name}"), stored_source(&value).to_owned()))
+        .collect();
     sites.copy.put("k1", headers, "only copy".into()).await.unwrap();
     assert!(sites.node.control("resume", catalog::REPLICATION).await);
     assert_eq!(sites.replicated().await.failures, 1);

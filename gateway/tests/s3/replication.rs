@@ -86,8 +86,13 @@ async fn replica_needs_its_own_permission_and_a_signed_stamp() {
         send(method, "/bucket/k", &stamp(5)).await.assert_error(403, "AccessDenied");
     }
     allow(r#""s3:PutObject", "s3:DeleteObject*", "s3:ReplicateObject", "s3:ReplicateDelete""#).await;
-    for time in [5, 4] {
+    for time in [4, 5] {
         send("PUT", "/bucket/k", &stamp(time)).await.ok();
+    }
+    // A client's copy has the metadata of the replica, but the backlog must not replace it.
+    http.request("PUT", "/bucket/copy").header("x-amz-copy-source", "/bucket/k").send().await.ok();
+    for method in ["PUT", "DELETE"] {
+        send(method, "/bucket/copy", &stamp(6)).await.assert_error(409, "ReplicaSuperseded");
     }
     for method in ["PUT", "DELETE"] {
         send(method, "/bucket/k", &stamp(u64::MAX)).await.assert_error(400, "InvalidArgument");

@@ -15,8 +15,6 @@ use crate::http::headers::text;
 use crate::protocol::error::GatewayError;
 
 /// The stamp of a replica write or delete; `None` for an ordinary one. Authentication has checked that it is signed.
-///
-/// Until the upgrade is finalized, a node of release 0.2.0 may receive the next replica of the key, and compare it with this stamp.
 pub fn stamp(headers: &HeaderMap, context: &Context) -> Result<Option<Stamp>, GatewayError> {
     let Some(sent) = text(headers, Stamp::HEADER) else { return Ok(None) };
     let invalid = |name| s3_error!(InvalidArgument, "The header {name} is malformed, or its time is in the future.");

@@ -1,7 +1,6 @@
 //! Evaluates the preconditions of conditional requests. Doing so in log order makes them atomic with the write.
 
 use crate::apply::clock;
-use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::operation::{Conditions, EtagCondition};
 use crate::outcome::Rejection;
@@ -10,17 +9,15 @@ use crate::rows::object::{Etag, ObjectRow};
 /// Checks `conditions` against the selected version. A delete marker counts as absent.
 pub(crate) fn check_conditions(
     rows: &mut Transaction<'_>,
-    context: &Context<'_>,
     conditions: &Conditions,
     row: Option<&ObjectRow>,
 ) -> Result<(), Stop> {
     if conditions.is_empty() {
         return Ok(());
     }
-    // After a failover, a source of release 0.2.0 may send its backlog. It compares no dates itself, so an object that a client has
+    // After a failover, a source of release 0.2.0 may send its backlog. It compares no dates itself, so what a client has
     // written here must outrank an older stamp in version 12 too.
     if let Some((stamp, row)) = conditions.replica.zip(row)
-        && (context.has_stamps() || (row.object().is_some() && !row.is_replica() && !row.names_source()))
         && stamp < row.corrected_stamp(&*clock::read(rows)?)
     {
         return Err(Rejection::Superseded.into());

@@ -26,7 +26,7 @@ pub struct Conditions {
     #[n(4)]
     pub revision: Option<VersionId>,
     /// Marks the new version or the delete as a replica. It is rejected with `Superseded` if the key's newest version, which
-    /// may be a delete marker, has a greater stamp. From version 12 it is ignored.
+    /// may be a delete marker, has a greater stamp. Only a source of release 0.2.0 sends one.
     #[n(5)]
     pub replica: Option<Stamp>,
 }

@@ -290,7 +290,7 @@ impl ObjectRow {
         self.object().is_some_and(|(attributes, _)| attributes.metadata.iter().any(|(name, _)| name == SOURCE_ENTRY))
     }
 
-    /// What an entry of version 11 compares a received replica with.
+    /// What the stamp of a replica from release 0.2.0 is compared with.
     pub fn stamp(&self) -> Stamp {
         match self.origin {
             Some(Origin::Replica(stamp) | Origin::Local(stamp)) => stamp,

@@ -63,7 +63,7 @@ impl Local {
 
     /// Classifies a differing replica that names this cluster as its source. Returns `None` if it cannot be an earlier state of the
     /// key, because then a clone has sent it, or a client of the target has changed it and kept its metadata.
-    fn classify_sent(&self, sent: &Source, cause: Cause) -> Option<Replica> {
+    fn classify_sent(&self, sent: &Source, remote: &ObjectHead, cause: Cause) -> Option<Replica> {
         let position = self.newest.as_ref().map_or(cause.position, ObjectRow::revision);
         let object = self.newest.as_ref().filter(|row| row.object().is_some());
         let is_lost = |rollback: Rollback| {
@@ -71,6 +71,16 @@ impl Local {
         };
         if self.rollback.is_some_and(is_lost) {
             return Some(Replica::Lost);
+        }
+        // An object with the metadata of release 0.2.0 may be a copy that a client has made after a failover. Only its date can exclude that.
+        if sent.may_be_copy() && !object.is_some_and(|row| sent.has_content_of(row)) {
+            let changed = match cause.trigger {
+                Trigger::Change | Trigger::Retry => cause.time,
+                _ => self.newest.as_ref()?.modified.displayed(),
+            };
+            if remote.modified > changed {
+                return None;
+            }
         }
         match self.newest {
             Some(_) => (sent.revision < position).then_some(Replica::Outdated),
@@ -159,7 +169,7 @@ impl Worker<'_> {
         if is_equal {
             return Ok(if local.has_longer_lock_than(remote, cause) { Replica::ShortLock } else { Replica::Equal });
         }
-        if let Some(replica) = sent.and_then(|sent| local.classify_sent(&sent, cause)) {
+        if let Some(replica) = sent.and_then(|sent| local.classify_sent(&sent, remote, cause)) {
             return Ok(replica);
         }
         let is_older = match local.version(key) {

@@ -25,7 +25,8 @@ pub(super) struct Source {
     pub revision: VersionId,
     /// Distinguishes versions to which two copies of a cluster gave the same id. Replicas that release 0.1.0 sent lack it.
     modified: Option<WallTime>,
-    key_digest: String,
+    /// Replicas that release 0.2.0 sent lack it.
+    key_digest: Option<String>,
 }
 
 /// A client's copy at the target keeps the metadata, and must not be taken for a replica of its new key.
@@ -40,11 +41,11 @@ impl Source {
             version: row.version,
             revision: row.revision(),
             modified: Some(row.modified.displayed()),
-            key_digest: key_digest(key),
+            key_digest: Some(key_digest(key)),
         }
     }
 
-    /// The source of a replica that this cluster has sent for this key. One that release 0.2.0 sent has no digest.
+    /// The source of a replica that this cluster has sent for this key.
     pub(super) fn of(cluster: ClusterId, key: &ObjectKey, replica: &ObjectHead) -> Option<Self> {
         let (_, text) = replica.metadata.iter().find(|(name, _)| name == SOURCE_ENTRY)?;
         let (cluster, mut fields) = (cluster.to_string(), text.split('/'));
@@ -54,9 +55,14 @@ impl Source {
             version: fields.next()?.parse().ok()?,
             revision: fields.next()?.parse().ok()?,
             modified: fields.next().and_then(|millis| millis.parse().ok()).map(WallTime),
-            key_digest: key_digest(key),
+            key_digest: fields.next().map(str::to_owned),
         };
-        fields.next().is_none_or(|digest| digest == source.key_digest).then_some(source)
+        source.key_digest.as_ref().is_none_or(|digest| *digest == key_digest(key)).then_some(source)
+    }
+
+    /// Whether the object could also be a client's copy of the replica of another key.
+    pub(super) fn may_be_copy(&self) -> bool {
+        self.key_digest.is_none()
     }
 
     pub(super) fn has_content_of(&self, row: &ObjectRow) -> bool {
@@ -80,7 +86,8 @@ impl Source {
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}/{}", self.cluster, self.version, self.revision)?;
-        self.modified.map_or(Ok(()), |modified| write!(f, "/{}/{}", modified.0, self.key_digest))
+        let rest = self.modified.zip(self.key_digest.as_ref());
+        rest.map_or(Ok(()), |(modified, key_digest)| write!(f, "/{}/{key_digest}", modified.0))
     }
 }
 

@@ -135,7 +135,7 @@ impl<'k> Recorder<'k> {
             by_rewind,
             author: context.proposal.author(context.position).map(str::to_owned),
             group: context.group,
-            replica: self.replica,
+            replica: self.replica.filter(|_| context.has_stamps()),
             stamp_time: stamp_time.filter(|time| *time > context.time && self.replica.is_none()),
             imported: context.import.as_ref().map(|_| true),
             payers: usage::payers(self.account, context.writer),

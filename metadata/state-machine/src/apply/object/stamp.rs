@@ -1,5 +1,6 @@
 //! The stamps that entries of version 11 give to a version. Their effects must not change, because logs are replayed and a node of
-//! release 0.2.0 may apply the same entries. Later entries give none (ADR 0141).
+//! release 0.2.0 may apply the same entries. Later entries only keep the stamp that a source of that release has sent, which
+//! distinguishes its replicas from the writes of clients (ADR 0141).
 
 use cairn_core::WallTime;
 
@@ -16,7 +17,7 @@ impl ObjectUpdate<'_> {
     /// The origin of a version that is added on top of its key.
     pub(super) fn added_now(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Option<Origin>, Stop> {
         if !context.has_stamps() {
-            return Ok(None);
+            return Ok(self.recorder.replica.map(Origin::Replica));
         }
         let is_ahead = |origin: &Origin| *origin != Origin::Changed(context.time);
         let origin = self.recorder.replica.map(Origin::Replica).or(self.changed_now(rows, context)?.filter(is_ahead));
@@ -116,8 +117,7 @@ fn is_acceptable(context: &Context<'_>, time: WallTime) -> bool {
 
 /// The origin with which a row keeps its stamp under a new revision.
 pub(super) fn unchanged(context: &Context<'_>, row: &ObjectRow) -> Option<Origin> {
-    let origin = if row.is_replica() { row.origin } else { Some(Origin::Local(row.stamp())) };
-    origin.filter(|_| context.has_stamps())
+    if row.is_replica() { row.origin } else { context.has_stamps().then(|| Origin::Local(row.stamp())) }
 }
 
 /// The origin of an import that is dated in the future. The key's next changes inherit its time, so that they also win at the

@@ -269,7 +269,7 @@ fn with_stamps() -> (Harness, BucketId) {
 }
 
 #[test]
-fn version_12_writes_no_stamps_and_compares_them_only_with_writes_of_clients() {
+fn version_12_keeps_only_the_stamps_that_it_receives() {
     let (mut stamped, bucket) = with_stamps();
     let versioning = Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled };
     stamped.succeed(vec![replicate(bucket, "site"), versioning, put_empty(bucket, "a")]);
@@ -280,24 +280,26 @@ fn version_12_writes_no_stamps_and_compares_them_only_with_writes_of_clients() {
     assert_eq!(stamped.clone().refusal(replica_of(bucket, &first)), Some(Rejection::Superseded));
     let remove = |row: &ObjectRow| delete_version(bucket, "a", VersionChoice::Exactly(row.version));
     let received = newest(&stamped).unwrap();
-    for operations in [
-        vec![replica_of(bucket, &first)],
-        vec![put_empty(bucket, "a")],
-        vec![tag(bucket, "a", VersionChoice::Newest, "tag")],
-        vec![delete(bucket, "a")],
-        vec![remove(&received)],
-        vec![remove(&first), remove(&received)],
+    for (operations, expected) in [
+        (vec![replica_of(bucket, &ahead)], received.origin),
+        (vec![tag(bucket, "a", VersionChoice::Newest, "tag")], received.origin),
+        (vec![put_empty(bucket, "a")], None),
+        (vec![delete(bucket, "a")], None),
+        (vec![remove(&received)], None),
+        (vec![remove(&first), remove(&received)], None),
     ] {
         let mut harness = Harness { machine_version: STATE_MACHINE_VERSION, ..stamped.clone() };
         harness.succeed(operations.clone());
         let (_, change) = all::<ChangeRow>(&harness.rows).pop().unwrap();
         let floor = harness.get::<BucketRow>(&bucket).unwrap().stamp_floor;
         let origin = newest(&harness).and_then(|row| row.origin);
-        assert_eq!((origin, change.replica, change.stamp_time, floor), (None, None, None, None), "{operations:?}");
+        assert_eq!((origin, change.replica, change.stamp_time, floor), (expected, None, None, None), "{operations:?}");
     }
     let mut harness = Harness { machine_version: STATE_MACHINE_VERSION, ..stamped };
-    harness.succeed(vec![put_empty(bucket, "a")]);
-    assert_eq!(harness.refusal(replica_of(bucket, &first)), Some(Rejection::Superseded));
+    for by_client in [put_empty(bucket, "a"), delete(bucket, "a")] {
+        harness.succeed(vec![by_client]);
+        assert_eq!(harness.refusal(replica_of(bucket, &first)), Some(Rejection::Superseded));
+    }
 }
 
 /// Sends a version as a replication worker of release 0.2.0 does.
