@@ -329,6 +329,8 @@ async fn assert_backlog_spares_a_copy(stored_source: fn(&str) -> &str) {
     sites.copy.put("k1", headers, "only copy".into()).await.unwrap();
     assert!(sites.node.control("resume", catalog::REPLICATION).await);
     assert_eq!(sites.replicated().await.failures, 1);
+    sites.post("consumers/failures/retry", json!({"bucket": "data", "target": "far"})).await;
+    assert_eq!(sites.replicated().await.failures, 1);
     assert_eq!(read(&sites.copy, "k1").await, "only copy");
 }
 

@@ -92,7 +92,10 @@ async fn replica_needs_its_own_permission_and_a_signed_stamp() {
     // A client's copy has the metadata of the replica, but the backlog must not replace it.
     http.request("PUT", "/bucket/copy").header("x-amz-copy-source", "/bucket/k").send().await.ok();
     for method in ["PUT", "DELETE"] {
-        send(method, "/bucket/copy", &stamp(6)).await.assert_error(409, "ReplicaSuperseded");
+        // After the first refusal, release 0.2.0 tries again with the present time.
+        for time in [6, std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 1000] {
+            send(method, "/bucket/copy", &stamp(time)).await.assert_error(409, "ReplicaSuperseded");
+        }
     }
     for method in ["PUT", "DELETE"] {
         send(method, "/bucket/k", &stamp(u64::MAX)).await.assert_error(400, "InvalidArgument");

@@ -73,6 +73,7 @@ fn comparison(row: Comparison, after_rollback: bool) -> api::Comparison {
     api::Comparison {
         id: row.id.to_string(),
         started_ms: row.started.0,
+        after_gap: row.cause == ComparisonCause::Gap,
         requested: row.cause == ComparisonCause::Verify,
         after_rollback,
         by_listings: row.delivered_through.is_some(),

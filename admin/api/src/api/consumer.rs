@@ -80,9 +80,10 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// The differences that the latest comparison has left, if it has finished and was requested or follows a rollback.
+    /// The differences that the latest comparison has left, if it has finished and was requested or follows a gap or a rollback.
     pub fn differences(&self) -> u64 {
-        let verification = self.comparison.as_ref().filter(|it| (it.requested || it.after_rollback) && it.finished);
+        let verification =
+            self.comparison.as_ref().filter(|it| (it.requested || it.after_gap || it.after_rollback) && it.finished);
         verification.map_or(0, |it| it.different.saturating_sub(it.repaired))
     }
 
@@ -102,6 +103,9 @@ pub struct Comparison {
     pub started_ms: u64,
     /// Whether an administrator requested it, or it is the daily one. The others leave the keys that only the replica has on purpose.
     pub requested: bool,
+    /// Whether it was started because changes had been missed.
+    #[serde(default)]
+    pub after_gap: bool,
     /// Whether the metadata was once recovered or rolled back, so that the replica may have the only copy of what differs.
     pub after_rollback: bool,
     /// Whether it relies on the listings for keys that are known to be delivered. Otherwise it is deep, and requests every key.

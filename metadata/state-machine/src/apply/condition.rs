@@ -1,6 +1,7 @@
 //! Evaluates the preconditions of conditional requests. Doing so in log order makes them atomic with the write.
 
 use crate::apply::clock;
+use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::operation::{Conditions, EtagCondition};
 use crate::outcome::Rejection;
@@ -9,6 +10,7 @@ use crate::rows::object::{Etag, ObjectRow};
 /// Checks `conditions` against the selected version. A delete marker counts as absent.
 pub(crate) fn check_conditions(
     rows: &mut Transaction<'_>,
+    context: &Context<'_>,
     conditions: &Conditions,
     row: Option<&ObjectRow>,
 ) -> Result<(), Stop> {
@@ -19,6 +21,13 @@ pub(crate) fn check_conditions(
     // written here must outrank an older stamp in version 12 too.
     if let Some((stamp, row)) = conditions.replica.zip(row)
         && stamp < row.corrected_stamp(&*clock::read(rows)?)
+    {
+        return Err(Rejection::Superseded.into());
+    }
+    // That source takes a client's copy of a replica for its own, and tries again with a current stamp.
+    if conditions.replica.is_some()
+        && !context.has_stamps()
+        && row.is_some_and(|row| row.names_source() && !row.is_replica())
     {
         return Err(Rejection::Superseded.into());
     }

@@ -69,7 +69,7 @@ pub(crate) fn put(
 ) -> Result<Outcome, Stop> {
     validate_attributes(attributes)?;
     let mut object = ObjectUpdate::open(rows, bucket, key)?;
-    check_conditions(rows, conditions, object.newest.as_deref())?;
+    check_conditions(rows, context, conditions, object.newest.as_deref())?;
     check_alive(rows, session)?;
     object.recorder.admit(rows, context)?;
     object.recorder.replica = conditions.replica;
@@ -104,12 +104,13 @@ pub(crate) fn put(
 
 pub(crate) fn check(
     rows: &mut Transaction<'_>,
+    context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     conditions: &Conditions,
 ) -> Result<Outcome, Stop> {
     let newest = select(rows, bucket, key, VersionChoice::Newest)?;
-    check_conditions(rows, conditions, newest.as_deref())?;
+    check_conditions(rows, context, conditions, newest.as_deref())?;
     Ok(Outcome::Done)
 }
 
@@ -237,7 +238,7 @@ pub(crate) fn delete(
     object.recorder.replica = conditions.replica;
     let (event, subject) = match (choice, object.versioning) {
         (VersionChoice::Newest, Versioning::Enabled | Versioning::Suspended) => {
-            check_conditions(rows, conditions, object.newest.as_deref())?;
+            check_conditions(rows, context, conditions, object.newest.as_deref())?;
             capacity::admit_row(rows)?;
             object.recorder.admit(rows, context)?;
             let marker = object.add(rows, context, VersionKind::DeleteMarker, context.writer)?;
@@ -251,7 +252,7 @@ pub(crate) fn delete(
         }
         (choice, _) => {
             let row = object.choose(choice).map_or(Ok(None), |version| object.version(rows, version))?;
-            check_conditions(rows, conditions, row.as_deref())?;
+            check_conditions(rows, context, conditions, row.as_deref())?;
             let Some(row) = row else {
                 // The source of a migration may have the null version that the client means.
                 if let Some(changes) = object.key_changes.filter(|_| !matches!(choice, VersionChoice::Exactly(_))) {

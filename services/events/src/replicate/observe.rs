@@ -74,9 +74,10 @@ impl Local {
         }
         // An object with the metadata of release 0.2.0 may be a copy that a client has made after a failover. Only its date can exclude that.
         if sent.may_be_copy() && !object.is_some_and(|row| sent.has_content_of(row)) {
-            let changed = match cause.trigger {
-                Trigger::Change | Trigger::Retry => cause.time,
-                _ => self.newest.as_ref()?.modified.displayed(),
+            let changed = match &self.newest {
+                Some(row) => row.modified.displayed(),
+                None if cause.trigger == Trigger::Change => cause.time,
+                None => return None,
             };
             if remote.modified > changed {
                 return None;
