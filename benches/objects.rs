@@ -41,6 +41,7 @@ async fn start(dir: &Path) -> NodeRuntime {
         webhooks: None,
         s3_transport: None,
         imports: Default::default(),
+        faults: Default::default(),
         coding_pool: None,
         is_temporary: false,
     };

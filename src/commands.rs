@@ -153,7 +153,7 @@ enum Command {
     /// Exit code: 0 if everything matches, 3 if something differs or could not be checked, 1 if no node responds.
     #[command(after_help = "Examples:\n  cairn audit\n  cairn audit --physical --json")]
     Audit(audit::AuditArgs),
-    /// List objects that cannot be read because too many drives are missing
+    /// List objects that cannot be read because of missing drives or bad blocks
     ///
     /// Objects marked `lost` have lost too many chunks. Objects marked `unreachable` become readable when their drives return.
     /// With --json, prints one JSON document per line.

@@ -21,6 +21,8 @@ pub(crate) mod scrub;
 pub mod space;
 mod store;
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +51,32 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a stop waits for the repair of a damaged log, and how often it looks.
 const STOP_REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 const STOP_REPAIR_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Limits the delay of a stop on a full disk. A flush that has begun by then is still completed.
+const STOP_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+const STOP_FLUSH_INTERVAL: Duration = Duration::from_millis(10);
+
+/// If the log has only one copy, writes a checkpoint, so that the next start does not depend on the entries so far (ADR 0146).
+pub(crate) async fn flush_before_stop(
+    log: &OpLog,
+    checkpoint: &LatestCheckpoint,
+    applied: &Applied,
+    failure: &FailureSignal,
+) {
+    let index = applied.index().0;
+    let is_wanted = || {
+        let stats = log.stats();
+        let flushed = checkpoint.get().and_then(|it| it.applied.last).map_or(0, |last| last.index);
+        flushed < index && stats.epoch.quorum.copies_len() == 1 && stats.is_writable() && !failure.has_failed()
+    };
+    if is_wanted() {
+        applied.request_flush();
+    }
+    let deadline = tokio::time::Instant::now() + STOP_FLUSH_TIMEOUT;
+    while is_wanted() && tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(STOP_FLUSH_INTERVAL).await;
+    }
+}
 
 /// Delays a stop while the log has damage that would prevent the next start. Until the flush and the purge, the memtable has the
 /// only copy of what the damaged entries changed.
@@ -119,6 +147,7 @@ pub(crate) struct MaintenanceReport {
     /// Corruption that the scrubber found in every copy of a run.
     damage: Mutex<Option<String>>,
     failures: Mutex<MaintenanceFailures>,
+    pub(crate) damaged_copies: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl MaintenanceReport {
@@ -126,6 +155,10 @@ impl MaintenanceReport {
     pub(crate) fn last_error(&self) -> Option<String> {
         let of = |error: &Mutex<Option<String>>| error.lock().clone();
         of(&self.damage).or_else(|| of(&self.last_error))
+    }
+
+    pub(crate) fn damage(&self) -> Option<String> {
+        self.damage.lock().clone()
     }
 
     /// Records the unrepairable corruption found by the last scrub, if any.

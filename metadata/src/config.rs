@@ -56,6 +56,8 @@ pub struct MetadataConfig {
     pub version_max: u8,
     /// Whether there has never been another member, so that the whole log is committed and is replayed during the start.
     pub is_standalone: bool,
+    /// Whether a stop writes a checkpoint if the log has only one copy (ADR 0146).
+    pub checkpoints_at_stop: bool,
     /// Whether writers store a copy on each active drive if too few remain for a profile. Only a standalone server does (ADR 0115).
     pub plain_copies: bool,
     /// May be enabled only if no other member can join while this node runs.
@@ -94,6 +96,7 @@ impl MetadataConfig {
             client_device_reads_max: 128,
             version_max: STATE_MACHINE_VERSION,
             is_standalone: false,
+            checkpoints_at_stop: false,
             plain_copies: false,
             idle: IdleTracker::default(),
             halted: None,

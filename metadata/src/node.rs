@@ -21,7 +21,7 @@ use crate::apply::state::Applied;
 use crate::apply::{active_version, outdated, unsupported_version};
 use crate::checkpoint::corruption_marker::CorruptionMarker;
 use crate::checkpoint::scrub::Scrubber;
-use crate::checkpoint::{Checkpointer, Compactor, MaintenanceReport, RunStore, relocation};
+use crate::checkpoint::{Checkpointer, Compactor, MaintenanceReport, RunStore, flush_before_stop, relocation};
 use crate::client::Client;
 use crate::client::propose::{Proposer, forward, run_batcher};
 use crate::client::view::RowsAt;
@@ -270,6 +270,16 @@ impl MetadataNode {
         self.inner.rows.cache_status()
     }
 
+    /// The files of runs that the scrub has found corrupt since the previous call.
+    pub fn take_damaged_run_copies(&self) -> BTreeSet<PathBuf> {
+        std::mem::take(&mut self.inner.maintenance_report.damaged_copies.lock())
+    }
+
+    /// The error of a run that the scrub could not repair, if there is one.
+    pub fn unrepairable_run(&self) -> Option<String> {
+        self.inner.maintenance_report.damage()
+    }
+
     /// The number of runs that still have to be moved away from the former directories.
     pub fn runs_to_move(&self) -> usize {
         let former = self.inner.run_locations.borrow().former.clone();
@@ -445,6 +455,9 @@ impl MetadataNode {
                 &inner.failure,
             )
             .await;
+            if inner.config.checkpoints_at_stop && inner.read_only.is_none() {
+                flush_before_stop(&inner.log, &inner.latest_checkpoint, &inner.applied, &inner.failure).await;
+            }
             inner.tasks.stop().await;
             let raft = inner.raft.shutdown().await.map_err(NodeFailure::Raft);
             // If applying an entry panicked, record that it is committed. The next start then reaches that entry without a

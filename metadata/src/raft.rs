@@ -166,8 +166,12 @@ impl Raft {
         };
         // With a read-only log, this voter's vote and entries are kept only in memory.
         let read_only = recovered.report.read_only;
+        // Dropped when this function returns, which is before another member can be added.
+        let checkpointed = config.is_standalone.then(|| Arc::new(applied.state()));
+        let during_start = checkpointed.as_ref().map(Arc::downgrade).unwrap_or_default();
         let log_store =
-            LogStore::open(log.clone(), recovered, failure.clone(), tasks.clone(), read_only, hooks).await?;
+            LogStore::open(log.clone(), recovered, failure.clone(), tasks.clone(), read_only, hooks, during_start)
+                .await?;
         log_store.choose_replay_end(config, applied.index()).await?;
         let state_machine = StateMachine { applier, store: store.clone() };
         let raft_config = raft_config(config).map_err(|error| RaftStartError::Raft(error.to_string()))?;

@@ -59,8 +59,8 @@ use crate::kms::Kms;
 use crate::metrics_history::History;
 use crate::peers::forward;
 use crate::peers::rpc::{
-    ADD_DRIVE, BACKUP_LABEL, CONFIRM_CLOCK, DRIVE_OPERATION, JOBS, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, TRACE,
-    UNREADABLE,
+    ADD_DRIVE, BACKUP_LABEL, CLEAR_DRIVE, CONFIRM_CLOCK, DRIVE_OPERATION, JOBS, MASTER_KEYS, METRICS_HISTORY,
+    REPAIR_REPORT, TRACE, UNREADABLE,
 };
 use crate::status::nodes::NodeDirectory;
 use crate::status::{StatusService, quorum};
@@ -167,6 +167,9 @@ impl Service for Admin {
                 }
                 ADD_DRIVE => forward::reply(
                     &drive::add_locally(self.drive_adder.as_deref(), forward::decode(&request.head)?).await,
+                ),
+                CLEAR_DRIVE => forward::reply(
+                    &drive::clear_locally(&self.status.local_drives, forward::decode(&request.head)?).await,
                 ),
                 DRIVE_OPERATION => {
                     forward::reply(&Ok(

@@ -3,6 +3,7 @@
 pub mod access_log;
 pub mod address;
 pub mod backup;
+pub(crate) mod checksum;
 pub mod cluster_file;
 pub mod cluster_secret;
 pub mod console;

@@ -18,6 +18,7 @@ use cairn_storage_node::{DriveClass, DriveIdentity, Formation};
 
 use crate::config::log_retention::LogRetention;
 use crate::config::node::NodeConfig;
+use crate::faults::FaultRecord;
 use crate::imports::Imports;
 use crate::memory::MemoryPlan;
 
@@ -42,6 +43,7 @@ pub struct Environment {
     pub backup: BackupConfig,
     /// The status of the background jobs of the node that uses this environment.
     pub jobs: Jobs,
+    pub faults: Arc<FaultRecord>,
     pub memory: MemoryPlan,
     /// `None` reaches webhooks over the network.
     pub webhooks: Option<Arc<dyn cairn_events::WebhookSink>>,
@@ -72,6 +74,7 @@ impl Environment {
             log_retention: config.log_retention,
             backup: config.backup.config(),
             jobs: Jobs::default(),
+            faults: Arc::default(),
             imports: Arc::new(Imports::new(config)?),
             webhooks: None,
             s3_transport: None,

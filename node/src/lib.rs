@@ -8,6 +8,7 @@ mod control;
 pub mod drives;
 pub mod environment;
 pub mod fault_injection;
+pub mod faults;
 pub mod file_limit;
 pub mod imports;
 mod jobs;

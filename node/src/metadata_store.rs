@@ -150,6 +150,8 @@ impl MetadataStore {
         config.reserves = (!env.is_temporary).then(|| reserves.clone());
         config.allow_read_only = member.allow_read_only || halted.is_some();
         config.is_standalone = member.standalone && member.bootstrapped;
+        config.checkpoints_at_stop =
+            member.standalone && config.start_mode == StartMode::Bootstrap && !env.is_temporary;
         config.plain_copies = member.standalone;
         config.idle = idle;
         config.halted = halted;
@@ -325,7 +327,12 @@ impl LogOpening<'_> {
         let Self { env, locked, member, log_end, is_halted } = self;
         // A new log begins on the data drives. Only `LogDrives` moves it to metadata drives, or back.
         let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.dirs().to_vec() };
-        let directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
+        let mut directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
+        // While a drive is missing, the write quorum or the witness's vote may need a dropped one. `LogDrives` removes it once that is possible.
+        if locked.dirs().len() >= usize::from(locked.total()) && directives.declared_lost.is_empty() {
+            let dropped = locked.dirs().iter().filter(|dir| dir.dropped().is_some());
+            directives.replaced.extend(dropped.map(|dir| dir.identity().drive));
+        }
         let copies = copies_wanted(member.parity, 0, dirs.len());
         let accepts_loss = directives.accept_loss;
         let recorded_end =

@@ -236,6 +236,7 @@ impl Process {
             result = self.interrupt.received() => StopReason::Exit(result),
             failure = runtime.failed() => StopReason::Failed(failure),
             removal = runtime.removed() => StopReason::Removed(removal),
+            () = self.env.faults.reopen_requested() => StopReason::drive_cleared(),
             reason = other_reason => reason,
             never = runtime.keep_root_key_saved(&self.config.state) => match never {},
             never = runtime.record_metrics_history(&self.config.state) => match never {},

@@ -299,6 +299,30 @@ impl NodeRuntime {
     }
 }
 
+/// Stops what a failed start has left running, so that the next attempt can lock the drives. Returns the `cause`.
+fn undo_start(
+    cause: anyhow::Error,
+    store: Option<MetadataStore>,
+    peers: Option<PeerNetwork>,
+    local_drives: &LocalDrives,
+) -> std::pin::Pin<Box<impl Future<Output = anyhow::Error>>> {
+    Box::pin(async move {
+        let mut shutdown = ShutdownTimeouts::default();
+        let mut stopped = None;
+        if let Some(store) = store {
+            stopped = shutdown.wait_for("the metadata", store.stop()).await;
+        }
+        if let Some(peers) = peers {
+            shutdown.wait_for("the peer network", peers.stop()).await;
+        }
+        let closed = shutdown.wait_for("the drives", local_drives.close()).await;
+        if let Err(error) = shutdown.into_result(stopped.into_iter().chain(closed).collect()) {
+            tracing::info!(error = format!("{error:#}"), "errors while stopping after a failed start");
+        }
+        cause
+    })
+}
+
 /// Several nodes can share a state directory.
 fn metrics_history_dir(state: &Path, node: NodeId) -> PathBuf {
     state.join("metrics-history").join(node.to_string())

@@ -104,9 +104,8 @@ pub async fn for_operator(service: &StatusService) -> Result<ClusterStatus> {
     service.wait_for_slow_log().await;
     let cluster = service.cluster_view.as_ref();
     let (mut status, probes) = service.assessed(forward::remote_repair_leader(&service.repair_status, cluster)).await?;
-    for (drive, count) in service.local_drives.damaged() {
-        probe::record_damage(&mut status, drive, count);
-    }
+    // What an operator has seen must survive a crash.
+    service.local_drives.store_faults().await;
     let is_local = |node: &Node| cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id);
     status.advice.extend(status.nodes.iter().filter_map(|node| {
         let remote = || probes.get(node)?.as_ref().ok()?.memory_warning.clone();

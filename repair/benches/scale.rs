@@ -7,7 +7,6 @@
 #![allow(clippy::unwrap_used, reason = "a benchmark may panic")]
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::hint::black_box;
 use std::ops::{ControlFlow, Range};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -211,7 +210,7 @@ async fn run_scan(stripes: u64, changed: bool) -> ScanResult {
     let stores = known.iter().map(|(number, _)| ConsistentDrive(DriveId(*number), digests.clone()));
     let drives = Drives::new(stores.map(|store| Arc::new(store) as Arc<dyn ChunkStore>));
     let rows = Synthetic { others: topology(&known), pages: Mutex::new(generate(stripes)), digests: digests.clone() };
-    let (damaged, timers, config) = (BTreeSet::new(), DriveStateTimers::default(), RepairConfig::default());
+    let (damaged, timers, config) = (Default::default(), DriveStateTimers::default(), RepairConfig::default());
     let (now, rebalances) = (WallTime(1), changed);
     let scope = ScanInput { drives: &drives, damaged: &damaged, now, timers: &timers, rebalances, config: &config };
     scan::run(|| std::future::ready(Ok(&rows)), scope).await.unwrap()

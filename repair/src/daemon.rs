@@ -7,17 +7,20 @@
 mod packing;
 pub(crate) mod settings_watcher;
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{Clock, Drives, watch};
+use cairn_core::{Clock, DriveId, Drives, StripeId, watch};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_jobs::{Context, Jobs, Runner, Step, catalog};
-use cairn_metadata::Client;
+use cairn_metadata::{Client, View};
 use cairn_placement::StripePlacer;
 use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
+use cairn_state_machine::rows::stripe::StripeLiveRow;
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
 use cairn_state_machine::{Operation, Row};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -29,7 +32,7 @@ use crate::execute::compact::Compaction;
 use crate::execute::pipeline::Pipeline;
 use crate::execute::profile_change::ProfileChanges;
 use crate::execute::rewrite::RewriteContext;
-use crate::execute::rewriter::Rewriter;
+use crate::execute::rewriter::{Rewrite, Rewriter};
 use crate::execute::worker::MoveWorker;
 use crate::gc::condemn::{self, OrphanSink};
 use crate::gc::worker::GcWorker;
@@ -37,6 +40,7 @@ use crate::lease::{self, Leadership};
 use crate::plan::{self, PLAN_ORPHANS_MAX, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::recovery::adoption::Adopter;
+use crate::scan::broken::Rescue;
 use crate::scan::damage::DamageSet;
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::scan::faults::FaultQueue;
@@ -137,6 +141,7 @@ impl RepairDaemon {
             drive_timers: DriveStateTimers::default(),
             scan_duration: Duration::ZERO,
             has_more_orphans: false,
+            watched: Vec::new(),
         };
         runner.supervise(main_loop.cx.clone(), main_loop, MainLoop::run);
         Self { wake, runner, context }
@@ -228,6 +233,8 @@ struct MainLoop {
     scan_duration: Duration,
     /// The last pass has condemned orphans, and found more than fit into its plan.
     has_more_orphans: bool,
+    /// Lost stripes of the last scan, with their numbers of live extents.
+    watched: Vec<(StripeId, u32)>,
 }
 
 #[derive(Debug)]
@@ -290,12 +297,28 @@ impl MainLoop {
             () = self.stop.cancelled() => ControlFlow::Break(()),
             () = self.wake.notified() => ControlFlow::Continue(()),
             () = pause => ControlFlow::Continue(()),
+            () = self.lost_data_deleted(), if !self.watched.is_empty() => ControlFlow::Continue(()),
+        }
+    }
+
+    /// Completes when an extent has left a lost stripe, so that the verdict recovers without waiting for the next regular scan.
+    async fn lost_data_deleted(&self) {
+        let client = &self.deps.client;
+        loop {
+            client.idle().sleep(self.config.retry_delay.max(self.scan_duration * RETRY_BACKOFF_FACTOR)).await;
+            let rows = client.read_stale();
+            // If the rows cannot be read, the scan reports that.
+            let extents = |stripe| Some(StripeLiveRow::get(&rows, stripe).ok()??.extents);
+            if self.watched.iter().any(|(stripe, before)| extents(stripe) != Some(*before)) {
+                return;
+            }
         }
     }
 
     /// Runs one scan and executes its plan.
     async fn pass(&mut self) -> Result<Next, RepairError> {
         let has_more_orphans = std::mem::take(&mut self.has_more_orphans);
+        self.watched.clear();
         let deps = &self.deps;
         // If the lease cannot be checked, clear the status so that stale figures are not trusted.
         let leadership =
@@ -313,39 +336,13 @@ impl MainLoop {
         let settings = RepairSettingsRow::get(&view, &())?.unwrap_or_default();
         // The plan and the rate limiter must use the same settings.
         deps.limiter.apply_settings(settings);
-        let damaged = deps.damage.chunks(&view)?;
-        let index = view.index();
-        let now = deps.clock.wall();
-        let config = &self.config;
-        self.drive_timers.observe(&scan::drive_states(&view)?, deps.clock.elapsed());
-        let drives = &deps.drives;
-        let drive_timers = &self.drive_timers;
         let rebalances = settings.rebalance.is_some();
-        let input = ScanInput { drives, damaged: &damaged, now, timers: drive_timers, rebalances, config };
-        drop(view);
-        let started = deps.clock.elapsed();
-        let mut opened = None::<Instant>;
-        let open_view = || {
-            let pause = opened.map_or(Duration::ZERO, |at| at.elapsed().min(SCAN_PAUSE_MAX));
-            opened = Some(Instant::now() + pause);
-            async move {
-                if !pause.is_zero() {
-                    tokio::time::sleep(pause).await;
-                }
-                deps.client.read().await
-            }
-        };
         let sink = (has_more_orphans && !settings.paused).then(|| OrphanSink::new(deps.client.clone()));
-        let scan = self.stop.run_until_cancelled(Box::pin(scan::run_with_sink(open_view, input, sink.as_ref()))).await;
-        let condemned = sink.map_or(Ok(0), OrphanSink::finish)?;
-        deps.status.update(|progress| progress.orphans_condemned += condemned);
-        self.scan_duration = deps.clock.elapsed().since(started);
-        let Some(mut scan) = scan.transpose()? else { return Ok(Next::Again) };
+        let Some(mut scan) = self.scan(view, rebalances, sink).await? else { return Ok(Next::Again) };
         let mut redundancy = scan.redundancy.clone();
-        (redundancy.as_of_index, redundancy.as_of) = (Some(index), Some(deps.clock.wall()));
         // After a rollback, the orphans of this plan may be acknowledged data, so it must be recorded before any is condemned.
         // An unfinished recovery has recorded its rollback already.
-        if !scan.is_recovering && redundancy.quarantine.detect_rollback(&deps.client).await? {
+        if !scan.is_recovering && redundancy.quarantine.detect_rollback(&self.deps.client).await? {
             return Ok(Next::Again);
         }
         self.publish(&mut scan, redundancy, rebalances);
@@ -368,6 +365,54 @@ impl MainLoop {
             _ if unlisted > 0 => Next::Retry,
             _ => Next::Idle(due),
         })
+    }
+
+    /// Scans from `view` on. Returns `None` if the daemon is stopping.
+    async fn scan(
+        &mut self,
+        view: View,
+        rebalances: bool,
+        sink: Option<OrphanSink>,
+    ) -> Result<Option<ScanResult>, RepairError> {
+        let deps = &self.deps;
+        let damaged = deps.damage.chunks(&view)?;
+        let leaving = chunks_of_leaving_drives(&view)?;
+        let index = view.index();
+        self.drive_timers.observe(&scan::drive_states(&view)?, deps.clock.elapsed());
+        drop(view);
+        let input = ScanInput {
+            drives: &deps.drives,
+            damaged: &damaged,
+            now: deps.clock.wall(),
+            timers: &self.drive_timers,
+            rebalances,
+            config: &self.config,
+        };
+        let started = deps.clock.elapsed();
+        let mut opened = None::<Instant>;
+        let open_view = || {
+            let pause = opened.map_or(Duration::ZERO, |at| at.elapsed().min(SCAN_PAUSE_MAX));
+            opened = Some(Instant::now() + pause);
+            async move {
+                if !pause.is_zero() {
+                    tokio::time::sleep(pause).await;
+                }
+                deps.client.read().await
+            }
+        };
+        let scan = self.stop.run_until_cancelled(Box::pin(scan::run_with_sink(open_view, input, sink.as_ref()))).await;
+        let condemned = sink.map_or(Ok(0), OrphanSink::finish)?;
+        deps.status.update(|progress| progress.orphans_condemned += condemned);
+        self.scan_duration = deps.clock.elapsed().since(started);
+        let Some(mut scan) = scan.transpose()? else { return Ok(None) };
+        let stranded =
+            leaving.into_iter().filter(|(drive, chunks)| scan.broken.stranded_chunks.get(drive) == Some(chunks));
+        scan.redundancy.stranded_drives = stranded.map(|(drive, _)| drive).collect();
+        scan.redundancy.as_of_index = Some(index);
+        scan.redundancy.as_of = Some(deps.clock.wall());
+        scan.unavailable.truncated |= deps.damage.is_truncated();
+        self.watched = std::mem::take(&mut scan.broken.watched);
+        Ok(Some(scan))
     }
 
     /// Publishes the findings of a scan to the status and to the repair stream.
@@ -415,7 +460,7 @@ impl MainLoop {
                 return Ok(PassStats { failed: 1, ..done });
             }
             let before = done.reshaped;
-            self.reshape(plan.reshapes, &mut done).await?;
+            self.reshape(plan.rescues, plan.reshapes, &mut done).await?;
             if done.interrupted {
                 return Ok(done);
             }
@@ -435,8 +480,13 @@ impl MainLoop {
     }
 
     /// After an interruption no further batch starts, and the others finish.
-    async fn reshape(&self, reshapes: Vec<Reshape>, done: &mut PassStats) -> Result<(), RepairError> {
-        if reshapes.is_empty() {
+    async fn reshape(
+        &self,
+        rescues: Vec<Rescue>,
+        reshapes: Vec<Reshape>,
+        done: &mut PassStats,
+    ) -> Result<(), RepairError> {
+        if rescues.is_empty() && reshapes.is_empty() {
             return Ok(());
         }
         self.deps.status.jobs().begin(RepairJobKind::Recode, self.deps.clock.elapsed());
@@ -444,7 +494,7 @@ impl MainLoop {
         tokio::select! {
             biased;
             () = self.interrupted() => done.interrupted = true,
-            started = self.start_reshapes(&mut pipeline, reshapes) => started?,
+            started = self.start_reshapes(&mut pipeline, rescues, reshapes) => started?,
         }
         done.reshaped += pipeline.drain().await.chunks;
         done.failed += pipeline.failures.len() as u64;
@@ -452,7 +502,18 @@ impl MainLoop {
         Ok(())
     }
 
-    async fn start_reshapes(&self, pipeline: &mut Pipeline<'_>, reshapes: Vec<Reshape>) -> Result<(), RepairError> {
+    async fn start_reshapes(
+        &self,
+        pipeline: &mut Pipeline<'_>,
+        rescues: Vec<Rescue>,
+        reshapes: Vec<Reshape>,
+    ) -> Result<(), RepairError> {
+        for rescue in rescues {
+            let bytes = rescue.bytes();
+            if !pipeline.start(Rewrite::of_rescue(rescue), bytes, Urgency::Critical).await? {
+                return Ok(());
+            }
+        }
         let precedence = &self.context.precedence;
         for batch in plan::batches(reshapes) {
             let urgency = if batch.iter().any(|it| it.margin == 0) { Urgency::Critical } else { Urgency::Normal };
@@ -484,6 +545,17 @@ impl MainLoop {
     fn record_failure(&self, error: &RepairError) {
         self.deps.status.failed(&self.cx, error);
     }
+}
+
+/// The number of chunks on each draining or lost drive. It can only fall during a scan.
+fn chunks_of_leaving_drives(view: &View) -> Result<BTreeMap<DriveId, u64>, RepairError> {
+    let mut chunks = BTreeMap::new();
+    for (drive, row) in scan::drive_states(view)? {
+        if matches!(row.state, DriveState::Draining | DriveState::Lost) {
+            chunks.insert(drive, DriveLedgerRow::require(view, &drive)?.chunks);
+        }
+    }
+    Ok(chunks)
 }
 
 #[derive(Default)]

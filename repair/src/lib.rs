@@ -48,7 +48,7 @@ pub use execute::rewrite::RewriteContext;
 pub use execute::worker::MoveWorker;
 pub use lease::{Leader, Leadership};
 pub use scan::faults::FaultQueue;
-pub use scan::probe::is_readable;
+pub use scan::probe::{is_attached, is_readable};
 pub use scan::reporting::{DamageReporter, ReportingDeps};
 pub use status::health::{Health, Unavailable};
 pub use status::{Redundancy, StatusTracker};

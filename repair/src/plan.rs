@@ -14,6 +14,8 @@ use cairn_core::units::{MIB, STRIPE_EXTENTS_MAX};
 use cairn_core::{ChunkName, DriveId, Geometry, StripeId};
 use cairn_state_machine::rows::stripe::StripeRow;
 
+use crate::scan::broken::Rescue;
+
 /// A chunk that no stripe references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Orphan {
@@ -73,6 +75,8 @@ impl Reshape {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
+    /// They go first, because their extents have no redundancy.
+    pub rescues: Vec<Rescue>,
     /// Stripes to re-encode, least redundancy first.
     pub reshapes: Vec<Reshape>,
     /// The time until the next delayed re-encoding is due, if any.

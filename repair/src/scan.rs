@@ -25,6 +25,8 @@
 
 pub mod audit;
 pub(crate) mod backup;
+pub mod blocks;
+pub(crate) mod broken;
 pub mod damage;
 pub(crate) mod drive_numbers;
 pub mod drive_timers;
@@ -53,6 +55,8 @@ use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
+use self::broken::BrokenStripes;
+use self::damage::DamagedChunks;
 use self::drive_numbers::DriveNumbers;
 use self::garbage::{GARBAGE_SET_MAX, GarbageSet};
 use self::inventory::{DriveScanner, Range, RangeContents, last_name, names_by_drive};
@@ -67,7 +71,7 @@ use crate::plan::{Orphan, PLAN_RESHAPES_MAX, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::status::Redundancy;
-use crate::status::health::{Health, Unavailable};
+use crate::status::health::Unavailable;
 use crate::status::jobs::{Amount, Backlog, RepairJobKind};
 
 /// Number of stripes or chunks read at a time.
@@ -118,13 +122,14 @@ pub struct ScanResult {
     pub(crate) more_reshapes: Option<Box<ReshapeCursor>>,
     /// The margins of all stripes that are due to be re-encoded.
     reshape_margins: BTreeSet<u8>,
+    pub(crate) broken: BrokenStripes,
 }
 
 #[derive(Debug)]
 pub struct ScanInput<'a> {
     pub drives: &'a Drives,
     /// Chunks known to be corrupt although their drives list them.
-    pub damaged: &'a BTreeSet<ChunkName>,
+    pub damaged: &'a DamagedChunks,
     pub now: WallTime,
     /// How long each drive has been observed in its current state.
     pub timers: &'a DriveStateTimers,
@@ -141,7 +146,7 @@ struct ScanState<'a> {
     draining: BTreeSet<DriveId>,
     layout: Layout,
     rebalances: bool,
-    damaged: &'a BTreeSet<ChunkName>,
+    damaged: &'a DamagedChunks,
     now: WallTime,
     /// The stripes that hold only backup files. Read only during a recovery, or once a stripe is found lost.
     backup: Option<BTreeSet<StripeId>>,
@@ -242,6 +247,14 @@ where
     let (policy, state) = policy.zip(known).expect("at least one range was scanned");
     result.redundancy.quarantine.incomplete |= garbage.is_partial();
     result.finish(&view, drives, &scanners, policy, state).await?;
+    drop(view);
+    let mut after = None;
+    while result.broken.needs_extents() {
+        after = result.examine_extents(&open_view().await?, after)?;
+        if after.is_none() {
+            result.plan_rescues();
+        }
+    }
     Ok(result)
 }
 
@@ -342,6 +355,10 @@ impl ScanResult {
                 } else if self.redundancy.stripes_lost > lost_before && state.is_backup_stripe(rows, *id).await? {
                     self.redundancy.stripes_lost = lost_before;
                     self.redundancy.backup_stripes_lost += 1;
+                } else if self.redundancy.stripes_lost > lost_before && !self.is_recovering && !policy.has_detached(row)
+                {
+                    // Adoption, or the open files of a detached drive, may still supply the chunks of the others.
+                    self.add_broken(rows, *id, row)?;
                 }
                 remaining = rest;
             }
@@ -423,9 +440,11 @@ impl ScanResult {
         let (is_backup, geometry) =
             (state.backup.as_ref().is_some_and(|stripes| stripes.contains(&id)), row.shape.geometry);
         let unreachable: Vec<u8> = (0..geometry.positions() as u8).filter(|at| unreachable >> at & 1 == 1).collect();
-        if is_backup && self.is_recovering && !Health::of(geometry, &missing, &unreachable).is_readable() {
+        let health = self.unavailable.health_without(id, row, &missing, &unreachable, |losses| losses.is_decodable());
+        if is_backup && self.is_recovering && !health.is_readable() {
             return;
         }
+        self.redundancy.count(geometry, &missing, &unreachable, health);
         for &position in missing.iter().filter(|&&at| !matches!(contents[on[usize::from(at)]], RangeContents::Lost)) {
             let placed = row.positions[usize::from(position)];
             self.redundancy.damage.add(placed.drive, ChunkName { stripe: id, position, write: placed.write });
@@ -433,7 +452,11 @@ impl ScanResult {
         let ScanState { states, draining, layout, rebalances, .. } = state;
         let (rebalance, is_misplaced) = (rebalances.then_some(layout), layout.is_misplaced(row));
         self.redundancy.stripes_misplaced += u64::from(is_misplaced);
-        let action = policy.action(row, &missing, &unreachable, is_misplaced && *rebalances);
+        let action = match policy.action(row, &missing, &unreachable, is_misplaced && *rebalances) {
+            // Too few chunks are intact, but every row has enough intact blocks.
+            StripeAction::Keep if !missing.is_empty() && health.is_readable() => StripeAction::Rebuild,
+            action => action,
+        };
         if !self.plan_repair(policy, id, row, &missing, &unreachable, action)
             && let Some((why, moves)) =
                 (Relocator { states, draining, usable: policy.usable(), rebalance }).moves(id, row)
@@ -468,10 +491,13 @@ impl ScanResult {
                         .map_or(*now, |row| row.changed);
                     self.unavailable.add_lost_drive(placed.drive, since);
                 }
-                contents if contents.contains(&name) && !damaged.contains(&name) => {}
+                contents if contents.contains(&name) && !damaged.contains_key(&name) => {}
                 RangeContents::Matching | RangeContents::Differing { .. } => {
                     missing.push(position);
                     self.unavailable.add_missing_chunk(name, *now);
+                    if contents.contains(&name) {
+                        self.unavailable.damaged.insert(name, damaged[&name].clone());
+                    }
                 }
             }
         }
@@ -492,7 +518,7 @@ impl ScanResult {
         }
     }
 
-    /// Counts a stripe and plans its re-encoding. Returns whether it needs that or a rebuild now.
+    /// Counts the work on a stripe and plans its re-encoding. Returns whether it needs that or a rebuild now.
     fn plan_repair(
         &mut self,
         policy: &GeometryPolicy,
@@ -502,9 +528,7 @@ impl ScanResult {
         unreachable: &[u8],
         action: StripeAction,
     ) -> bool {
-        let geometry = row.shape.geometry;
         let Self { redundancy, plan, backlog, rebuildable, reshape_margins, .. } = self;
-        redundancy.count(geometry, missing, unreachable);
         if missing.is_empty() && unreachable.is_empty() && policy.is_reshaped(row) {
             redundancy.stripes_reshaped += 1;
         }

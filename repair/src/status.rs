@@ -3,12 +3,12 @@
 pub mod health;
 pub mod jobs;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::lock::RwLock;
-use cairn_core::{Geometry, LogIndex, WallTime, watch};
+use cairn_core::{DriveId, Geometry, LogIndex, WallTime, watch};
 use cairn_jobs::Context;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -37,8 +37,12 @@ pub struct Redundancy {
     pub stripes_degraded: u64,
     /// When the first of them became degraded. If the log has no timestamp, when this daemon first noticed.
     pub degraded_since: Option<WallTime>,
-    /// Stripes with fewer than k chunks left, other than those of the next two counts.
+    /// Stripes with a live extent that cannot be decoded, other than those that the counts for backups include.
     pub stripes_lost: u64,
+    /// Those of them that have only such extents.
+    pub stripes_stranded: u64,
+    /// The draining and lost drives that have chunks, all of which belong to stranded stripes.
+    pub stranded_drives: BTreeSet<DriveId>,
     /// Stripes with fewer than k chunks left that hold only files of the metadata backup, which replaces them.
     pub backup_stripes_lost: u64,
     /// Stripes with fewer than k chunks left, whose extents can all be read from the external backup.
@@ -75,11 +79,10 @@ pub struct Redundancy {
 
 impl Redundancy {
     /// Counts a stripe with the given missing and unreachable positions.
-    pub fn count(&mut self, geometry: Geometry, missing: &[u8], unreachable: &[u8]) {
+    pub fn count(&mut self, geometry: Geometry, missing: &[u8], unreachable: &[u8], health: Health) {
         self.stripes += 1;
         self.positions_missing += missing.len() as u64;
         self.positions_unreachable += unreachable.len() as u64;
-        let health = Health::of(geometry, missing, unreachable);
         self.stripes_degraded += u64::from(health != Health::Intact);
         match health {
             Health::Intact => *self.stripes_by_margin.entry(geometry.tolerance() as u8).or_default() += 1,

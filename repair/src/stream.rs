@@ -189,8 +189,10 @@ impl RepairStream {
         };
         if !round.settings.repair.paused {
             let mut damaged = self.deps.damage.chunks(&view)?;
-            damaged.extend(self.deps.status.unavailable().missing_chunks());
-            let stripes: BTreeSet<StripeId> = damaged.iter().map(|chunk| chunk.stripe).collect();
+            for chunk in self.deps.status.unavailable().missing_chunks() {
+                damaged.entry(chunk).or_default();
+            }
+            let stripes: BTreeSet<StripeId> = damaged.keys().map(|chunk| chunk.stripe).collect();
             round.situation.damaged = damaged;
             for stripe in stripes {
                 round.queue.look_up(&view, &round.situation, stripe)?;
@@ -206,6 +208,8 @@ impl RepairStream {
         let RepairDeps { drives, status, .. } = &self.deps;
         let accepts_writes = |drive| drives.get(drive).is_ok_and(|it| it.writable().is_ok());
         let mut situation = Situation::read(view, accepts_writes, drives.detached())?;
+        situation.attached =
+            situation.lost.iter().copied().filter(|&drive| crate::is_attached(drives, drive)).collect();
         let unavailable = status.unavailable();
         situation.unresponsive =
             situation.states.keys().copied().filter(|&it| unavailable.is_unresponsive(it)).collect();
@@ -323,7 +327,7 @@ impl RepairStream {
     fn finish(&self, state: &mut State) -> Result<(), RepairError> {
         let rows = self.deps.client.read_stale();
         let mut is_stale = (state.tally.has_swept && state.tally.has_moved)
-            || (state.tally.had_damage && !self.deps.damage.chunks(&rows)?.is_empty());
+            || (state.tally.had_damage && self.deps.damage.chunks(&rows)? != self.deps.status.unavailable().damaged);
         for chunk in self.deps.status.unavailable().missing_chunks() {
             let current: Option<ChunkName> = chunk_at(&rows, (chunk.stripe, chunk.position))?.map(|(_, name)| name);
             is_stale |= current != Some(chunk);

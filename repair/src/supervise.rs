@@ -484,9 +484,9 @@ impl Supervisor {
     }
 }
 
-/// Whether the last scan could read every stripe.
+/// Whether the last scan could read every stripe, other than those that have nothing left to protect.
 fn is_readable(scan: &Redundancy) -> bool {
-    let lost = scan.stripes_lost + scan.backup_stripes_lost + scan.stripes_in_backup;
+    let lost = scan.stripes_lost - scan.stripes_stranded + scan.backup_stripes_lost + scan.stripes_in_backup;
     scan.as_of_index.is_some() && lost + scan.stripes_unreachable == 0
 }
 

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
-use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::drive::{Drive, DriveRequest, DriveState};
 use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::client::Client;
-use cairn_admin_api::format::{bytes, counted, jobs};
+use cairn_admin_api::format::{advice, bytes, counted, jobs};
 use cairn_admin_api::{Empty, endpoints};
 use clap::Args;
 
+use super::unreadable;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Progress, Text};
 use cairn_admin_api::format::duration;
@@ -60,6 +61,38 @@ pub async fn run(name: String, args: DrainArgs, scope: Scope) -> anyhow::Result<
     Ok(())
 }
 
+/// Removes a drive whose remaining chunks cannot be moved, and waits until the metadata has left it.
+pub async fn abandon(drive: String, yes: bool, connection: &ConnectionArgs) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    unreadable::print_sample(&client).await?;
+    output::confirm(yes, &format!("Remove {drive} for good, with its parts of unreadable objects?"))?;
+    let plan = client.call(endpoints::ABANDON_DRIVE, &DriveRequest { drive }).await?;
+    let outlook = match wait(&client, &plan).await? {
+        Metadata::Stays => "do not unplug it, because its node has no other drive for its metadata",
+        _ => "it can be unplugged and removed from the configuration",
+    };
+    output::print(connection.json, &plan, format!("abandoned {}: {outlook}\n", drive_names(&plan)))
+}
+
+/// Fails if metadata without an intact copy would keep a job from ending. The listing of unreadable objects reports that.
+pub async fn require_readable_metadata(client: &Client, status: &ClusterStatus) -> anyhow::Result<()> {
+    if status.data.as_of_index.is_some() && matches!(&status.nodes[..], [only] if only.metadata_error.is_some()) {
+        client.call(endpoints::LIST_UNREADABLE, &Default::default()).await?;
+    }
+    Ok(())
+}
+
+/// Fails if all of these drives that have chunks have only such as cannot be moved, and names the objects.
+pub async fn require_movable<'a>(client: &Client, drives: impl Iterator<Item = &'a Drive>) -> anyhow::Result<()> {
+    let left: Vec<&Drive> = drives.filter(|drive| drive.chunks > 0).collect();
+    if left.is_empty() || !left.iter().all(|drive| drive.stranded) {
+        return Ok(());
+    }
+    unreadable::print_sample(client).await?;
+    let remedies: Vec<String> = left.into_iter().map(advice::for_stranded).collect();
+    anyhow::bail!("all readable data has moved. {}", remedies.join(" "))
+}
+
 /// The metadata on the drained drives. A node moves its operation log after the data, and then its rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Metadata {
@@ -95,6 +128,8 @@ async fn wait(client: &Client, plan: &DrainPlan) -> anyhow::Result<Metadata> {
         if let Some(drive) = remaining.iter().find(|drive| drive.state != DriveState::Draining) {
             anyhow::bail!("the drain was interrupted: {} is now {}", drive.label, drive.state);
         }
+        require_readable_metadata(client, &status).await?;
+        require_movable(client, remaining.iter().copied()).await?;
         match status.repair.jobs.iter().find(|job| job.kind == RepairJobKind::Drain && job.chunks_left > 0) {
             Some(job) => progress.remaining(job.chunks_left, &jobs::summary(job)),
             None if remaining.is_empty() => progress.message("moving the metadata"),

@@ -1,11 +1,12 @@
-//! `cairn drive`: lists, adds, replaces, classifies, drains and identifies drives.
+//! `cairn drive`: lists, adds, replaces, clears, classifies, drains, abandons and identifies drives.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use cairn_admin_api::api::drive::{
-    AddDriveRequest, AddedDrive, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest, SetDriveClassRequest,
+    AddDriveRequest, AddedDrive, Drive, DriveLocation, DriveReport, DriveRequest, EngineStats, IdentifyRequest,
+    SetDriveClassRequest,
 };
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::client::Client;
@@ -26,7 +27,7 @@ pub enum DriveCommand {
     /// List drives with their state, usage, latency and scrub progress
     ///
     /// DATA: chunks in use. GARBAGE: deleted chunks that await garbage collection. LIVE: all chunks on the disk, with headers and
-    /// padding. DEAD: unused space that cannot be reclaimed yet.
+    /// padding. DEAD: unused space that cannot be reclaimed yet. READ, WRITE and CHECKSUM count the errors since `cairn drive clear`.
     ///
     /// Exit code: 0 on success, 3 if there is no quorum and the list may be stale, 1 if no node responds.
     #[command(after_help = "Example:\n  cairn drive ls")]
@@ -85,6 +86,30 @@ pub enum DriveCommand {
         #[command(flatten)]
         args: DrainArgs,
     },
+    /// Reset a drive's error counts, and take it back if it has failed
+    ///
+    /// Use it once the cause, such as a bad cable, is gone. To take a drive back, its node opens all its drives again, and new
+    /// requests wait meanwhile. Damaged data stays listed until it is repaired or deleted.
+    #[command(after_help = "Example:\n  cairn drive clear /srv/disk-3")]
+    Clear {
+        /// The drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        drive: String,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Remove a drained or lost drive that has only parts of unreadable objects left
+    ///
+    /// Lists the unreadable objects and asks for confirmation. The drive can never return. Fails if anything on it can still be moved.
+    #[command(after_help = "Example:\n  cairn drive abandon /srv/disk-3")]
+    Abandon {
+        /// The drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        drive: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
     /// Assign a class, such as flash or hdd, to drives
     ///
     /// A profile with that drive class uses only these drives (see `cairn profile add`). Existing data stays until you run
@@ -142,6 +167,16 @@ pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
             output::print(connection.json, &drive, render_added(&drive))?;
         }
         DriveCommand::Drain { drive, args } => drain::run(drive, args, drain::Scope::Drive).await?,
+        DriveCommand::Clear { drive, connection } => {
+            let cleared = connection.client()?.call(endpoints::CLEAR_DRIVE, &DriveRequest { drive }).await?;
+            let outlook = if cleared.reopening {
+                "; it returns to service if it works, which `cairn drive ls` shows"
+            } else {
+                ""
+            };
+            output::print(connection.json, &cleared, format!("cleared the errors of {}{outlook}\n", cleared.label))?;
+        }
+        DriveCommand::Abandon { drive, yes, connection } => drain::abandon(drive, yes, &connection).await?,
         DriveCommand::SetClass { class, drives, connection } => {
             let name = if class.is_empty() { "no class".to_owned() } else { format!("the class {class}") };
             let text = format!("{} {name}\n", counted_phrase(drives.len() as u64, "drive now has", "drives now have"));
@@ -210,8 +245,7 @@ fn render_list(drives: &[Drive], nodes: &[Node]) -> String {
     if local.is_empty() {
         return text.into();
     }
-    let mut table =
-        Table::new(&["DRIVE", "LIVE", "PREALLOCATED", "DEAD", "PUT p50/p99", "GET p50/p99", "ERRORS", "SCRUB"]);
+    let mut table = Table::new(&["DRIVE", "LIVE", "PREALLOCATED", "DEAD", "PUT p50/p99", "GET p50/p99", "SCRUB"]);
     for (drive, engine) in &local {
         table.row(&[
             &drive.label,
@@ -220,12 +254,11 @@ fn render_list(drives: &[Drive], nodes: &[Node]) -> String {
             &bytes(engine.dead_bytes),
             &latency(engine, "put"),
             &latency(engine, "get"),
-            &drive.errors.to_string(),
             &scrub_progress(engine),
         ]);
     }
     text.line("");
-    text.append(&table.align_right(1..=6).render());
+    text.append(&table.align_right(1..=5).render());
     for (drive, engine) in local {
         for warning in &engine.filesystem_warnings {
             text.line(format!("The filesystem of {}: {warning}", drive.label));

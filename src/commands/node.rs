@@ -157,6 +157,7 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<NodeRemoval> {
         if removal.removed || !args.wait {
             return Ok(removal);
         }
+        drain::require_movable(&client, details(&client, &request.node).await?.drives.iter()).await?;
         progress.remaining(removal.chunks_left, &format!("{} left to rebuild", counted(removal.chunks_left, "chunk")));
         tokio::time::sleep(POLL_INTERVAL).await;
     }

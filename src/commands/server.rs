@@ -26,7 +26,7 @@ pub struct ServerArgs {
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     without: Vec<DriveId>,
     /// Standalone: start even if the operation log is damaged, or has lost its end or entries that only the drives of --without had. This begins a
-    /// recovery, which `cairn recover finish` ends. Also discards a returning drive's last write if that is in doubt, which needs no recovery
+    /// recovery, which `cairn recover finish` ends
     #[arg(long)]
     accept_loss: bool,
     /// With --accept-loss: if a group of the log is reported as missing, discard all later ones. `cairn recover --scan` usually loses far less

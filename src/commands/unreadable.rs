@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use cairn_admin_api::api::unreadable::{UnreadableRequest, UnreadableVersion};
+use cairn_admin_api::client::Client;
 use cairn_admin_api::endpoints;
 use cairn_admin_api::format::{bytes, counted};
 use clap::Args;
@@ -51,6 +52,19 @@ pub async fn run(UnreadableArgs { bucket, connection }: UnreadableArgs) -> anyho
         );
     }
     Ok(output::exit_code(count == 0))
+}
+
+/// Names the first unreadable versions on standard error, for a command that could not move them.
+pub async fn print_sample(client: &Client) -> anyhow::Result<()> {
+    const VERSIONS_MAX: usize = 20;
+    let page = client.call(endpoints::LIST_UNREADABLE, &UnreadableRequest::default()).await?;
+    for version in page.versions.iter().take(VERSIONS_MAX) {
+        output::notice(format!("unreadable: {}", render(version).trim_end()));
+    }
+    if page.versions.len() > VERSIONS_MAX || page.next.is_some() {
+        output::notice("`cairn unreadable` lists all unreadable objects");
+    }
+    Ok(())
 }
 
 fn render(unreadable: &UnreadableVersion) -> String {

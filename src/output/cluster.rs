@@ -2,11 +2,12 @@
 
 use std::process::ExitCode;
 
-use cairn_admin_api::api::drive::Drive;
+use cairn_admin_api::api::drive::{Drive, DriveCondition};
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::quorum::NoQuorumReport;
 use cairn_admin_api::client::ClientError;
-use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::format::advice::error_summary;
+use cairn_admin_api::format::bytes;
 
 use super::{Table, Text, exit_code, or_dash, print};
 
@@ -58,6 +59,12 @@ pub fn drive_table(drives: &[Drive]) -> String {
     // In a cluster, paths are unique only together with the node.
     let in_cluster = drives.iter().any(|drive| drive.address.is_some());
     let mut header = vec!["DRIVE", "ID", "STATE", "CHUNKS", "DATA", "GARBAGE", "FREE", "PROBLEM"];
+    // A table of healthy drives stays narrow.
+    let has_errors =
+        drives.iter().any(|drive| error_summary(drive).is_some() || drive.condition == Some(DriveCondition::Returning));
+    if has_errors {
+        header.splice(7..7, ["READ", "WRITE", "CHECKSUM", "CONDITION"]);
+    }
     if in_cluster {
         header.insert(1, "NODE");
     }
@@ -67,8 +74,6 @@ pub fn drive_table(drives: &[Drive]) -> String {
     }
     let mut table = Table::new(&header);
     for drive in drives {
-        let damage =
-            (drive.damaged_chunks > 0).then(|| format!("returned {}", counted(drive.damaged_chunks, "damaged chunk")));
         let mut cells = vec![
             drive.path.clone(),
             drive.id.clone(),
@@ -77,8 +82,13 @@ pub fn drive_table(drives: &[Drive]) -> String {
             bytes(drive.bytes),
             bytes(drive.garbage_bytes),
             or_dash(drive.available_bytes.map(bytes)),
-            drive.problem.clone().or(damage).unwrap_or_default(),
+            drive.problem.clone().or_else(|| error_summary(drive)).unwrap_or_default(),
         ];
+        if has_errors {
+            let counts =
+                [drive.read_errors, drive.write_errors, drive.checksum_errors()].map(|count| count.to_string());
+            cells.splice(7..7, counts.into_iter().chain([or_dash(drive.condition)]));
+        }
         if in_cluster {
             cells.insert(1, drive.address.as_ref().unwrap_or(&drive.node).clone());
         }
@@ -88,5 +98,5 @@ pub fn drive_table(drives: &[Drive]) -> String {
         table.row(&cells.iter().map(String::as_str).collect::<Vec<_>>());
     }
     let chunks_column = 3 + usize::from(in_cluster) + usize::from(has_classes);
-    table.align_right(chunks_column..=chunks_column + 3).render()
+    table.align_right(chunks_column..=chunks_column + if has_errors { 6 } else { 3 }).render()
 }

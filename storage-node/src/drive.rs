@@ -176,6 +176,11 @@ impl Drive {
         self.inner.faults.damaged().max(scrub.damaged)
     }
 
+    /// Names the damaged chunks that were counted before the drive was opened, so that they are not counted again.
+    pub fn set_counted_damage(&self, chunks: impl Iterator<Item = ChunkName>) {
+        self.inner.faults.set_counted(chunks);
+    }
+
     pub fn stats(&self) -> DriveStats {
         let inner = &*self.inner;
         let scrub = *inner.scrub.lock();
@@ -221,6 +226,17 @@ impl Drive {
     pub(crate) async fn store_scrub_position(&self, position: ScrubProgress) -> Result<(), ChunkError> {
         let stored = self.inner.run_blocking(move |inner| Ok(position.store(&inner.dir))).await?;
         stored.map_err(|error| self.inner.unavailable(error.to_string()))
+    }
+
+    /// Replaces this drive's copy of its node's fault record. Calls must not overlap.
+    pub async fn store_fault_record(&self, bytes: Vec<u8>) -> Result<(), ChunkError> {
+        let stored = self.inner.run_blocking(move |inner| Ok(inner.dir.write_fault_record(bytes))).await?;
+        stored.map_err(|error| self.inner.unavailable(error.fault().to_string()))
+    }
+
+    /// See [`JournalHandle::confirm_if_idle`].
+    pub async fn confirm_if_idle(&self) -> Result<(), ChunkError> {
+        self.inner.journal.confirm_if_idle().await.map_err(|error| self.inner.write_error(&error))
     }
 
     /// Makes completed deletes durable. Puts are already durable when they are acknowledged.

@@ -14,8 +14,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_core::chunk_store::REPLACED_MARKER;
@@ -28,6 +28,7 @@ use cairn_journal::files::{File, FileSystem};
 
 use crate::capacity::{DRIVE_BYTES_MIN, FREE_BYTES_MIN};
 use crate::drive_files::DriveFiles;
+use crate::error_counter::ErrorCounter;
 use crate::generation_dirs::{self, GenerationDirs, LOG, RUNS};
 use crate::identity::{
     DRIVE_FORMAT_VERSION, DRIVE_JSON_BYTES_MAX, DriveClass, DriveIdentity, Formation, InvalidIdentity,
@@ -39,6 +40,7 @@ pub(crate) const MEMBER: &str = "member.json";
 pub(crate) const LOCK: &str = "lock";
 const CHUNKS: &str = "chunks";
 pub(crate) const INDEX: &str = "index";
+const FAULTS: &str = "faults";
 const SCRUB: &str = "scrub.position";
 pub(crate) const CACHE: &str = "cache";
 
@@ -70,6 +72,8 @@ const KNOWN: &[&str] = &[
     WRITE_PROBE,
     SCRUB,
     "scrub.position.new",
+    FAULTS,
+    "faults.new",
     FsCapabilities::PROBE_FILE,
     RESERVE_FILE,
     "lost+found",
@@ -197,6 +201,7 @@ pub struct DriveDir {
     generation: AtomicU64,
     /// Held while the member record is changed.
     record_lock: Mutex<()>,
+    dropped: OnceLock<Fault>,
     unknown: Vec<String>,
     /// Closing this file releases the lock.
     _lock: Arc<dyn File>,
@@ -234,7 +239,9 @@ impl DriveDir {
                 None => damaged(format!("{IDENTITY} is longer than {DRIVE_JSON_BYTES_MAX} bytes")),
                 Some(bytes) => match DriveIdentity::decode(&bytes) {
                     Ok(identity) => DirState::Drive { identity, unknown },
-                    Err(InvalidIdentity::Corrupt(reason)) => damaged(format!("{IDENTITY}: {reason}")),
+                    Err(InvalidIdentity::Corrupt(reason)) => {
+                        damaged(format!("{IDENTITY}: {reason}{}", correction(&bytes).unwrap_or_default()))
+                    }
                     Err(InvalidIdentity::Newer { found }) => DirState::Newer(found),
                     Err(InvalidIdentity::Older { found }) => {
                         return Err(DirError::Older { path: path.to_owned(), found });
@@ -310,6 +317,7 @@ impl DriveDir {
             identity: Mutex::new(identity),
             generation: AtomicU64::new(0),
             record_lock: Mutex::default(),
+            dropped: OnceLock::new(),
             unknown,
             _lock: lock,
         })
@@ -318,6 +326,31 @@ impl DriveDir {
     /// Why the drive is detached, if it is known to be. Does not block.
     pub fn detached(&self) -> Option<Arc<str>> {
         self.drive_files.detached()
+    }
+
+    pub fn errors(&self) -> &Arc<ErrorCounter> {
+        &self.drive_files.errors
+    }
+
+    /// Makes the drive refuse new chunks until its directory is opened again. It can still be read.
+    pub fn set_dropped(&self, reason: Fault) {
+        self.dropped.get_or_init(|| reason);
+    }
+
+    pub fn dropped(&self) -> Option<&Fault> {
+        self.dropped.get()
+    }
+
+    /// This drive's copy of its node's fault record. Returns `None` if there is none, and no bytes if it is longer than `bytes_max`.
+    pub fn read_fault_record(&self, bytes_max: u64) -> Result<Option<Vec<u8>>, DirError> {
+        match read_small(&*self.reserve, &self.path.join(FAULTS), bytes_max) {
+            Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => Ok(Some(read?.unwrap_or_default())),
+        }
+    }
+
+    pub(crate) fn write_fault_record(&self, bytes: Vec<u8>) -> Result<(), DirError> {
+        write_atomically(&*self.reserve, &self.path, FAULTS, bytes)
     }
 
     /// Detaches the drive if its path no longer names its directories, or the next of its files in turn. Blocks.
@@ -494,6 +527,19 @@ impl DriveDir {
 
 fn io(operation: &'static str, path: &Path, source: io::Error) -> DirError {
     DirError::Io { operation, path: path.to_owned(), source }
+}
+
+/// How to restore an identity file in which one bit has flipped. A single disk has no other way back.
+fn correction(text: &[u8]) -> Option<String> {
+    let corrected = |bit: usize| {
+        let mut candidate = text.to_vec();
+        candidate[bit / 8] ^= 1 << (bit % 8);
+        DriveIdentity::decode(&candidate).ok()?;
+        let number = candidate[..bit / 8].iter().filter(|byte| **byte == b'\n').count();
+        let line = String::from_utf8_lossy(&candidate).lines().nth(number)?.trim().to_owned();
+        Some(format!(". One bit has flipped: line {} must be `{line}`", number + 1))
+    };
+    (0..8 * text.len()).find_map(corrected)
 }
 
 fn load_reserve(files: &Arc<dyn FileSystem>, path: &Path) -> Result<Arc<Reserve>, DirError> {

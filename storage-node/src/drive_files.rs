@@ -27,6 +27,7 @@ use cairn_journal::files::{Detached, DirEntry, File, FileIdentity, FileSystem, S
 use self::file::DriveFile;
 use self::write_counter::WriteCounter;
 use crate::drive_dir::{CACHE, DirState, DriveDir, IDENTITY, INDEX, LOCK, MEMBER};
+use crate::error_counter::ErrorCounter;
 use crate::generation_dirs::RUNS;
 
 /// Files per directory and check. They take about half a millisecond, during which a journal writes nothing.
@@ -45,6 +46,7 @@ pub(crate) struct DriveFiles {
     lock_file: Arc<FileIdentity>,
     writes: WriteCounter,
     detached: OnceLock<Detachment>,
+    pub errors: Arc<ErrorCounter>,
 }
 
 #[derive(Debug)]
@@ -115,6 +117,7 @@ impl DriveFiles {
             lock_file,
             writes,
             detached: OnceLock::new(),
+            errors: Arc::default(),
         }))
     }
 
@@ -325,7 +328,7 @@ impl FileSystem for DriveFiles {
         }
         let dir = self.parent(path)?;
         let mut names = dir.names.lock();
-        let file = dir.files.create(path)?;
+        let file = self.errors.count_write(dir.files.create(path))?;
         let identity = Arc::new(file.identity()?);
         names.insert(path.to_owned(), Arc::downgrade(&identity));
         Ok(self.wrap(file, &dir, path, identity))
@@ -385,7 +388,7 @@ impl FileSystem for DriveFiles {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let dir = self.directory(path)?;
-        let synced = dir.files.sync_dir(path);
+        let synced = self.errors.count_write(dir.files.sync_dir(path));
         self.verify_directory(&dir)?;
         self.ensure_attached(io::ErrorKind::Other).and(synced)
     }

@@ -1,8 +1,8 @@
 //! A placeholder for a drive that could not be opened.
 //!
 //! One failed drive must not prevent the others from serving. Its chunks may be intact, so it remains active in the
-//! cluster's metadata, while reads are degraded and writes skip it. `cairn status` shows the error. The next restart
-//! tries to open it again.
+//! cluster's metadata, while reads are degraded and writes skip it. `cairn status` shows the error. `cairn drive clear`
+//! or a restart tries to open it again.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -75,15 +75,19 @@ impl FaultTracker {
         faults.chunks.len() as u64 + faults.others
     }
 
-    /// Counts a chunk that was read back from the device and found damaged.
-    pub(crate) fn record_damaged(&self, chunk: ChunkName) {
+    /// Counts a chunk that was read back from the device and found damaged. Returns whether that is new.
+    pub(crate) fn record_damaged(&self, chunk: ChunkName) -> bool {
         let mut faults = self.faults.lock();
-        if faults.damaged.insert(chunk) {
-            faults.damaged_count += 1;
-        }
+        let is_new = faults.damaged.insert(chunk);
+        faults.damaged_count += u64::from(is_new);
         if faults.damaged.len() > DAMAGED_NAMES_MAX {
             faults.damaged.pop_first();
         }
+        is_new
+    }
+
+    pub(crate) fn set_counted(&self, chunks: impl Iterator<Item = ChunkName>) {
+        self.faults.lock().damaged.extend(chunks.take(DAMAGED_NAMES_MAX));
     }
 
     pub(crate) fn damaged(&self) -> u64 {
@@ -99,7 +103,7 @@ impl FaultTracker {
     fn set_read_only(&self, fault: Fault) {
         // Keep the first reason. Later errors are probably its consequences.
         if self.read_only.set(fault.clone()).is_ok() {
-            tracing::error!(drive = %self.drive, reason = %fault, "the drive is now read-only; check the disk, then restart the node or replace the drive");
+            tracing::error!(drive = %self.drive, reason = %fault, "the drive is now read-only; check the disk, then follow the advice of `cairn doctor`");
         }
     }
 }

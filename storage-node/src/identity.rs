@@ -122,12 +122,19 @@ impl DriveIdentity {
             return Err(InvalidIdentity::Corrupt(format!("longer than {DRIVE_JSON_BYTES_MAX} bytes")));
         }
         let Versioned { format } = serde_json::from_slice(bytes).map_err(corrupt)?;
+        let current = Self::decode_current(bytes);
         match format {
-            0 => return Err(InvalidIdentity::Corrupt("invalid format version 0".to_owned())),
-            DRIVE_FORMAT_VERSION => {}
-            found if found < DRIVE_FORMAT_VERSION => return Err(InvalidIdentity::Older { found }),
-            found => return Err(InvalidIdentity::Newer { found }),
+            0 => Err(InvalidIdentity::Corrupt("invalid format version 0".to_owned())),
+            DRIVE_FORMAT_VERSION => current,
+            // The checksum covers the version, so a file of another version cannot match under this one.
+            _ if current.is_ok() => Err(InvalidIdentity::Corrupt("the format version is damaged".to_owned())),
+            found if found < DRIVE_FORMAT_VERSION => Err(InvalidIdentity::Older { found }),
+            found => Err(InvalidIdentity::Newer { found }),
         }
+    }
+
+    fn decode_current(bytes: &[u8]) -> Result<Self, InvalidIdentity> {
+        let corrupt = |error: serde_json::Error| InvalidIdentity::Corrupt(error.to_string());
         let file: IdentityFile = serde_json::from_slice(bytes).map_err(corrupt)?;
         let identity = Self {
             cluster: file.cluster,
@@ -194,22 +201,21 @@ mod tests {
         }
 
         #[test]
-        fn bit_flip_never_yields_different_identity(bit in 0usize..8 * 330) {
-            let right = identity(1, (2, 3), true, 4);
-            let mut bytes = right.encode();
-            let bit = bit % (bytes.len() * 8);
-            bytes[bit / 8] ^= 1 << (bit % 8);
-            // A flip may turn whitespace into other whitespace. Any other change is detected.
-            if let Ok(found) = DriveIdentity::decode(&bytes) {
-                prop_assert_eq!(found, right);
-            }
-        }
-
-        #[test]
         fn truncated_file_is_rejected(keep in 0usize..250) {
             let bytes = identity(1, (2, 3), true, 4).encode();
             let keep = keep.min(bytes.len() - 2);
             prop_assert!(matches!(DriveIdentity::decode(&bytes[..keep]), Err(InvalidIdentity::Corrupt(_))));
+        }
+    }
+
+    #[test]
+    fn every_bit_flip_is_harmless_or_reported_as_corruption() {
+        let right = identity(1, (2, 3), true, 4);
+        for bit in 0..right.encode().len() * 8 {
+            let mut bytes = right.encode();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            let found = DriveIdentity::decode(&bytes);
+            assert!(found == Ok(right) || matches!(found, Err(InvalidIdentity::Corrupt(_))), "{found:?}");
         }
     }
 

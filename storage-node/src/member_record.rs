@@ -96,11 +96,18 @@ impl MemberRecord {
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidMemberRecord> {
         let corrupt = |reason: &dyn std::fmt::Display| InvalidMemberRecord::Corrupt(reason.to_string());
         let Versioned { format } = serde_json::from_slice(bytes).map_err(|error| corrupt(&error))?;
+        let current = Self::decode_current(bytes);
         match format {
-            0 => return Err(corrupt(&"invalid format version 0")),
-            MEMBER_FORMAT_VERSION => {}
-            found => return Err(InvalidMemberRecord::Newer { found }),
+            0 => Err(corrupt(&"invalid format version 0")),
+            MEMBER_FORMAT_VERSION => current,
+            // The checksum covers the version, so a file of another version cannot match under this one.
+            _ if current.is_ok() => Err(corrupt(&"the format version is damaged")),
+            found => Err(InvalidMemberRecord::Newer { found }),
         }
+    }
+
+    fn decode_current(bytes: &[u8]) -> Result<Self, InvalidMemberRecord> {
+        let corrupt = |reason: &dyn std::fmt::Display| InvalidMemberRecord::Corrupt(reason.to_string());
         let file: Version1 = serde_json::from_slice(bytes).map_err(|error| corrupt(&error))?;
         let membership = match (file.member, file.stage) {
             (Some(member), Some(stage)) => Some(RaftMember { member, stage }),
@@ -174,7 +181,7 @@ mod tests {
                 // A flip may turn whitespace into other whitespace. Any other change is detected.
                 assert!(
                     MemberRecord::decode(&flipped).is_ok_and(|found| found == sample)
-                        || MemberRecord::decode(&flipped).is_err()
+                        || matches!(MemberRecord::decode(&flipped), Err(InvalidMemberRecord::Corrupt(_)))
                 );
             }
         }

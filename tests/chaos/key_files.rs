@@ -159,8 +159,8 @@ async fn missing_or_wrong_key_file_destroys_nothing() {
     fs::remove_dir_all(&state).unwrap();
     fs::rename(&backup, &state).unwrap();
 
-    // The file has the right cluster id and a wrong secret.
-    fs::write(&file, right.replace(&secrets_in(right.as_bytes())[0], &"7".repeat(64))).unwrap();
+    // The file has the right cluster id and a wrong secret. Like one of release 0.2.0, it has no checksum.
+    fs::write(&file, right.trim_end().replace(&secrets_in(right.as_bytes())[0], &"7".repeat(64))).unwrap();
     let server = launch.start();
     assert_eq!(read_status(server.endpoint(), &root).await, 200, "credentials.json still has the root key");
     assert_eq!(read_status(server.endpoint(), &user).await, 403);
@@ -168,7 +168,7 @@ async fn missing_or_wrong_key_file_destroys_nothing() {
 
     // The file belongs to another cluster.
     let cluster = ClusterFile::read(&file).unwrap().cluster.to_string();
-    fs::write(&file, right.replace(&cluster, &"7".repeat(32))).unwrap();
+    fs::write(&file, right.trim_end().replace(&cluster, &"7".repeat(32))).unwrap();
     let (status, cli_output) = launch.start_expecting_failure();
     assert!(!status.success() && cli_output.contains("cluster.json") && cli_output.contains(&cluster), "{cli_output}");
 

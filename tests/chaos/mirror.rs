@@ -110,6 +110,63 @@ async fn mirror_keeps_writing_and_is_replaced_online() {
     assert_has(&server, &["before", "during", "after"]).await;
 }
 
+/// The file `trigger` decides which syncs below `dir` fail.
+#[cfg(target_os = "linux")]
+fn with_failing_syncs(machine: &Machine, dir: &Path, trigger: &Path) -> Launch {
+    let library = trigger.with_file_name("failing_sync.so");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/chaos/failing_sync.c");
+    assert!(Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status().unwrap().success());
+    let variables = [("LD_PRELOAD", &*library), ("FAILING_DIR", dir), ("FAILING_TRIGGER", trigger)];
+    variables.into_iter().fold(machine.all(), |launch, (name, path)| launch.env(name, path.to_str().unwrap()))
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_disk_keeps_serving_after_errors_that_also_hit_the_restart() {
+    for (dir, distances) in [("log", 0..10), ("chunks", 0..1)] {
+        let home = tempfile::tempdir().unwrap();
+        let machine = Machine::new(&home.path().canonicalize().unwrap(), 1);
+        let trigger = home.path().join("trigger");
+        let server = form(with_failing_syncs(&machine, &machine.drives[0].join(dir), &trigger)).await;
+        for distance in distances {
+            fs::write(&trigger, format!("x{}x", "-".repeat(distance))).unwrap();
+            while fs::metadata(&trigger).unwrap().len() > 0 {
+                put(&server, "during").await;
+            }
+        }
+        put(&server, "after").await;
+        assert_has(&server, &["before", "during", "after"]).await;
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flaky_disk_is_dropped_and_returns_when_it_is_cleared() {
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(&home.path().canonicalize().unwrap(), 2);
+    let trigger = home.path().join("trigger");
+    let flaky = machine.drives[1].to_str().unwrap();
+    let server = form(with_failing_syncs(&machine, &machine.drives[1].join("log"), &trigger)).await;
+    let condition = |server: &Server| {
+        let drives: Value = serde_json::from_str(&server.cli(&["drive", "ls", "--json"]).0).unwrap();
+        drives.as_array().unwrap().iter().find(|drive| drive["path"] == flaky).unwrap()["condition"].clone()
+    };
+    for expected in ["suspect", "failed"] {
+        fs::write(&trigger, "x").unwrap();
+        put(&server, expected).await;
+        assert_eq!(condition(&server), expected);
+        assert!(server.cli(&["doctor"]).0.contains("cairn drive clear"));
+    }
+    server.kill();
+    let server = machine.all().start();
+    assert_eq!(condition(&server), "failed");
+    cli_ok(&server, &["drive", "clear", flaky]);
+    server.wait_until_redundant(TIMEOUT);
+    assert_eq!(condition(&server), "healthy");
+    server.kill();
+    assert_has(&machine.only(1).start(), &["before", "suspect", "failed"]).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn four_drives_keep_writing_after_losing_two() {
     let home = tempfile::tempdir().unwrap();
@@ -335,8 +392,8 @@ async fn damaged_last_write_is_given_up_only_on_request() {
     let error = assert_start_fails(&machine.only(0), &["was damaged"]);
     put(&machine.only(0).args(&["--without", word_after(&error, "--without ")]).start(), "after").await;
 
-    assert_start_fails(&machine.all(), &["has a last write", "start once with --accept-loss"]);
-    machine.all().args(&["--accept-loss"]).start().wait_until_redundant(TIMEOUT);
+    // `--without` has given up that write, so the drive returns without a flag.
+    machine.all().start().wait_until_redundant(TIMEOUT);
     assert_has(&machine.all().start(), &["before", "after"]).await;
 }
 

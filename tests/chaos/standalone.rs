@@ -13,6 +13,7 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use crate::divergence::applied_index;
+use crate::scrubbing::try_corrupt;
 use crate::workload::{BUCKET, Model};
 use crate::{CAIRN, destroy, long};
 
@@ -354,6 +355,48 @@ async fn overwritten_log_is_recovered_as_the_error_advises() {
         recover.args(["recover", "--yes", "--state"]).arg(&state).arg("--scan").args(&drives).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     assert_eq!(launch().start().s3().get(BUCKET, "kept").await.ok(), "in the newest segment");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_disk_starts_with_damaged_entries_after_a_clean_stop() {
+    let home = tempfile::tempdir().unwrap();
+    let (state, drives) = (home.path().join("state"), disks(home.path(), 1..=1));
+    let launch = || Launch::server(CAIRN, &state, &drives);
+    let server = launch().start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    // So many that Raft's binary search for the terms meets one.
+    let bodies = Vec::from_iter((0..40).map(|number| format!("the body of object {number:02}")));
+    for (number, body) in bodies.iter().enumerate() {
+        server.s3().put(BUCKET, &number.to_string(), body.clone().into()).await.ok();
+    }
+    server.s3().delete(BUCKET, "0").await.ok();
+    server.stop();
+    for body in &bodies {
+        try_corrupt(&drives[0].join("log"), body.as_bytes()).expect("the body is in the log");
+    }
+    for _ in 0..2 {
+        let server = launch().start();
+        assert_eq!(server.s3().get(BUCKET, "0").await.status(), Some(404));
+        for (number, body) in bodies.iter().enumerate().skip(1) {
+            assert_eq!(server.s3().get(BUCKET, &number.to_string()).await.ok(), *body);
+        }
+        server.s3().put(BUCKET, "new", Bytes::new()).await.ok();
+        server.stop();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_disk_is_refused_with_a_damaged_entry_after_its_checkpoint() {
+    const BODY: &[u8] = b"only in the log";
+    let home = tempfile::tempdir().unwrap();
+    let (state, drives) = (home.path().join("state"), disks(home.path(), 1..=1));
+    let server = Launch::server(CAIRN, &state, &drives).start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    server.s3().put(BUCKET, "damaged", Bytes::from_static(BODY)).await.ok();
+    server.s3().put(BUCKET, "later", Bytes::new()).await.ok();
+    let launch = server.kill();
+    try_corrupt(&drives[0].join("log"), BODY).expect("the body is in the log");
+    assert_start_fails(&launch, &["cairn recover"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

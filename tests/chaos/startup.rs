@@ -80,9 +80,7 @@ fn foreign_and_damaged_directories_are_rejected() {
     let original = fs::read(&json).unwrap();
     fs::write(&json, b"{\"format\": ").unwrap();
     assert_start_fails(&launch, &["drive-3"]);
-    let newer = String::from_utf8(original.clone()).unwrap().replacen("\"format\": 5", "\"format\": 999", 1);
-    assert_ne!(newer.as_bytes(), original, "drive.json must contain the format");
-    fs::write(&json, newer).unwrap();
+    fs::write(&json, r#"{"format": 999}"#).unwrap();
     assert_start_fails(&launch, &["drive-3", "999"]);
     fs::write(&json, r#"{"format": 4}"#).unwrap();
     assert_start_fails(&launch, &["drive-3", "format 4, which is no longer supported"]);

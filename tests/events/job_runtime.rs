@@ -44,6 +44,7 @@ pub fn environment() -> Environment {
         webhooks: None,
         s3_transport: None,
         imports: Default::default(),
+        faults: Default::default(),
         coding_pool: None,
         is_temporary: false,
     }

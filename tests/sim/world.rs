@@ -1,6 +1,7 @@
 //! Simulation of a standalone server across crashes, restarts and drive losses.
 
 mod full;
+mod half_broken;
 mod healing;
 mod idle;
 mod packing;
@@ -119,6 +120,7 @@ impl World {
             webhooks: None,
             s3_transport: None,
             imports: Default::default(),
+            faults: Default::default(),
             coding_pool: None,
             is_temporary: false,
         }

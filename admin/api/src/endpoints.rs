@@ -171,6 +171,10 @@ endpoints! {
     SET_DRIVE_CLASS: POST "drives/class", drive::SetDriveClassRequest => OK profile::Profiles, LONG, "cairn:SetDriveClass";
     /// Identifies the filesystem and the physical disks of a drive.
     IDENTIFY_DRIVE: GET "identify", drive::IdentifyRequest => OK drive::DriveReports, SHORT, "cairn:GetDriveIdentity";
+    /// Resets the error counts of a drive, and takes it back into service if it has failed.
+    CLEAR_DRIVE: POST "drives/clear", drive::DriveRequest => OK drive::ClearedDrive, LONG, "cairn:ClearDrive";
+    /// Removes a draining or lost drive that has only chunks of unreadable objects left.
+    ABANDON_DRIVE: POST "drives/abandon", drive::DriveRequest => OK drain::DrainPlan, LONG, "cairn:AbandonDrive";
     /// Returns the scrub progress of every drive.
     GET_SCRUB: GET "scrub", Empty => OK drive::DriveReports, SHORT, "cairn:GetScrub";
     /// Starts a scrub pass.

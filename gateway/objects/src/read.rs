@@ -151,7 +151,7 @@ impl ObjectReader {
 
     /// A drive whose row cannot be read does not count as lost, so the error remains retryable.
     fn is_lost(&self, drive: DriveId) -> bool {
-        matches!(DriveRow::get(&self.client.read_stale(), &drive), Ok(Some(row)) if row.state == DriveState::Lost)
+        matches!(DriveRow::get(&self.client.read_stale(), &drive), Ok(Some(row)) if matches!(row.state, DriveState::Lost | DriveState::Removed))
     }
 
     async fn start_reading(&self, source: ReadSource, range: Range<u64>) -> Result<ObjectBody, ObjectError> {

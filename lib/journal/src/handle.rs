@@ -192,6 +192,12 @@ impl JournalHandle {
         self.control(|journal| journal.check()).await
     }
 
+    /// Records that the last group is complete, if no record was appended since the previous call. Until a later group does so,
+    /// recovery takes one bad block in that group for a torn write, and discards the whole record.
+    pub async fn confirm_if_idle(&self) -> SharedResult<()> {
+        self.control(|journal| journal.writer.confirm_if_idle()).await
+    }
+
     /// Writes the queued records and the clean shutdown marker, and stops the writer. Later calls fail with
     /// [`JournalError::Closed`].
     pub async fn close(&self) -> SharedResult<()> {

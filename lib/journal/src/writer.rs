@@ -136,6 +136,8 @@ pub(crate) struct Writer {
     next_ordinal: u32,
     next_sequence: u64,
     durable: DurableEnd,
+    /// The next sequence number at the last call of [`Self::confirm_if_idle`].
+    idle_at: u64,
     /// Segments with punches since the last [`Self::sync`].
     punched: BTreeSet<u32>,
     /// Segments that were removed since the directory was last synced for that.
@@ -166,6 +168,7 @@ impl Writer {
             next_ordinal,
             next_sequence,
             durable,
+            idle_at: next_sequence,
             punched: BTreeSet::new(),
             removed: Vec::new(),
             unreadable: BTreeSet::new(),
@@ -220,6 +223,13 @@ impl Writer {
             }
             _ => Ok(()),
         }
+    }
+
+    /// See [`crate::JournalHandle::confirm_if_idle`].
+    pub fn confirm_if_idle(&mut self) -> Result<(), JournalError> {
+        let is_idle = std::mem::replace(&mut self.idle_at, self.next_sequence) == self.next_sequence;
+        let is_unconfirmed = self.active.as_ref().is_some_and(|active| !active.clean && !active.entries.is_empty());
+        if is_idle && is_unconfirmed && self.poisoned.is_none() { self.close() } else { Ok(()) }
     }
 
     /// Makes all punches durable.

@@ -14,6 +14,13 @@ pub struct BadCopy {
     pub reason: RunFileError,
 }
 
+impl BadCopy {
+    /// Whether the file was read, and has wrong contents.
+    pub fn is_corrupt(&self) -> bool {
+        matches!(self.reason, RunFileError::NotARun(_) | RunFileError::Damaged(_))
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum LsmError {
     /// The memtable returned different data than was written to it. No run was created. Reopen the store and replay the log

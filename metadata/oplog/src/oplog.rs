@@ -324,6 +324,11 @@ impl OpLog {
         pipeline.contents.index_to_purge(number)
     }
 
+    /// The number of damaged copies of groups that were found on each drive since the previous call.
+    pub fn take_damaged_copies(&self) -> BTreeMap<DriveId, u64> {
+        std::mem::take(&mut self.shared.pipeline().damaged_copies)
+    }
+
     /// Whether any copy was found damaged since the start. There may then be damage that the scrub has not reached.
     pub fn has_seen_damage(&self) -> bool {
         self.shared.pipeline().counters.damaged > 0

@@ -49,7 +49,7 @@ pub struct Options {
     pub read_only: bool,
     /// The log consults and updates it. Call [`crate::OpLog::refresh_witness`] after a reconfiguration.
     pub witness: Option<Arc<dyn Witness>>,
-    /// The log has a witness that the caller does not use. It is opened read-only if a drive might need that witness to rejoin.
+    /// The log has a witness that the caller does not use. It is opened read-only if a returning drive proves a loss.
     pub bypasses_witness: bool,
     /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,

@@ -122,8 +122,10 @@ pub(crate) struct Pipeline {
     pub segments: Vec<SegmentUsage>,
     pub counters: Counters,
     pub failed: Vec<DriveFailure>,
-    /// Drives that were excluded because they were full. They are retried periodically.
-    pub full: BTreeSet<usize>,
+    /// Drives that were excluded because they were full or hung. They are retried periodically.
+    pub retried: BTreeSet<usize>,
+    /// See [`crate::OpLog::take_damaged_copies`].
+    pub damaged_copies: BTreeMap<DriveId, u64>,
     /// The number of under-replicated groups; see [`Self::next_under_replicated`].
     pub under_replicated: usize,
     /// The group of which re-replication last found no readable copy.
@@ -195,7 +197,8 @@ impl Pipeline {
             segments: init.segments,
             counters: Counters::default(),
             failed: Vec::new(),
-            full: BTreeSet::new(),
+            retried: BTreeSet::new(),
+            damaged_copies: BTreeMap::new(),
             under_replicated: 0,
             unreadable: None,
             floor_acknowledged: init.floor,
@@ -480,7 +483,7 @@ impl Pipeline {
             let name = self.drives[drive];
             tracing::warn!(drive = %name, error = %source, "the operation log stopped using a drive after an error");
             if matches!(*source, JournalError::Full { .. }) {
-                self.full.insert(drive);
+                self.retried.insert(drive);
             }
             self.failed.push(DriveFailure { drive: name, source });
         }
@@ -517,6 +520,10 @@ impl Pipeline {
             }
         }
         for drive in due.timed_out {
+            // Its journal is intact if the write completes after all. If that fails instead, so does every retry.
+            if self.tracker.healthy().contains(&drive) {
+                self.retried.insert(drive);
+            }
             let source = io::ErrorKind::TimedOut.into();
             let error = JournalError::Io { operation: "wait for", path: self.dirs[drive].clone(), source };
             self.exclude_drive(drive, Arc::new(error), now, effects);

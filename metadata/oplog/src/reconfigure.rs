@@ -31,7 +31,7 @@ use crate::quorum::{DriveSelection, Quorum};
 use crate::rereplication::{BATCH_GROUPS, copy, monitor_drive};
 use crate::segments::SegmentUsage;
 use crate::start::epoch_append;
-use crate::witness::check_returning_drives;
+use crate::witness::check_proven_loss;
 
 /// How long appends may be paused for the drives that must sync the epoch record, as a multiple of `hedge_after`.
 const PAUSE_TIMEOUT_FACTOR: u32 = 3;
@@ -234,8 +234,8 @@ async fn open_joining_drive(shared: &Arc<Shared>, drive: LogDrive) -> Result<usi
     if scan.is_foreign(&epoch.identity) || !scan.epochs.iter().all(known) {
         return Err(ReconfigureError::Foreign { drive: id });
     }
-    if let Some(recorder) = &shared.recorder {
-        check_returning_drives(&[scan], &epoch, Some(&recorder.recorded.lock()), &shared.options().directives)
+    if shared.recorder.is_some() {
+        check_proven_loss(&[scan], &epoch)
             .map_err(|rejection| OpLogError::Rejected { rejection, failed: Vec::new() })?;
     }
     let (dir, rewrite, (_, journal, locations)) = (log.dir(), log.rewrite, log.into_parts());

@@ -43,8 +43,6 @@ pub struct RecoveryDirectives {
     pub accept_loss: bool,
     /// Limits `accept_loss`: damage in the middle of the log is still rejected, because all later groups would be discarded.
     pub keep_after_damage: bool,
-    /// The operator gives up the groups of [`RecoveryRejection::InDoubt`].
-    pub discard_in_doubt: bool,
     /// The last epochs of divergent histories that the operator discards. Requires `accept_loss`.
     pub abandoned: BTreeSet<EpochId>,
     /// Adds no drives to a drive set that still has a write quorum, because the caller selects them after the start.

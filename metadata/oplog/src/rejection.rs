@@ -36,14 +36,6 @@ pub enum RecoveryRejection {
         /// The unavailable members of the stale drives' own drive set.
         missing: Vec<DriveId>,
     },
-    /// Returning drives have a group that the others lacked when an epoch was forced on them after a crash.
-    #[error(
-        "the operation log on {} has a last write that {} lacked when the server continued there after a crash. Most likely it was \
-         in progress and never acknowledged, but a disk that has lost a synced write looks the same",
-        DriveList(drives),
-        DriveList(current)
-    )]
-    InDoubt { drives: Vec<DriveId>, current: Vec<DriveId> },
     /// Acknowledged groups may exist only on the missing drives.
     #[error(
         "too many drives of the operation log are missing or damaged (at most {missing_max} may be): {}",

@@ -157,18 +157,18 @@ pub(crate) async fn monitor_drive(log: Weak<Shared>, drive: usize) {
     }
 }
 
-/// Restores a drive that was full. It must first store the current epoch record, which may have changed meanwhile.
+/// Restores a drive that was full or hung. It must first store the current epoch record, which may have changed meanwhile.
 async fn restore_if_writable(shared: &Arc<Shared>, drive: usize, handle: &JournalHandle) {
     let epoch = {
         let pipeline = shared.pipeline();
-        if !pipeline.full.contains(&drive) {
+        if !pipeline.retried.contains(&drive) {
             return;
         }
         pipeline.epoch.clone()
     };
     let mut effects = Effects::default();
     match handle.append(epoch_append(&epoch)).await {
-        Ok(location) => shared.pipeline().restore_full_drive(drive, epoch.id, location, &mut effects),
+        Ok(location) => shared.pipeline().restore_drive(drive, epoch.id, location, &mut effects),
         Err(error) => tracing::debug!(drive, %error, "the drive is still not writable"),
     }
     apply_effects(shared, effects);

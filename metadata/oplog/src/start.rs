@@ -27,7 +27,7 @@ use crate::options::{LogDrive, Options};
 use crate::recover::{Decision, GroupCopy, KeptGroups, RecoveryParams, StartPlan, decide};
 use crate::rejection::RecoveryRejection;
 use crate::scan::{DriveScan, ScannedGroup};
-use crate::witness::{LogState, Witness, WitnessRecord, check_returning_drives};
+use crate::witness::{LogState, Witness, WitnessRecord, check_proven_loss};
 
 /// The most bytes of copied groups in one write.
 const COPY_BYTES_MAX: usize = 8 << 20;
@@ -102,12 +102,12 @@ fn decide_and_start(
         }
         let base = recovery.base_of(&decision);
         if let Some((base, last)) = base.as_ref().zip(last_kept(&decision)).filter(|_| witness.is_some()) {
-            match recovery.check_against_witness(base, last, options) {
+            match recovery.check_against_witness(base, last) {
                 Ok(is_witnessed) => recovery.is_witnessed = is_witnessed,
                 Err(rejection) => decision = Decision::Reject(rejection),
             }
         }
-        let may_discard = |base| check_returning_drives(&recovery.scans, base, None, &options.directives).is_err();
+        let may_discard = |base| check_proven_loss(&recovery.scans, base).is_err();
         let read_only = options.read_only || (options.bypasses_witness && base.as_ref().is_some_and(may_discard));
         decision = require_end(decision, options);
         // If the log is rejected even without its damage, that known loss is reported instead of the possible one.
@@ -135,7 +135,7 @@ fn decide_and_start(
                 }
                 if let Some(has_epoch) = recovery.execute(&plan)? {
                     if let Some(witness) = witness {
-                        let record = WitnessRecord::of(&plan.epoch, recovery.record.as_ref());
+                        let record = WitnessRecord::of(&plan.epoch);
                         witness.record(&record);
                         recovery.record = Some(record);
                     }
@@ -206,10 +206,7 @@ impl Recovery {
     /// Also records a torn end. The scan has truncated it, so the next start would not see it.
     fn read_witness(&self, witness: &dyn Witness, identity: &LogIdentity) -> Option<WitnessRecord> {
         let mut record = witness.read(identity)?;
-        let is_torn = self.logs.iter().any(|log| log.was_torn && record.drives.contains(&log.drive.id));
-        // After a vote, the torn write is that of an interrupted start.
-        let had_quorum = record.drives.len() >= usize::from(record.copies);
-        if is_torn && had_quorum && record.state == LogState::Open && record.limit.is_some() {
+        if self.logs.iter().any(|log| log.was_torn && record.must_record_torn_end(log.drive.id)) {
             record.state = LogState::Torn;
             // If this write fails, the start continues: a write quorum needs no witness, and no epoch is forced while votes fail.
             if let Err(error) = witness.vote(&record) {
@@ -220,21 +217,9 @@ impl Recovery {
     }
 
     /// Rejects a log that may lack acknowledged groups. Otherwise returns whether the witness confirms that it ends at `last`.
-    fn check_against_witness(
-        &self,
-        base: &EpochRecord,
-        last: GroupNumber,
-        options: &Options,
-    ) -> Result<bool, RecoveryRejection> {
-        let record = self.record.as_ref();
-        let confirmed = record.map_or(Ok(false), |record| record.confirms(&self.scans, base, last));
-        let is_short = confirmed.is_err() || last < options.acknowledged_min;
-        match check_returning_drives(&self.scans, base, record, &options.directives) {
-            // If the log is both in doubt and known to be short, the operator must see the known loss, because one option
-            // accepts both.
-            Err(RecoveryRejection::InDoubt { .. }) if is_short => confirmed,
-            checked => checked.and(confirmed),
-        }
+    fn check_against_witness(&self, base: &EpochRecord, last: GroupNumber) -> Result<bool, RecoveryRejection> {
+        check_proven_loss(&self.scans, base)?;
+        self.record.as_ref().map_or(Ok(false), |record| record.confirms(&self.scans, base, last))
     }
 
     /// Replaces the scans if a rejected log has only a damaged structure, and returns the damaged drives.

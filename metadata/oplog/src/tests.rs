@@ -3,6 +3,7 @@
 mod crashes;
 mod drive_faults;
 mod fixture;
+mod model;
 mod real_disks;
 mod reconfiguration;
 mod recovery;

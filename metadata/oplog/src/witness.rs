@@ -19,16 +19,12 @@ use std::io;
 use cairn_core::{DriveId, EpochId};
 
 use crate::epoch::{EpochRecord, LogIdentity};
-use crate::group::{GroupName, GroupNumber};
-use crate::recover::RecoveryDirectives;
+use crate::group::GroupNumber;
 use crate::rejection::RecoveryRejection;
 use crate::scan::{DriveScan, ScannedGroup};
 
 /// How many groups a quiet log may be ahead of its record. Half of them cover the time of a renewal.
 pub(crate) const LEASE_GROUPS_MIN: u64 = 16;
-
-/// A drive that returns after more failovers than this may need an operator's decision.
-const EXACT_ENDS_MAX: usize = 16;
 
 /// Stores one [`WitnessRecord`]. All methods block.
 pub trait Witness: Debug + Send + Sync {
@@ -53,8 +49,6 @@ pub struct WitnessRecord {
     /// No later group is written while this record is current. `None` unless the drive set can be complete without a write quorum.
     pub limit: Option<GroupNumber>,
     pub state: LogState,
-    /// Epochs that were closed before their successor was forced. Groups of theirs that it lacks were never acknowledged.
-    pub exact_ends: Vec<EpochId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +73,7 @@ fn is_end_recorded(epoch: &EpochRecord) -> bool {
 
 impl WitnessRecord {
     /// The record of an epoch that has just been proven.
-    pub(crate) fn of(epoch: &EpochRecord, previous: Option<&Self>) -> Self {
+    pub(crate) fn of(epoch: &EpochRecord) -> Self {
         Self {
             log: epoch.identity,
             epoch: epoch.id,
@@ -88,18 +82,20 @@ impl WitnessRecord {
             acknowledged: epoch.kept,
             limit: can_be_complete_without_quorum(epoch).then_some(GroupNumber(epoch.kept.0 + LEASE_GROUPS_MIN)),
             state: LogState::Open,
-            exact_ends: previous.map(|previous| previous.exact_ends.clone()).unwrap_or_default(),
         }
     }
 
     pub(crate) fn vote_for(forced: &EpochRecord, base: &EpochRecord, previous: Option<&Self>) -> Self {
-        let mut record = previous.filter(|it| it.epoch == base.id).cloned().unwrap_or_else(|| Self::of(base, previous));
+        let mut record = previous.filter(|it| it.epoch == base.id).cloned().unwrap_or_else(|| Self::of(base));
         record.drives = base.quorum.drive_set.iter().copied().filter(|drive| forced.quorum.contains(*drive)).collect();
-        if record.state == LogState::Closed && !record.exact_ends.contains(&base.id) {
-            record.exact_ends.insert(0, base.id);
-            record.exact_ends.truncate(EXACT_ENDS_MAX);
-        }
         record
+    }
+
+    /// Whether a torn end on `drive` must be recorded as [`LogState::Torn`].
+    pub(crate) fn must_record_torn_end(&self, drive: DriveId) -> bool {
+        // After a vote, the torn write is that of an interrupted start.
+        let had_quorum = self.drives.len() >= usize::from(self.copies);
+        self.drives.contains(&drive) && had_quorum && self.state == LogState::Open && self.limit.is_some()
     }
 
     /// Whether the record confirms that these drives, whose newest proven epoch is `base` and whose last group is `last`, are current.
@@ -134,48 +130,12 @@ impl WitnessRecord {
     }
 }
 
-/// Fails if rejoining could destroy the only copy of an acknowledged group.
-pub(crate) fn check_returning_drives(
-    found: &[DriveScan],
-    base: &EpochRecord,
-    record: Option<&WitnessRecord>,
-    directives: &RecoveryDirectives,
-) -> Result<(), RecoveryRejection> {
-    check_proven_loss(found, base)?;
-    let exact_ends = record.map_or(&[][..], |record| &record.exact_ends);
-    let drives: Vec<DriveId> =
-        found.iter().filter(|scan| has_group_in_doubt(scan, base, exact_ends)).map(|scan| scan.drive).collect();
-    if drives.is_empty() || directives.discard_in_doubt {
-        return Ok(());
-    }
-    Err(RecoveryRejection::InDoubt { drives, current: base.quorum.drive_set.clone() })
-}
-
-/// Whether the drive has a group in whose place an epoch was forced after a crash. Either the group was in flight, or it was
-/// acknowledged and the other drives have lost it.
-fn has_group_in_doubt(scan: &DriveScan, base: &EpochRecord, exact_ends: &[EpochId]) -> bool {
-    let names = scan.groups.iter().map(|group| group.name).chain(scan.damaged.iter().copied());
-    let is_forced_at = |number: GroupNumber| {
-        let owner = base.ancestors.iter().find(|ancestor| (ancestor.first..=ancestor.last).contains(&number));
-        owner.map_or(base.forced, |ancestor| ancestor.forced)
-    };
-    let Some(last) = names.max_by_key(|name| name.number) else { return false };
-    let GroupName { epoch, number } = last;
-    let Some(ancestor) = base.ancestors.iter().find(|ancestor| ancestor.epoch == epoch) else { return false };
-    let kept = scan.epochs.iter().find(|record| record.id == epoch).map_or(GroupNumber::ZERO, |record| record.kept);
-    let first_void = ancestor.last.max(kept).next();
-    let has_rejoined = scan.epochs.iter().any(|record| record.descends_from(epoch) && !record.includes(last));
-    // The first group of an epoch is empty.
-    number >= first_void
-        && number > kept.next()
-        && is_forced_at(first_void)
-        && !has_rejoined
-        && !exact_ends.contains(&epoch)
-}
-
 /// Fails if a drive outside the drive set proves that groups were acknowledged which the history of `base` lacks. An epoch was then
 /// forced on drives that had lost their end since the witness was last written.
-fn check_proven_loss(found: &[DriveScan], base: &EpochRecord) -> Result<(), RecoveryRejection> {
+///
+/// Without such a proof, a returning drive's extra groups are void. Either the witness confirmed the survivors, so those groups were
+/// in flight, or an operator gave them up (ADR 0145).
+pub(crate) fn check_proven_loss(found: &[DriveScan], base: &EpochRecord) -> Result<(), RecoveryRejection> {
     let valid = base.ancestors.iter().filter(|ancestor| ancestor.first <= ancestor.last);
     let ends: BTreeMap<EpochId, GroupNumber> = valid.map(|ancestor| (ancestor.epoch, ancestor.last)).collect();
     let proves_loss = |group: &&ScannedGroup| ends.get(&group.name.epoch).is_some_and(|end| group.acknowledged > *end);

@@ -394,6 +394,16 @@ impl Applied {
 }
 
 impl AppliedState {
+    /// The position of an applied entry, unless its term is no longer recorded.
+    pub(crate) fn position_of(&self, index: u64) -> Option<Position> {
+        let last = self.last.filter(|last| index <= last.index)?;
+        if index == last.index {
+            return Some(last);
+        }
+        let start = self.term_starts.as_ref()?.iter().rfind(|start| start.index <= index)?;
+        Some(Position { term: start.term, index })
+    }
+
     fn record_term(&mut self, position: Position) {
         let starts = self.term_starts.get_or_insert_default();
         if starts.last().is_none_or(|start| start.term != position.term) {

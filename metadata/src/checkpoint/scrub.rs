@@ -145,6 +145,11 @@ impl Scrubber {
                 Ok(false) => tokio::time::sleep(STEP_INTERVAL).await,
                 Err(error) => {
                     tracing::warn!(%run, %error, "a copy of a metadata run is corrupt; repairing it");
+                    if let LsmError::ReadBack(copy) = error
+                        && copy.is_corrupt()
+                    {
+                        self.store.report.damaged_copies.lock().insert(copy.path);
+                    }
                     let rows = self.store.rows.clone();
                     // Use the current locations, since drives can be added and removed at runtime.
                     let RunLocations { directories, copies, .. } = self.store.locations.borrow().clone();

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,8 +26,8 @@ use tokio::sync::oneshot;
 
 use super::commit_guard::{CommitGuard, LogBounds};
 use super::format::{
-    ENTRY_HEADER_BYTES, EntryKind, FormatError, MembershipRecord, Position, StoredPosition, StoredRecord, StoredVote,
-    begin_entry, finish_entry, has_header, read_entry_header,
+    AppliedState, ENTRY_HEADER_BYTES, EntryKind, FormatError, MembershipRecord, Position, StoredPosition, StoredRecord,
+    StoredVote, begin_entry, finish_entry, has_header, read_entry_header,
 };
 use super::membership::{from_record, to_record};
 use super::sole_member::SoleMember;
@@ -83,6 +83,7 @@ impl LogStore {
         tasks: Tasks,
         read_only: bool,
         hooks: WriteHooks,
+        checkpointed: Weak<AppliedState>,
     ) -> Result<Self, OpenError> {
         let position = |payload: &Bytes| StoredPosition::from_bytes(payload).map(|stored| stored.last);
         let vote = recovered.vote.as_ref().map(|payload| StoredVote::from_bytes(payload)).transpose()?;
@@ -90,11 +91,21 @@ impl LogStore {
         let purged = recovered.purged.as_ref().map(|(_, payload)| position(payload)).transpose()?;
         let last = match recovered.last_index {
             None => purged,
-            Some(index) => Some(read_position(&log, index).await?),
+            Some(index) => match checkpointed.upgrade().and_then(|state| state.position_of(index)) {
+                None => Some(read_position(&log, index).await?),
+                known => known,
+            },
         };
         let volatile = read_only.then(|| Arc::new(Mutex::new(BTreeMap::new())));
         let guard = hooks.guard.clone();
-        let reader = LogReader { log, vote: Arc::new(Mutex::new(vote)), volatile, failure: failure.clone(), guard };
+        let reader = LogReader {
+            log,
+            vote: Arc::new(Mutex::new(vote)),
+            volatile,
+            failure: failure.clone(),
+            guard,
+            checkpointed,
+        };
         *hooks.guard.bounds() = LogBounds { term: vote.map_or(0, |vote| vote.term), committed, last };
         Ok(Self { reader, failure, tasks, purged, committed_unlogged: None, hooks })
     }
@@ -287,6 +298,8 @@ pub(super) struct LogReader {
     volatile: Option<VolatileEntries>,
     failure: FailureSignal,
     guard: Arc<CommitGuard>,
+    /// The state at the latest checkpoint, only while a standalone server starts.
+    checkpointed: Weak<AppliedState>,
 }
 
 impl LogReader {
@@ -360,6 +373,14 @@ impl RaftLogReader<TypeConfig> for LogReader {
                 in_memory.or(self.log.stats().next_index).unwrap_or(0)
             }
         };
+        // A starting Raft searches the retained entries for the boundaries of the terms, and uses only their positions. The checkpoint
+        // has those, so a damaged entry does not prevent the start. The blank is neither applied nor sent: the replay begins after
+        // the checkpoint, and there is no other member.
+        if end == start + 1
+            && let Some(position) = self.checkpointed.upgrade().and_then(|state| state.position_of(start))
+        {
+            return Ok(vec![Entry { log_id: position.into(), payload: EntryPayload::Blank }]);
+        }
         self.read(start..end).await
     }
 

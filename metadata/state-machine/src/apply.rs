@@ -204,6 +204,7 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
         Operation::SetLeaderZone(zone) => member::set_leader_zone(rows, zone.clone()),
         Operation::SetZone(node, zone) => member::set_zone(rows, *node, zone),
         Operation::SetLocation(location) => topology::set_location(rows, location),
+        Operation::AbandonDrive(drive, since) => topology::abandon_drive(rows, context, *drive, *since),
         Operation::ReportFull(node, full) => capacity::report(rows, *node, *full),
         Operation::SetVoterEligibility(node, may) => member::set_voter_eligibility(rows, context, *node, *may),
         Operation::SetQuota(id, quota) => quota::set(rows, *id, *quota),

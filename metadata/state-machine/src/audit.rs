@@ -361,7 +361,8 @@ impl Audit {
         } else if is(Table::BucketLedger) {
             self.recorded.buckets.insert(BucketLedgerRow::parse_key(key)?, BucketLedgerRow::decode(key, value)?);
         } else if is(Table::DriveLedger) {
-            self.recorded.drives.insert(DriveLedgerRow::parse_key(key)?, DriveLedgerRow::decode(key, value)?);
+            let counts = DriveLedgerRow { abandoned: None, ..DriveLedgerRow::decode(key, value)? };
+            self.recorded.drives.insert(DriveLedgerRow::parse_key(key)?, counts);
         } else if is(Table::ProfileLedger) {
             let id = ProfileLedgerRow::parse_key(key)?;
             self.recorded.profiles.insert(id, ProfileLedgerRow::decode(key, value)?);

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::drive::{
-    AddDriveRequest, AddedDrive, DriveLocation, DriveReport, DriveReports, IdentifyRequest, Mount, PhysicalDisk,
-    StartScrubRequest,
+    AddDriveRequest, AddedDrive, ClearedDrive, DriveLocation, DriveReport, DriveReports, DriveRequest, IdentifyRequest,
+    Mount, PhysicalDisk, StartScrubRequest,
 };
 use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_cluster::Liveness;
@@ -25,7 +25,7 @@ use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
 use crate::drives::replacement::{AddDriveError, DriveAdder};
 use crate::peers::forward::{self, RpcError};
-use crate::peers::rpc::{ADD_DRIVE, DRIVE_OPERATION};
+use crate::peers::rpc::{ADD_DRIVE, CLEAR_DRIVE, DRIVE_OPERATION};
 use crate::peers::view::ClusterView;
 use crate::status::engine;
 use crate::status::nodes::NodeDirectory;
@@ -101,6 +101,33 @@ pub(super) async fn start_scrub(
 pub(super) async fn identify(owners: Owners, request: IdentifyRequest) -> Result<DriveReports> {
     let (drive, node) = find(&owners.0, &request.drive)?;
     broadcast(owners, DriveCommand::Identify(drive), Some(node)).await
+}
+
+pub(super) async fn clear((client, local, cluster): Owners, request: DriveRequest) -> Result<ClearedDrive> {
+    // A metadata drive has no row, so only its own node knows it.
+    if let Ok(drive) = request.drive.parse::<DriveId>()
+        && local.faults().errors().contains_key(&drive)
+        && !drive_states(&client.read_stale())?.contains_key(&drive)
+    {
+        return Ok(ClearedDrive { label: request.drive, reopening: clear_locally(&local, drive).await? });
+    }
+    let (drive, node) = find(&client, &request.drive)?;
+    let reopening = match cluster.filter(|cluster| cluster.local.node != node) {
+        None => clear_locally(&local, drive).await?,
+        Some(cluster) => {
+            forward::call(&cluster.pool, node, CLEAR_DRIVE, &drive, ADD_TIMEOUT).await.map_err(|error| match error {
+                RpcError::Remote(error) => error,
+                error => unavailable(format_args!(
+                    "the drive's node did not confirm the request ({error}): see `cairn drive ls`"
+                )),
+            })?
+        }
+    };
+    Ok(ClearedDrive { label: Names::read(&client.read_stale())?.drive(drive), reopening })
+}
+
+pub(super) async fn clear_locally(local: &LocalDrives, drive: DriveId) -> Result<bool> {
+    local.clear(drive).await.map_err(conflict)
 }
 
 fn find(client: &Client, name: &str) -> Result<(DriveId, NodeId)> {

@@ -17,7 +17,7 @@ use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::{Row, RowError};
 
 use super::bucket;
-use crate::api_error::{Result, invalid, unavailable};
+use crate::api_error::{Result, conflict, invalid, unavailable};
 use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::UNREADABLE;
 use crate::status::StatusService;
@@ -45,6 +45,11 @@ pub(super) async fn list(service: Arc<StatusService>, request: UnreadableRequest
 }
 
 pub(super) async fn scan(service: &StatusService, request: UnreadableRequest) -> Result<UnreadablePage> {
+    if let Some(error) = service.node.unrepairable_run() {
+        return Err(conflict(format_args!(
+            "the metadata is damaged, so any object may be unreadable: {error}. Stop the server, and see `cairn recover --help`"
+        )));
+    }
     if service.repair_status.redundancy().as_of_index.is_none() {
         return Err(unavailable("the redundancy check has not finished: try again"));
     }

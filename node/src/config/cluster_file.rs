@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
 
 use crate::config::cluster_secret::ClusterSecret;
-use crate::config::key_files;
 use crate::config::peer_secrets::{Fingerprint, PeerSecrets};
+use crate::config::{checksum, key_files};
 
 /// The format in which the cluster secret is also the peer secret.
 const FORMAT_SINGLE_SECRET: u32 = 1;
@@ -34,7 +34,9 @@ pub struct ClusterFile {
 pub enum ClusterFileError {
     #[error("{path}: {source}")]
     File { path: PathBuf, source: std::io::Error },
-    #[error("{path} is not a valid cluster file: {reason}")]
+    #[error(
+        "{path} is not a valid cluster file: {reason}. Restore it from your backup of the keys (docs/how-to/keys.md)"
+    )]
     Malformed { path: PathBuf, reason: String },
     /// A node cannot start without it.
     #[error(
@@ -126,10 +128,9 @@ impl ClusterFile {
             return Err(ClusterFileError::ReadableByOthers { path: path.to_owned() });
         }
         let mut text = fs::read(path).map_err(failed)?;
-        // serde's message could quote the secret, so report only the position.
-        let parsed: Result<Json, _> = serde_json::from_slice(&text);
+        let parsed = checksum::decode::<Json>(&text);
         text.zeroize();
-        let parsed = parsed.map_err(|error| malformed(&format!("line {}, column {}", error.line(), error.column())))?;
+        let parsed = parsed.map_err(|error| malformed(&error.to_string()))?;
         if !(FORMAT_SINGLE_SECRET..=FORMAT_VERSION).contains(&parsed.format) {
             return Err(malformed("this release does not support its format version"));
         }
@@ -197,8 +198,7 @@ impl ClusterFile {
             retired: self.peer_secrets.retired().iter().map(|key| hex::encode(key.expose())).collect(),
             secret_fingerprint: (!initial).then(|| Fingerprint::of(&self.secret).to_string()),
         };
-        let mut bytes = serde_json::to_vec_pretty(&text).map_err(|error| failed(error.into()))?;
-        bytes.push(b'\n');
+        let mut bytes = checksum::encode(&text).map_err(failed)?;
         let temporary = path.with_extension("new");
         let written = key_files::write_temporary(&temporary, &bytes);
         bytes.zeroize();
@@ -209,9 +209,23 @@ impl ClusterFile {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt as _;
+
     use cairn_core::entropy::SeededEntropy;
 
     use super::*;
+
+    #[test]
+    fn every_bit_flip_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cluster.json");
+        ClusterFile::generate(&*SeededEntropy::new(3)).write(&path).unwrap();
+        let file = fs::File::options().write(true).open(&path).unwrap();
+        for flipped in checksum::bit_flips(&fs::read(&path).unwrap()) {
+            file.write_all_at(&flipped, 0).unwrap();
+            assert!(matches!(ClusterFile::read(&path), Err(ClusterFileError::Malformed { .. })));
+        }
+    }
 
     #[test]
     fn file_round_trips_and_is_never_overwritten() {
@@ -242,7 +256,7 @@ mod tests {
         assert_eq!((one.secret.clone(), one.peer_secrets.retired().len()), (cluster.secret, 1));
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let text = fs::read_to_string(&path).unwrap();
-        fs::write(&path, text.replace("\"format\": 2", "\"format\": 3")).unwrap();
+        fs::write(&path, text.trim_end().replace("\"format\": 2", "\"format\": 3")).unwrap();
         assert!(matches!(ClusterFile::read(&path), Err(ClusterFileError::Malformed { .. })));
     }
 
@@ -254,7 +268,7 @@ mod tests {
         cluster.peer_secrets = PeerSecrets::initial(&ClusterSecret::from_bytes([9; 32]));
         cluster.write(&path).unwrap();
         let text = fs::read_to_string(&path).unwrap();
-        fs::write(&path, text.replace(&hex::encode(cluster.secret.expose()), &"7".repeat(64))).unwrap();
+        fs::write(&path, text.trim_end().replace(&hex::encode(cluster.secret.expose()), &"7".repeat(64))).unwrap();
         assert!(ClusterFile::read(&path).unwrap_err().to_string().contains("fingerprint"));
     }
 

@@ -39,6 +39,7 @@ use crate::drives::report::{LogReport, StorageReport, disk_names};
 use crate::drives::topology::{MissingDrive, label};
 use crate::drives::witness::{WitnessFile, WitnessProblem};
 use crate::environment::Environment;
+use crate::faults::FaultRecord;
 use crate::file_limit;
 
 /// How often each drive checks that its path still names its files.
@@ -49,6 +50,12 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 pub const LOG_HANG_TIMEOUT: Duration = Duration::from_secs(18);
 
 const READS_PER_DRIVE_MAX: usize = 64;
+
+/// For the scrub that replaces a lost fault record.
+const URGENT_SCRUB_BYTES_PER_SECOND: u64 = 50 << 20;
+
+/// How long the drives may take to return a chunk before they are opened again.
+const REOPEN_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -66,6 +73,7 @@ pub struct LocalDrives {
     notices: Vec<String>,
     disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
     failed_since: FailureTimes,
+    faults: Arc<FaultRecord>,
     /// Set when the monitors start.
     idle: Mutex<IdleTracker>,
     node: NodeId,
@@ -93,6 +101,18 @@ pub struct TooManyFailed {
     pub failed: Vec<String>,
     /// The number that may fail.
     pub tolerated: usize,
+}
+
+/// Why the errors of a drive were not cleared.
+#[derive(Debug, thiserror::Error)]
+pub enum ClearError {
+    #[error("the drive has been replaced, and cannot return")]
+    Replaced,
+    #[error(
+        "taking the drive back opens all drives of its node again, but {0} is detached or cannot be read. Nothing was changed: \
+         see `cairn doctor`"
+    )]
+    Unsafe(String),
 }
 
 impl LocalDrives {
@@ -160,6 +180,7 @@ impl LocalDrives {
             notices,
             disks: Mutex::default(),
             failed_since: Arc::default(),
+            faults: env.faults.clone(),
             idle: Mutex::default(),
             node: locked.node(),
             state_dir: env.state_dir.clone(),
@@ -207,7 +228,7 @@ impl LocalDrives {
             .map(|(drive, since)| (*drive, since.elapsed().as_millis() as u64))
             .collect();
         let fault_texts = faults.iter().map(|(drive, fault)| (*drive, legacy_text::write_drive_fault(fault))).collect();
-        StorageReport { disks, fault_texts, log, failed_for_ms, faults }
+        StorageReport { disks, fault_texts, log, failed_for_ms, faults, errors: self.faults.errors() }
     }
 
     pub fn witness_problem(&self) -> Option<WitnessProblem> {
@@ -272,10 +293,66 @@ impl LocalDrives {
         self.failed.iter().map(|drive| (drive.drive(), drive.path().to_owned())).collect()
     }
 
-    /// The open drives that have returned damaged chunks, and how many.
+    /// The drives that have returned damaged chunks, and how many, for nodes of release 0.2.0.
     pub fn damaged(&self) -> BTreeMap<DriveId, u64> {
-        let counts = self.opened().into_iter().map(|drive| (drive.drive(), drive.damaged_chunks()));
+        let counts = self.faults.errors().into_iter().map(|(drive, errors)| (drive, errors.checksum));
         counts.filter(|(_, damaged)| *damaged > 0).collect()
+    }
+
+    /// Writes the fault record to the drives whose copy is outdated.
+    pub async fn store_faults(&self) {
+        join_all(self.opened().into_iter().map(|drive| self.faults.store_on(drive))).await;
+    }
+
+    /// Resets a drive's error counts. Returns whether it had failed, so that the process opens its drives again.
+    pub async fn clear(&self, drive: DriveId) -> Result<bool, ClearError> {
+        if self.is_replaced(drive) {
+            return Err(ClearError::Replaced);
+        }
+        let opened = self.opened();
+        let is_in_service = opened.iter().any(|open| open.drive() == drive && open.writable().is_ok())
+            || self.metadata.usable().iter().any(|dir| dir.identity().drive == drive);
+        let must_reopen = !is_in_service || self.faults.has_write_failure(drive);
+        if must_reopen {
+            self.require_reopenable().await?;
+        }
+        self.faults.clear(drive);
+        self.store_faults().await;
+        if must_reopen {
+            self.faults.request_reopen();
+        }
+        Ok(must_reopen)
+    }
+
+    /// The files of a detached drive would be closed for good, and a start without an unreadable drive may be refused.
+    async fn require_reopenable(&self) -> Result<(), ClearError> {
+        let unreadable = self.unreadable(REOPEN_CHECK_TIMEOUT).await;
+        let is_obstacle = |open: &&Arc<Drive>| {
+            open.is_detached()
+                || open.is_hung()
+                || (unreadable.contains(&open.drive()) && !self.is_replaced(open.drive()))
+        };
+        self.opened().iter().find(is_obstacle).map_or(Ok(()), |obstacle| Err(ClearError::Unsafe(label(obstacle.dir()))))
+    }
+
+    /// Completes when a write error has left no drive that accepts chunks, so that only opening them again lets writes continue.
+    pub async fn last_drive_failed(&self) {
+        loop {
+            self.idle().sleep(MONITOR_INTERVAL).await;
+            let opened = self.opened();
+            let has_just_failed =
+                |drive: &Arc<Drive>| drive.dir().dropped().is_none() && self.faults.has_write_failure(drive.drive());
+            if opened.iter().all(|drive| drive.has_failed()) && opened.iter().any(has_just_failed) {
+                if self.require_reopenable().await.is_ok() {
+                    return;
+                }
+                tokio::time::sleep(REOPEN_CHECK_TIMEOUT).await;
+            }
+        }
+    }
+
+    pub(crate) fn faults(&self) -> &FaultRecord {
+        &self.faults
     }
 
     /// Warnings for the operator from opening the drives.
@@ -289,12 +366,17 @@ impl LocalDrives {
     }
 
     /// Starts the periodic scrub and the health monitor of every drive. Damage is reported to repair.
-    pub fn start_scrubs(&self, env: &Environment, damage: &Arc<DamageSet>, idle: IdleTracker) {
+    pub fn start_scrubs(&self, env: &Environment, idle: IdleTracker) {
         *self.idle.lock() = idle;
+        let damaged = self.faults.damage.snapshot();
         for entry in &mut *self.entries.lock() {
             assert!(entry.scrub.is_none(), "the scrub is already running");
-            entry.scrub = Some(start_scrub(&entry.drive, env, damage));
-            monitor(&entry.drive, self.failed_since.clone(), self.idle());
+            entry.drive.set_counted_damage(damaged.keys().copied());
+            entry.scrub = Some(start_scrub(&entry.drive, env));
+            if self.faults.is_lost() {
+                entry.drive.scrub_now(URGENT_SCRUB_BYTES_PER_SECOND);
+            }
+            monitor(&entry.drive, self.faults.clone(), self.failed_since.clone(), self.idle());
         }
     }
 
@@ -326,11 +408,12 @@ impl LocalDrives {
     }
 
     /// Adds a drive while the process runs.
-    pub fn add(&self, drive: Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) {
+    pub fn add(&self, drive: Arc<Drive>, env: &Environment) {
         self.record_disks(drive.dir(), env);
+        self.faults.watch(drive.dir());
         self.publish(drive.clone());
-        let scrub = Some(start_scrub(&drive, env, damage));
-        monitor(&drive, self.failed_since.clone(), self.idle());
+        let scrub = Some(start_scrub(&drive, env));
+        monitor(&drive, self.faults.clone(), self.failed_since.clone(), self.idle());
         self.entries.lock().push(OpenDrive { published: drive.clone(), drive, scrub, added: true, replaced: false });
     }
 
@@ -388,6 +471,7 @@ impl LocalDrives {
     /// Closes every drive, so that the next start needs no recovery scan. A failure on one drive does not affect the
     /// others.
     pub async fn close(&self) -> anyhow::Result<()> {
+        self.store_faults().await;
         self.metadata.close();
         let entries = std::mem::take(&mut *self.entries.lock());
         let closing = entries.into_iter().map(async |OpenDrive { drive, scrub, .. }| {
@@ -443,8 +527,8 @@ pub fn drive_options(env: &Environment, drives: usize) -> DriveOptions {
     }
 }
 
-fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) -> Scrub {
-    let sink = Arc::new(RepairSink(damage.clone()));
+fn start_scrub(drive: &Arc<Drive>, env: &Environment) -> Scrub {
+    let sink = Arc::new(RepairSink(env.faults.damage.clone()));
     Scrub::start(&env.jobs, drive.clone(), ScrubConfig::default(), sink, env.clock.clone())
 }
 
@@ -460,7 +544,7 @@ async fn returns_a_chunk(drive: &Drive) -> bool {
 }
 
 /// Monitors a drive's files and free space while it is open.
-fn monitor(drive: &Arc<Drive>, failed_since: FailureTimes, idle: IdleTracker) {
+fn monitor(drive: &Arc<Drive>, faults: Arc<FaultRecord>, failed_since: FailureTimes, idle: IdleTracker) {
     let drive = Arc::downgrade(drive);
     tokio::spawn(essential("drive monitor", async move {
         let mut fullness = FullnessLog::default();
@@ -476,8 +560,14 @@ fn monitor(drive: &Arc<Drive>, failed_since: FailureTimes, idle: IdleTracker) {
                 // Supervision and failover must not be delayed.
                 idle.wake();
             }
+            faults.store_on(drive.clone()).await;
             if !is_open {
                 return;
+            }
+            if drive.writable().is_ok()
+                && let Err(error) = drive.confirm_if_idle().await
+            {
+                tracing::debug!(%error, "cannot confirm the last write to a drive");
             }
             if !drive.is_detached() {
                 fullness.observe(drive.dir().path(), &drive.health(), Instant::now());
@@ -494,6 +584,7 @@ impl DamageSink for RepairSink {
     fn damaged(&self, chunk: ChunkName, drive: DriveId, error: &ChunkError) {
         // Only corruption counts: an I/O error does not show that the chunk is lost. Repair checks later whether the
         // chunk is referenced.
+        self.0.request_survey(chunk);
         let found = DamageRecord { write: chunk.write, index: LogIndex(0) };
         if matches!(error, ChunkError::Damaged { .. }) && !self.0.record((chunk.stripe, chunk.position), found) {
             tracing::warn!(%chunk, %drive, "too many damaged chunks to track; the next scrub will report this one again");

@@ -248,6 +248,15 @@ impl LockedDrives {
         }
     }
 
+    /// Reads the faults that the drives have stored, and counts their errors from now on.
+    pub(crate) fn load_faults(&self, env: &Environment, may_drop_drives: bool) {
+        env.faults.load(&self.dirs);
+        self.log_dirs().iter().chain(&self.moved).for_each(|dir| env.faults.watch(dir));
+        if may_drop_drives {
+            env.faults.drop_failing_drives(&self.log_dirs(), self.total.into());
+        }
+    }
+
     /// Keeps a witness that was added earlier.
     pub fn with_witness(self, env: &Environment, watchdog: Option<Arc<Watchdog>>) -> Self {
         let Some(state_dir) = env.state_dir.as_ref().filter(|_| self.witness.is_none()) else { return self };

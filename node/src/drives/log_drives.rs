@@ -32,6 +32,7 @@ use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
 use crate::drives::metadata_drives::{self, MetadataDrives};
 use crate::drives::witness::WitnessFile;
+use crate::faults::FaultRecord;
 
 /// The interval between reconciliations. It can be long, because a lost drive does not block the log meanwhile.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
@@ -76,6 +77,8 @@ pub struct LogDrives {
     reserves: Arc<Reserves>,
     /// The data drives.
     local: Mutex<BTreeMap<DriveId, LogLocation>>,
+    /// Those of them that this start has dropped because they fail repeatedly.
+    dropped: BTreeSet<DriveId>,
     metadata_drives: Arc<MetadataDrives>,
     witness: Option<Arc<WitnessFile>>,
     /// The drives that are on hard disks.
@@ -151,6 +154,12 @@ impl LogDrives {
             min_parity,
             reserves,
             local: Mutex::default(),
+            dropped: locked
+                .dirs()
+                .iter()
+                .filter(|dir| dir.dropped().is_some())
+                .map(|dir| dir.identity().drive)
+                .collect(),
             metadata_drives: locked.metadata().clone(),
             witness: locked.witness().cloned(),
             rotational: Mutex::default(),
@@ -239,9 +248,15 @@ impl LogDrives {
         let status = self.metadata.status();
         let Plan { mut leaving, staying, copies } = {
             let view = self.client.read_stale();
+            let mut drives = drive_states(&view)?;
+            // The log leaves a dropped drive at once, without the grace period that its chunks get.
+            drives
+                .iter_mut()
+                .filter(|(drive, _)| self.dropped.contains(drive))
+                .for_each(|(_, row)| row.state = DriveState::Removed);
             Plan::compute(Snapshot {
                 node: self.node,
-                drives: &drive_states(&view)?,
+                drives: &drives,
                 parity: parity(&view)?.max(self.min_parity.unwrap_or(0)),
                 voters: status.members.iter().filter(|member| member.is_voter).count(),
                 local: &ids,
@@ -296,6 +311,10 @@ impl LogDrives {
         let mut holds_runs = false;
         for dir in self.metadata_drives.usable() {
             let drive = dir.identity().drive;
+            if let Some(reason) = dir.dropped() {
+                self.metadata_drives.fail(drive, reason);
+                continue;
+            }
             let checked = self.blocking(move || metadata_drives::check(&dir, class == DriveClass::Data)).await;
             match checked.map_err(|error| error.to_string()).and_then(|checked| checked) {
                 Ok(holds) => holds_runs |= holds,
@@ -397,7 +416,12 @@ impl LogDrives {
     /// Closes drives that the log no longer uses and that are either removed, or permanently lost and fully rebuilt.
     async fn release_unused(&self, local_drives: &LocalDrives) -> Result<(), ReconcileError> {
         let mut unused = BTreeSet::new();
-        let works = |drive| local_drives.opened().iter().any(|open| open.drive() == drive && open.writable().is_ok());
+        let may_return = |drive| {
+            local_drives
+                .opened()
+                .iter()
+                .any(|open| open.drive() == drive && (open.writable().is_ok() || open.is_hung()))
+        };
         {
             let view = self.client.read_stale();
             let quorum = self.log.stats().epoch.quorum.clone();
@@ -405,8 +429,10 @@ impl LogDrives {
                 let is_retired = match row.state {
                     DriveState::Removed => true,
                     // A lost drive that works again returns to service unless it was replaced. A standalone server closes
-                    // one that does not, so that its disk can be unmounted.
-                    DriveState::Lost if local_drives.is_replaced(drive) || (self.is_standalone() && !works(drive)) => {
+                    // one that has errors, so that its disk can be unmounted.
+                    DriveState::Lost
+                        if local_drives.is_replaced(drive) || (self.is_standalone() && !may_return(drive)) =>
+                    {
                         DriveLedgerRow::get(&view, &drive)?.is_none_or(|ledger| ledger.chunks == 0)
                     }
                     _ => false,
@@ -453,6 +479,19 @@ impl LogDrives {
         Ok(true)
     }
 
+    /// Charges the damaged copies that were found in the log and the runs to their drives.
+    fn count_damage(&self, faults: &FaultRecord) {
+        self.log
+            .take_damaged_copies()
+            .into_iter()
+            .for_each(|(drive, copies)| faults.count_damaged_metadata(drive, copies));
+        for path in self.metadata.take_damaged_run_copies() {
+            if let Some(drive) = self.all_drives().iter().find(|drive| path.starts_with(&drive.dir)) {
+                faults.count_damaged_metadata(drive.id, 1);
+            }
+        }
+    }
+
     /// Reconciles and releases unused drives periodically, until `stop` is cancelled.
     pub async fn run(self: Arc<Self>, local_drives: Arc<LocalDrives>, stop: CancellationToken) {
         let mut last_error = String::new();
@@ -464,6 +503,7 @@ impl LogDrives {
                 () = self.wake.notified() => {}
                 () = self.client.idle().sleep(RECONCILE_INTERVAL) => {}
             }
+            self.count_damage(local_drives.faults());
             let result = tokio::select! {
                 biased;
                 () = stop.cancelled() => break,

@@ -7,3 +7,34 @@ pub(crate) mod drill;
 pub(crate) mod log;
 pub(crate) mod log_end;
 pub mod unfinished_restore;
+
+use std::io;
+use std::path::Path;
+
+use cairn_journal::FileSystem;
+
+/// A marker that cannot be opened is present if its directory lists it. The error alone is not enough, because a dead disk returns
+/// one for any name. A directory that cannot be listed is not opened as a drive.
+pub(crate) fn is_present(files: &dyn FileSystem, dir: &Path, name: &str) -> bool {
+    match files.open_read_only(&dir.join(name)) {
+        Ok(_) => true,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+        Err(_) => files.list(dir).is_ok_and(|entries| entries.iter().any(|entry| entry.name == name)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_journal::files::real::RealFs;
+
+    use super::*;
+
+    #[test]
+    fn unreadable_marker_is_present() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(!is_present(&RealFs, dir.path(), "marker"));
+        // Not even root can open a socket.
+        std::os::unix::net::UnixListener::bind(dir.path().join("marker")).unwrap();
+        assert!(is_present(&RealFs, dir.path(), "marker"));
+    }
+}

@@ -241,7 +241,7 @@ pub fn check(dir: &DriveDir, is_cache: bool) -> Result<bool, String> {
 
 /// Whether a data drive records that the metadata is on metadata drives.
 pub(crate) fn is_marked(dir: &DriveDir) -> bool {
-    dir.reserve().open(&dir.path().join(METADATA_ELSEWHERE)).is_ok()
+    super::markers::is_present(&**dir.reserve(), dir.path(), METADATA_ELSEWHERE)
 }
 
 /// Records on a data drive whether its node needs its metadata drives to start. Blocks.

@@ -14,7 +14,7 @@ use cairn_storage_node::{DirState, DriveClass, DriveDir, DriveIdentity, Formatio
 use serde::{Deserialize, Serialize};
 
 use crate::config::node::NodeConfig;
-use crate::config::{key_files, state_dir};
+use crate::config::{checksum, key_files, state_dir};
 use crate::drives::markers::drill;
 use crate::terminal;
 
@@ -63,7 +63,7 @@ fn read(state: &Path) -> io::Result<Vec<Record>> {
         Err(_) if !state.join(".").is_dir() => return Ok(Vec::new()),
         text => text?,
     };
-    match serde_json::from_slice(&text)? {
+    match checksum::decode(&text)? {
         Contents { version: VERSION, nodes } => Ok(nodes),
         Contents { version, .. } => Err(io::Error::other(format!("this release does not support version {version}"))),
     }
@@ -202,7 +202,7 @@ fn write(state: &Path, node: NodeId, open: &[PathBuf], change: Change) -> io::Re
     }
     nodes.push(record);
     let temporary = state.join(".drives.json.new");
-    key_files::replace(&file, &temporary, &serde_json::to_vec_pretty(&Contents { version: VERSION, nodes })?)
+    key_files::replace(&file, &temporary, &checksum::encode(&Contents { version: VERSION, nodes })?)
 }
 
 #[cfg(test)]

@@ -17,7 +17,6 @@ use cairn_admin_api::api::drive::AddedDrive;
 use cairn_admin_api::format::shell::quote;
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{ChunkStore, ClusterId, DriveId, Drives, Geometry, NodeId};
-use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::row::Row;
@@ -111,7 +110,6 @@ pub struct DriveAdder {
     drives: Arc<Drives>,
     /// The member record to store on each new drive. `None` on a standalone server.
     member_record: Option<MemberRecord>,
-    damage: Arc<DamageSet>,
     /// `None` on a storage-only node.
     log_drives: Option<Arc<LogDrives>>,
     /// Serializes replacements, because each one counts the lost drives before it declares another one lost.
@@ -125,7 +123,6 @@ impl DriveAdder {
         registry: Arc<dyn DriveRegistry>,
         (local, drives): (Arc<LocalDrives>, Arc<Drives>),
         member_record: Option<MemberRecord>,
-        damage: Arc<DamageSet>,
         log_drives: Option<Arc<LogDrives>>,
     ) -> Self {
         Self {
@@ -138,7 +135,6 @@ impl DriveAdder {
             local,
             drives,
             member_record,
-            damage,
             log_drives,
             lock: tokio::sync::Mutex::new(()),
         }
@@ -175,7 +171,7 @@ impl DriveAdder {
         let drive = Drive::open(dir.clone(), &options, self.env.clock.clone(), self.env.entropy.clone())?;
         self.registry.commit(self.registration(&dir, old)).await?;
         self.added.lock().push(Arc::downgrade(&dir));
-        self.local.add(drive, &self.env, &self.damage);
+        self.local.add(drive, &self.env);
         if let Some((old, row)) = old {
             // The old drive may resume, and a lost drive that works would return to service.
             let error = OpenError::Directory {
@@ -307,6 +303,7 @@ impl DriveAdder {
         let dir = Arc::new(metadata_drives::format(&self.env, path, self.cluster, self.node)?);
         dir.use_generation(self.generation)?;
         self.local.record_disks(&dir, &self.env);
+        self.env.faults.watch(&dir);
         log_drives.add_metadata_drive(dir.clone());
         let error = match self.registry.read_only_reason() {
             Some(reason) => Some(format!("It is not used yet, because {reason}")),

@@ -11,6 +11,8 @@ use cairn_metadata::{MetadataNode, MetadataStatus};
 use cairn_storage_node::{DriveDir, device};
 use minicbor::{Decode, Encode};
 
+use crate::faults::DriveErrors;
+
 /// The name of every disk on a platform that cannot identify disks. Two filesystems may be on the same one.
 pub(super) const UNKNOWN_DISK: &str = "unknown";
 
@@ -36,6 +38,10 @@ pub struct StorageReport {
     #[n(4)]
     #[cbor(default)]
     pub faults: BTreeMap<DriveId, Fault>,
+    /// Nor does it send these.
+    #[n(5)]
+    #[cbor(default)]
+    pub errors: BTreeMap<DriveId, DriveErrors>,
 }
 
 impl StorageReport {

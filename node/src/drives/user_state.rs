@@ -16,7 +16,7 @@ use rustix::process::geteuid;
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::node::DEFAULT_STATE_DIR;
 use crate::config::state_dir::{CLUSTER_FILE, RunningNode, StateFileError, read_nodes};
-use crate::config::{key_files, takeover};
+use crate::config::{checksum, key_files, takeover};
 use crate::drives::remembered;
 
 /// A JSON array with the paths of the drives at the last start.
@@ -81,7 +81,7 @@ fn read_paths(state: &Path) -> Result<Vec<PathBuf>, StateFileError> {
     let path = state.join(PATHS_FILE);
     let paths = match std::fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        text => text.and_then(|text| Ok(serde_json::from_slice(&text)?)),
+        text => text.and_then(|text| checksum::decode(&text)),
     };
     paths.map_err(|source| StateFileError { path, source })
 }
@@ -176,7 +176,7 @@ pub fn record_paths(state: &Path, drives: &[PathBuf]) -> Result<(), StateFileErr
     }
     let path = state.join(PATHS_FILE);
     let temporary = path.with_extension("new");
-    let write = || key_files::replace(&path, &temporary, &serde_json::to_vec_pretty(&paths)?);
+    let write = || key_files::replace(&path, &temporary, &checksum::encode(&paths)?);
     write().map_err(|source| StateFileError { path, source })
 }
 

@@ -15,6 +15,7 @@ use cairn_oplog::{GroupNumber, LogIdentity, LogState, VoterId, Witness, WitnessR
 use cairn_storage_node::{DriveDir, device};
 use serde::{Deserialize, Serialize};
 
+use crate::config::checksum;
 use crate::config::state_dir::WITNESS_FILE;
 use crate::drives::report::{UNKNOWN_DISK, local_disk_names};
 use crate::drives::watchdog::Watchdog;
@@ -42,6 +43,7 @@ struct Contents {
     limit: Option<u64>,
     #[serde(with = "StoredState")]
     state: LogState,
+    /// Unused, and written empty. Release 0.2.0 requires the field.
     exact_ends: Vec<EpochId>,
     /// False if the file would fail together with only some of the drives. It could then return with a stale one.
     independent: bool,
@@ -69,7 +71,6 @@ impl Contents {
             copies: self.copies,
             limit: self.limit.map(GroupNumber),
             state: self.state,
-            exact_ends: self.exact_ends.clone(),
         }
     }
 }
@@ -192,7 +193,7 @@ impl WitnessFile {
         let file = self.files.open_read_only(&self.path())?;
         let mut bytes = vec![0; file.len()?.min(FILE_BYTES_MAX) as usize];
         file.read_exact_at(&mut bytes, 0)?;
-        let contents: Contents = serde_json::from_slice(&bytes)?;
+        let contents: Contents = checksum::decode(&bytes)?;
         let FileIdentity { inode, created, .. } = file.identity()?;
         if contents.version != VERSION || contents.inode != inode || contents.created != created {
             return Err(io::Error::other("it is a copy, or has another format version"));
@@ -216,12 +217,12 @@ impl WitnessFile {
             copies: record.copies,
             limit: record.limit.map(|limit| limit.0),
             state: record.state,
-            exact_ends: record.exact_ends.clone(),
+            exact_ends: Vec::new(),
             independent: self.tied_drive(&record.drives).is_none(),
             inode,
             created,
         };
-        file.write_all_vectored_at(&[serde_json::to_vec(&contents)?.into()], 0)?;
+        file.write_all_vectored_at(&[checksum::encode(&contents)?.into()], 0)?;
         file.sync_data()?;
         self.files.rename(&temporary, &self.path())?;
         self.files.sync_dir(&self.dir)
@@ -282,6 +283,8 @@ impl Witness for WitnessFile {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt as _;
+
     use cairn_journal::files::real::RealFs;
 
     use super::*;
@@ -296,8 +299,20 @@ mod tests {
             copies: 2,
             limit: Some(GroupNumber(8)),
             state: LogState::Closed,
-            exact_ends: vec![EpochId(9)],
             drives: [DriveId(1), DriveId(2)].into(),
+        }
+    }
+
+    #[test]
+    fn every_bit_flip_makes_the_witness_count_as_missing() {
+        let home = tempfile::tempdir().unwrap();
+        let witness = WitnessFile::new(RealFs::shared(), home.path());
+        witness.enable();
+        witness.record(&record(1));
+        let file = std::fs::File::options().write(true).open(witness.path()).unwrap();
+        for flipped in checksum::bit_flips(&std::fs::read(witness.path()).unwrap()) {
+            file.write_all_at(&flipped, 0).unwrap();
+            assert_eq!(witness.read(&LOG), None);
         }
     }
 

@@ -6,10 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
+use cairn_admin_api::api::drive::DriveRequest;
 use cairn_core::{ChunkStore as _, DriveId, Geometry, NodeId};
 use cairn_metadata::View;
 use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
 use cairn_repair::scan::drive_states;
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row as _};
@@ -36,6 +39,25 @@ pub async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<Drain
         commit(&drainer.nodes.client, operations).await?;
     }
     Ok(plan)
+}
+
+/// Removes a drive although it has chunks, if the last scan has found that none of them belongs to anything readable.
+pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<DrainPlan> {
+    let view = drainer.nodes.client.read().await?.into_rows_only();
+    if ClusterRow::version(&view)? < RELEASE_0_3_VERSION {
+        return Err(conflict("abandoning a drive is available after `cairn upgrade finalize`"));
+    }
+    let names = Names::read(&view)?;
+    let (drive, row) = names.find_drive(&request.drive, None)?;
+    let status = drainer.status.cluster().await?;
+    if !status.drives.iter().any(|it| it.id == drive.to_string() && it.stranded) {
+        return Err(conflict(format_args!(
+            "{} may have data that can still be moved or rebuilt. A drive can be abandoned only once `cairn status` advises that",
+            names.drive(drive)
+        )));
+    }
+    commit(&drainer.nodes.client, vec![Operation::AbandonDrive(drive, row.since)]).await?;
+    Ok(DrainPlan { drives: [(drive.to_string(), names.drive(drive))].into(), ..DrainPlan::default() })
 }
 
 impl Drainer {

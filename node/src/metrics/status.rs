@@ -166,6 +166,7 @@ fn drives(registry: &mut Registry, drives: &[Drive]) {
         known(|drive| drive.available_bytes),
     );
     counters(registry, "drive_errors", "Failed reads and writes", each(|drive| drive.errors));
+    counters(registry, "drive_checksum_errors", "Failed verifications", each(Drive::checksum_errors));
 }
 
 fn nodes(registry: &mut Registry, nodes: &[Node]) {

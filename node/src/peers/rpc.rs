@@ -77,6 +77,9 @@ pub const RELAY_DAMAGE: Method = Method(43);
 /// Adds or replaces a drive of the receiving node.
 pub const ADD_DRIVE: Method = Method(44);
 
+/// Resets the error counts of one of the node's own drives.
+pub const CLEAR_DRIVE: Method = Method(47);
+
 /// Has the receiving node rebuild or copy chunks onto its own drives.
 pub const MOVE_CHUNKS: Method = Method(45);
 
@@ -146,7 +149,7 @@ impl Service for ControlService {
         async move {
             match request.method {
                 REGISTER => self.registration.handle(request).await,
-                MASTER_KEYS | DRIVE_OPERATION | ADD_DRIVE | UNREADABLE | TRACE | METRICS_HISTORY => {
+                MASTER_KEYS | DRIVE_OPERATION | ADD_DRIVE | CLEAR_DRIVE | UNREADABLE | TRACE | METRICS_HISTORY => {
                     self.admin.get()?.handle(request).await
                 }
                 BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK | JOBS => self.admin.get()?.handle(request).await,

@@ -81,7 +81,7 @@ pub(super) async fn serve(
         Ok(())
     };
     service_manager::ready(format_args!("Serving S3 on {}", process.s3_endpoint()));
-    let watchdog = process.watchdog.clone().filter(|_| runtime.local_drives.read_only().is_some());
+    let watchdog = process.watchdog.clone();
     let recovered = async {
         match &watchdog {
             Some(watchdog) => watchdog.recovered().await,
@@ -95,6 +95,7 @@ pub(super) async fn serve(
         let reason = tokio::select! {
             () = runtime.missing_given_up() => "a missing drive is being replaced",
             () = recovered => "a disk responds again",
+            () = runtime.local_drives.last_drive_failed() => "a write has failed, and no other drive accepts writes",
         };
         StopReason::Restart(reason.to_owned())
     };

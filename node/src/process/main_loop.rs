@@ -7,6 +7,7 @@
 //! ```
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use cairn_metadata::NodeFailure;
 
@@ -17,6 +18,9 @@ use crate::start::failure::StartFailure;
 use crate::start::shutdown::StopError;
 use crate::start::storage_only::StorageNode;
 use crate::terminal;
+
+const START_ATTEMPTS_MAX: u32 = 20;
+const START_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// What differs between `cairn dev`, a standalone server, a cluster node and a storage-only node.
 pub(super) trait Mode {
@@ -56,7 +60,8 @@ impl Components {
 /// Runs until a shutdown or an unrecoverable failure.
 pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> Result<(), StartFailure> {
     let mut policy = RestartPolicy::default();
-    while let Some((components, reason)) = Box::pin(mode.start_and_serve(process)).await? {
+    let mut started = Box::pin(mode.start_and_serve(process)).await?;
+    while let Some((components, reason)) = started {
         let added = components.added_drives();
         // The drives that caused the previous restart are gone, so another failure is not a repetition.
         if matches!(&components, Components::Full(runtime) if runtime.store.was_forced()) {
@@ -81,13 +86,36 @@ pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> Result<
             }
             StopReason::Failed(cause) => {
                 let has_stopped = restart::stopped_completely(components.stop()).await;
-                if !has_stopped || !mode.restarts_after(&cause, &added) || !policy.should_restart(&cause) {
+                // A write error is no repetition either: the next start drops a drive that keeps failing, if it can.
+                let is_drive_at_fault = matches!(cause, NodeFailure::Log(_)) && process.env.faults.take_write_failure();
+                if !has_stopped
+                    || !(is_drive_at_fault || (mode.restarts_after(&cause, &added) && policy.should_restart(&cause)))
+                {
                     return Err(StartFailure::Stopped(cause));
                 }
                 terminal::notice(format_args!("{cause}; restarting with the working drives"));
             }
         }
         process.find_drives(added)?;
+        started = start_again(process, mode).await?;
     }
     Ok(())
+}
+
+/// Repeats a start during which a write to a drive has failed.
+async fn start_again<M: Mode>(
+    process: &mut Process,
+    mode: &mut M,
+) -> Result<Option<(Components, StopReason)>, StartFailure> {
+    let mut attempts = 1;
+    loop {
+        match Box::pin(mode.start_and_serve(process)).await {
+            Err(failure) if attempts < START_ATTEMPTS_MAX && process.env.faults.take_write_failure() => {
+                terminal::notice(format_args!("{:#}; trying again", anyhow::Error::from(failure)));
+                tokio::time::sleep(START_RETRY_DELAY).await;
+                attempts += 1;
+            }
+            started => return started,
+        }
+    }
 }

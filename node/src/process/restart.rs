@@ -6,7 +6,7 @@
 //!     cluster node: the log is unusable -> rejoin under a new member id
 //! ```
 //!
-//! The process keeps its listening socket, so connections wait meanwhile. If it fails again soon, it exits and leaves
+//! The process keeps its listening socket, so connections wait meanwhile. If it fails again soon, and not because of a new write error, it exits and leaves
 //! the restart to the service manager.
 
 use std::future::Future;
@@ -29,12 +29,18 @@ const RESTART_INTERVAL_MIN: Duration = Duration::from_secs(30);
 pub enum StopReason {
     /// The process ends with this result.
     Exit(anyhow::Result<()>),
-    /// The node's address or generation has changed, as the text describes.
+    /// The node's address or generation has changed, or a drive returns, as the text describes.
     Restart(String),
     /// [`RestartPolicy`] decides whether the node starts again.
     Failed(NodeFailure),
     /// The node starts again under a new member id, unless it has just restarted.
     Removed(Removal),
+}
+
+impl StopReason {
+    pub fn drive_cleared() -> Self {
+        Self::Restart("a failed drive has been cleared".to_owned())
+    }
 }
 
 #[derive(Debug, Default)]

@@ -19,7 +19,7 @@ pub(crate) fn enter(startup: &Startup, node: NodeId, panic: &ApplyPanic) {
     startup.enter(Phase::Halted { node, index: panic.index });
 }
 
-/// Runs the rest of a standalone server's start. If that fails because an entry panics, stops the store and fails with the panic.
+/// Runs the rest of a standalone server's start. If that fails because an entry panics or the log has failed, stops the store. It then fails with the panic, if there is one.
 pub(super) async fn unless_halted<T>(
     store: MetadataStore,
     starting: impl Future<Output = Result<T, StartFailure>>,
@@ -28,6 +28,12 @@ pub(super) async fn unless_halted<T>(
         (Err(_), Some(cause @ NodeFailure::Panicked(_))) => {
             store.stop().await?;
             Err(StartFailure::Stopped(cause))
+        }
+        (Err(failure), _) if !store.report.read_only && store.log.stats().stopped => {
+            if let Err(error) = store.stop().await {
+                tracing::info!(error = format!("{error:#}"), "errors while stopping after a failed start");
+            }
+            Err(failure)
         }
         (started, _) => started,
     }

@@ -60,6 +60,7 @@ use crate::start::failure::StartFailure;
 use crate::start::phase::{Phase, Startup};
 use crate::start::root_key;
 use crate::start::root_key::RootKeySources;
+use crate::start::undo_start;
 use crate::start::{CoreComponents, DriveAddition, NodeRuntime};
 
 /// The delay between attempts to register or to open a session.
@@ -169,12 +170,15 @@ impl NodeRuntime {
                     };
                     match joined {
                         Err(failure) if failure.starts_over() => stop_raft(&options, &peers, store).await?,
-                        joined => break (locked, identity, local_drives, peers, drives, store, joined?),
+                        Err(failure) => {
+                            return Err(undo_start(failure.into(), Some(store), Some(peers), &local_drives).await);
+                        }
+                        Ok(joined) => break (locked, identity, local_drives, peers, drives, store, joined),
                     }
                 }
                 Ok(None) => has_reopened = true,
                 Err(failure) if failure.starts_over() => {}
-                Err(failure) => return Err(failure.into()),
+                Err(failure) => return Err(undo_start(failure.into(), None, Some(peers), &local_drives).await),
             }
             options.startup.enter(Phase::Opening);
             peers.stop().await;
@@ -316,6 +320,7 @@ pub(crate) async fn lock_drives(
     };
     let locked = retry_while_locked(open).await?;
     duplicate::require_not_refused(env, locked.node())?;
+    locked.load_faults(env, true);
     let mut identity = RaftIdentity::load(env, &locked)?;
     let mut evidence = Box::new(Evidence::of_cluster_node(identity.record(), options.roles.is_storage_only()));
     loop {

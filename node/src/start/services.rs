@@ -47,29 +47,28 @@ impl NodeRuntime {
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
         let mut notices = std::mem::take(&mut core.notices);
-        let shared = Shared::new(env, locked, core);
-        let core = &shared.core;
         // Background work cannot run while the metadata is read-only.
         let writable = core.store.node.read_only().is_none();
+        // The steps that fail with the log come first, while no task holds on to the drives.
+        let (repair_client, standard_geometry) = match core.prepare_services(writable && repair.is_some()).await {
+            Ok(prepared) => prepared,
+            Err(error) => {
+                // On a standalone server, the caller stops the store.
+                let store = core.peers.is_some().then_some(core.store);
+                return Err(super::undo_start(error, store, core.peers, &core.local_drives).await);
+            }
+        };
+        let shared = Shared::new(env, locked, core);
+        let core = &shared.core;
 
-        core.local_drives.start_scrubs(env, &shared.damage, core.client.idle().clone());
+        core.local_drives.start_scrubs(env, core.client.idle().clone());
         let liveness = core.peers.as_ref().map(|peers| peers.liveness(shared.repair_status.clone()));
         let damage_reporter = writable.then(|| shared.start_damage_reporter(repair.as_ref()));
         let backups = Arc::new(BackupAccess::new(env, locked, shared.placer(&core.client), repair.is_some()));
-        let mut backup_placer = None;
-        let repair = match repair.filter(|_| writable) {
-            Some(config) => {
-                let client = core.store.node.client(SessionKind::Repair).await?;
-                backup_placer = Some(shared.placer(&client));
-                Some(jobs::start_repair(
-                    RepairDeps { liveness, ..shared.repair_deps(client) },
-                    config,
-                    env,
-                    backups.opener(),
-                ))
-            }
-            None => None,
-        };
+        let backup_placer = repair_client.as_ref().map(|client| shared.placer(client));
+        let repair = repair.zip(repair_client).map(|(config, client)| {
+            jobs::start_repair(RepairDeps { liveness, ..shared.repair_deps(client) }, config, env, backups.opener())
+        });
 
         notices.extend(shared.notices()?);
         let admin = shared.admin(&gateway, backups.clone());
@@ -77,7 +76,6 @@ impl NodeRuntime {
         let region = gateway.region.clone();
         let gateway = shared.gateway(gateway, &admin)?;
         gateway.objects().set_pack_reader(backups.pack_reader(core.client.clone()));
-        let standard_geometry = topology::standard_geometry(&core.client).await?;
 
         let log_drive_task = writable.then(|| LogDriveTask::start(core.log_drives.clone(), core.local_drives.clone()));
         let backup = backup_placer.map(|placer| {
@@ -107,6 +105,14 @@ impl NodeRuntime {
             standard_geometry,
             registration: None,
         })
+    }
+}
+
+impl CoreComponents {
+    /// Returns a client with a session for repair, if that is wanted, and the geometry of STANDARD.
+    async fn prepare_services(&self, has_repair: bool) -> anyhow::Result<(Option<Client>, cairn_core::Geometry)> {
+        let client = if has_repair { Some(self.store.node.client(SessionKind::Repair).await?) } else { None };
+        Ok((client, topology::standard_geometry(&self.client).await?))
     }
 }
 
@@ -144,7 +150,7 @@ impl<'a> Shared<'a> {
             env,
             locked,
             faults: Arc::default(),
-            damage: Arc::default(),
+            damage: env.faults.damage.clone(),
             repair_status: StatusTracker::default(),
             repair_limiter: RateLimiter::new(env.clock.clone()),
             repair_peers: core.cluster_view.clone().map(|view| Arc::new(view) as Arc<dyn RepairPeers>),
@@ -215,7 +221,6 @@ impl<'a> Shared<'a> {
             Arc::new(core.client.clone()),
             (core.local_drives.clone(), core.drives.clone()),
             member_record,
-            self.damage.clone(),
             Some(core.log_drives.clone()),
         )))
     }

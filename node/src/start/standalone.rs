@@ -52,6 +52,8 @@ impl NodeRuntime {
         gateway: GatewayConfig,
     ) -> Result<Self, StartFailure> {
         let mut locked = locked.with_witness(&env, None);
+        // Without auto-heal a dropped drive is not declared lost, and the writes of a mirror would wait for it.
+        locked.load_faults(&env, repair.auto_heal);
         let mut evidence = Box::new(Evidence {
             may_fail_over: policy.bootstrapped && locked.witness().is_some(),
             auto_heal: repair.auto_heal,

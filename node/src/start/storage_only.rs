@@ -97,8 +97,8 @@ impl StorageNode {
                 peers.stop().await;
                 local_drives.close().await?;
             };
-            let damage = Arc::new(DamageSet::default());
-            local_drives.start_scrubs(&env, &damage, IdleTracker::default());
+            let damage = env.faults.damage.clone();
+            local_drives.start_scrubs(&env, IdleTracker::default());
             let history = History::new(local_drives.clone(), env.clock.clone());
             let admin = Arc::new(StorageAdmin {
                 local_drives: local_drives.clone(),
@@ -161,8 +161,8 @@ impl StorageNode {
         let Unregistered { locked, identity, .. } = pending;
         topology::record_location(&self.env, &*self.registry, &locked, Some(self.peers.info().address)).await;
         let drive_sets = (self.local_drives.clone(), self.local_drives.stores());
-        let (registry, record, damage) = (self.registry.clone(), Some(identity.record()), self.damage.clone());
-        let adder = DriveAdder::new(&self.env, &locked, registry, drive_sets, record, damage, None);
+        let (registry, record) = (self.registry.clone(), Some(identity.record()));
+        let adder = DriveAdder::new(&self.env, &locked, registry, drive_sets, record, None);
         assert!(self.admin.drive_adder.set(adder).is_ok(), "the node is already registered");
         self.peers.node_info.set_ready(true);
         notices.extend(self.local_drives.notices().iter().cloned());

@@ -27,6 +27,8 @@ use super::{RPC_TIMEOUT, StatusService, classes, durability, standard};
 use crate::api_error::Result;
 use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
+use crate::faults::DriveErrors;
+use crate::faults::condition::{self, Evidence};
 use crate::peers::forward::{self, RpcError};
 use crate::peers::links;
 use crate::peers::rpc::REPAIR_REPORT;
@@ -42,19 +44,28 @@ pub struct RepairReport {
     unresponsive: BTreeSet<DriveId>,
     faults_waiting: usize,
     healing: Option<HealingReport>,
+    /// Whether there are damaged chunks, and the last scan knew their bad blocks and the present states of the drives.
+    #[serde(default)]
+    has_scanned_blocks: bool,
 }
 
 impl StatusService {
     pub async fn local_report(&self) -> Result<RepairReport> {
         let status = self.local().await?;
         let mut damage = Damage::reported(&self.damage, &self.client.read_stale()).await?;
-        damage.merge(&self.repair_status.redundancy().damage);
+        let scan = self.repair_status.redundancy();
+        damage.merge(&scan.damage);
+        let damaged = self.damage.snapshot();
+        let has_scanned_blocks = !damaged.is_empty()
+            && damaged == self.repair_status.unavailable().damaged
+            && DriveRow::all(&self.client.read_stale())?.iter().all(|(_, row)| Some(row.since) <= scan.as_of_index);
         Ok(RepairReport {
             status,
             damage,
             unresponsive: self.repair_status.unavailable().unresponsive_drives().collect(),
             faults_waiting: self.faults.waiting(),
             healing: self.repair_status.progress().healing,
+            has_scanned_blocks,
         })
     }
 
@@ -81,7 +92,8 @@ impl StatusService {
         let cluster = self.cluster_view.as_ref();
         let (report, probes, broken_links) =
             futures::join!(Box::pin(self.report_from(leader)), Probes::of_alive(cluster), self.broken_links());
-        let (RepairReport { mut status, damage, mut unresponsive, faults_waiting, healing }, leader_problem) = report?;
+        let (report, leader_problem) = report?;
+        let RepairReport { mut status, damage, mut unresponsive, faults_waiting, healing, has_scanned_blocks } = report;
         unresponsive.extend(self.earlier.unreadable.lock().iter().copied());
         let (view, metadata) = (self.client.read_stale().into_rows_only(), self.node.status());
         let is_log_stalled = *self.earlier.stalled_at.lock() == Some(metadata.applied_index);
@@ -91,6 +103,7 @@ impl StatusService {
         let reports = self.storage_reports(&mut status.nodes, &probes);
         self.record_failures(&mut status, &reports, &unresponsive, &names);
         self.record_failure_times(&mut status, &reports);
+        self.record_conditions(&mut status, &reports);
         let space = classes::observed_space(&status, &reports);
         self.add_capacity(&mut status.classes, &space)?;
 
@@ -99,7 +112,11 @@ impl StatusService {
         conditions.failed.extend(failed.filter_map(|drive| drive.id.parse::<DriveId>().ok()));
         conditions.damage = self.remember(damage, status.data.as_of_index.is_some());
         conditions.disks = verdict::shared_disks(&reports);
-        let margins = self.margins.margins(&conditions).await?;
+        let mut margins = self.margins.margins(&conditions).await?;
+        // The margins count a damaged chunk as missing. Whether that makes anything unreadable is for the scan to say.
+        if has_scanned_blocks && !status.drives.iter().any(|drive| drive.has_failed()) {
+            margins.iter_mut().flatten().for_each(|(_, margin)| margin.drives = margin.drives.max(0));
+        }
         let assigned = durability::assigned_geometries(&view)?;
         let shared_disks = durability::drives_per_shared_disk(&status, &conditions.disks);
         let parity_obstacle = match verdict::first_parity(&status) {
@@ -208,6 +225,28 @@ impl StatusService {
             known.merge(&damage);
         }
         known.clone()
+    }
+
+    /// Adds the error counts that each drive's node has stored, and the condition that follows from all that is known.
+    fn record_conditions(&self, status: &mut ClusterStatus, reports: &BTreeMap<String, StorageReport>) {
+        for drive in &mut status.drives {
+            let Ok(id) = drive.id.parse::<DriveId>() else { continue };
+            let report = reports.get(&drive.node);
+            // A node of release 0.2.0 reports only its damaged chunks, and the sum of its errors since its start.
+            let reported = DriveErrors { checksum: drive.damaged_chunks, ..DriveErrors::default() };
+            let errors = report.and_then(|report| report.errors.get(&id)).copied();
+            drive.errors = errors.map_or(drive.errors, |errors| errors.read + errors.write);
+            let errors = errors.unwrap_or(reported);
+            let has_fault = drive.has_failed()
+                || !self.drives.get(id).is_ok_and(|store| !store.has_failed())
+                || report.and_then(|report| report.log.as_ref()).is_some_and(|log| log.failed.contains(&id));
+            let is_lost = drive.state == DriveState::Lost;
+            drive.condition = Some(condition::decide(Evidence { errors, has_fault, can_be_dropped: false, is_lost }));
+            drive.read_errors = errors.read;
+            drive.write_errors = errors.write;
+            drive.damaged_chunks = errors.checksum;
+            drive.damaged_metadata = errors.metadata_checksum;
+        }
     }
 
     /// The ages are measured on monotonic clocks, so they are right even if the wall clocks of the nodes differ.

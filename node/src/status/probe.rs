@@ -139,7 +139,7 @@ impl Probes {
     }
 }
 
-pub(super) fn record_damage(status: &mut ClusterStatus, drive: DriveId, count: u64) {
+fn record_damage(status: &mut ClusterStatus, drive: DriveId, count: u64) {
     let id = drive.to_string();
     if let Some(drive) = status.drives.iter_mut().find(|drive| drive.id == id) {
         drive.damaged_chunks = count;

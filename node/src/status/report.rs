@@ -12,9 +12,9 @@ use cairn_admin_api::api::status::{ClusterStatus, DataRedundancy, MetadataRedund
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::legacy_text;
 use cairn_core::{ChunkStore as _, DriveId, Drives, MonotonicTime, WallTime};
-use cairn_repair::StatusTracker;
 use cairn_repair::status::jobs;
 use cairn_repair::status::{Redundancy, RepairProgress};
+use cairn_repair::{StatusTracker, is_attached};
 use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::{self, BucketLedgerRow, BucketRow};
@@ -132,9 +132,21 @@ pub(super) fn listed_drives(rows: &impl RowSource) -> Result<BTreeMap<DriveId, D
 fn drives(rows: &impl RowSource, sources: &Sources<'_>, names: &Names) -> Result<Vec<Drive>, RowError> {
     let mut drives = Vec::new();
     let listed = listed_drives(rows)?;
+    let scan = sources.repair_status.redundancy();
+    // A drive that has returned since the scan may have what is missing, even if it still counts as lost.
+    let is_back = |id: &DriveId| {
+        listed.get(id).is_some_and(|row| row.state == topology::DriveState::Lost) && is_attached(sources.drives, *id)
+    };
+    let is_current =
+        listed.values().all(|row| Some(row.since) <= scan.as_of_index) && !scan.stranded_drives.iter().any(is_back);
     for (id, row) in &listed {
         let ledger = DriveLedgerRow::get(rows, id)?.unwrap_or_default();
-        drives.push(Drive { replaced: is_replaced(row, &listed), ..drive(*id, row.clone(), ledger, sources, names) });
+        let stranded = is_current && ledger.chunks > 0 && scan.stranded_drives.contains(id);
+        drives.push(Drive {
+            replaced: is_replaced(row, &listed),
+            stranded,
+            ..drive(*id, row.clone(), ledger, sources, names)
+        });
     }
     drives.sort_by(|a, b| (a.label.len(), &a.label, a.state).cmp(&(b.label.len(), &b.label, b.state)));
     Ok(drives)
@@ -165,6 +177,11 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
         node: row.node.to_string(),
         state,
         replaced: false,
+        stranded: false,
+        condition: None,
+        damaged_metadata: 0,
+        read_errors: 0,
+        write_errors: 0,
         failed_since_ms: (state == DriveState::Lost).then_some(row.changed.as_millis()),
         out_of_space: problem.as_ref().is_some_and(Fault::is_full),
         fault: problem.as_ref().map(|problem| problem.kind),

@@ -388,11 +388,12 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
     let usable = usable_drives(seen.status);
     let remedy = |wanted: Geometry| reencoding_remedy(seen.status, wanted, usable);
     let in_use = seen.profiles_in_use();
+    let only_lost_remain = seen.status.data.stripes_lost > 0 && seen.status.data.stripes_to_reencode == 0;
     for (id, (class, wanted)) in &seen.profiles {
         let weaker = || seen.stripes().filter(|(_, geometry, _)| geometry.tolerance() < wanted.tolerance());
         for (_, geometry, margin) in weaker().filter(|(profile, ..)| profile == id) {
             let message = format!("{class} is {wanted}, but some of its data is still stored as {geometry}");
-            if margin.drives < 0 || (seen.plain_copies.is_some() && wanted.fit(usable).is_none()) {
+            if margin.drives < 0 || only_lost_remain || (seen.plain_copies.is_some() && wanted.fit(usable).is_none()) {
                 // The finding about unreadable or new data has the remedy.
                 findings.add_effect(FindingKind::BelowProfile, shortfall(margin.drives), message);
             } else {

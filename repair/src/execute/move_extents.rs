@@ -86,6 +86,12 @@ impl Batch {
         self.due.first().is_none_or(|first| fits && !is_large && !first.is_large)
     }
 
+    /// Decoding is expensive, but better than a class that refuses writes.
+    fn may_read(&self, stripe: StripeId, row: &StripeRow, profile: ProfileId) -> bool {
+        let health = self.unavailable.health(stripe, row);
+        health == Health::Intact || (self.urgent.contains(&profile) && health.is_readable())
+    }
+
     /// Adds a version's outdated extents, starting at byte `at`. Returns the offset at which the batch became full, or
     /// `None` if the version is finished.
     pub fn add_version(
@@ -132,13 +138,14 @@ impl Batch {
                     Ok((is_copied || row.references > 1) && target.geometry.tolerance() < now()?.tolerance())
                 };
                 let is_due = is_outdated && !self.seen.contains(&place.extent) && !is_pinned()?;
-                let is_urgent = self.urgent.contains(&row.profile);
-                let health = stripe.zip(source.as_ref()).map(|(id, source)| self.unavailable.health(id, source));
-                // Decoding is expensive, but better than a class that refuses writes.
-                let may_read = health.is_none_or(|it| it == Health::Intact || (is_urgent && it.is_readable()));
-                self.skipped += u64::from(is_due && !may_read);
+                let placed = stripe.zip(source.as_ref());
+                let may_read = placed.is_none_or(|(id, source)| self.may_read(id, source, row.profile));
+                let length = u64::from(row.length);
+                // Waiting for a lost extent would keep the job from ending.
+                let is_lost =
+                    |(id, row)| self.unavailable.range_health(id, row, offset..offset + length) == Health::Lost;
+                self.skipped += u64::from(is_due && !may_read && !placed.is_some_and(is_lost));
                 if is_due && may_read {
-                    let length = u64::from(row.length);
                     let is_large = is_large(length, source.as_ref());
                     if !self.accepts(length, is_large) {
                         return Ok(Some(at));
@@ -161,7 +168,7 @@ impl Batch {
                     self.due.push(OutdatedExtent { stripe, entry, is_large });
                     self.seen.insert(place.extent);
                     self.bytes += length;
-                    self.is_urgent |= is_urgent;
+                    self.is_urgent |= self.urgent.contains(&row.profile);
                 }
                 at = place.object_offset + u64::from(place.length);
                 self.examined.bytes += u64::from(place.length);

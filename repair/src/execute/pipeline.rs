@@ -46,7 +46,7 @@ impl<'a> Pipeline<'a> {
     }
 
     /// Starts a rewrite once `bytes` may be written. Returns `false` if repair is paused or stopping.
-    pub(super) async fn start(&mut self, rewrite: Rewrite, bytes: u64, urgency: Urgency) -> Result<bool, RepairError> {
+    pub(crate) async fn start(&mut self, rewrite: Rewrite, bytes: u64, urgency: Urgency) -> Result<bool, RepairError> {
         let context = self.context.clone();
         let slot = context.stop.run_until_cancelled(context.rewriter.slot()).await.transpose()?;
         if slot.is_none() || context.limiter.admit(bytes, urgency).await.is_err() {

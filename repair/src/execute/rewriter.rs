@@ -38,6 +38,7 @@ use crate::execute::worker::MoveWorker;
 use crate::execute::worker::rewrite::{RewriteOutcome, RewriteReport, RewriteTask, Source, TargetFault};
 use crate::plan::Reshape;
 use crate::plan::geometry::is_sufficient;
+use crate::scan::broken::Rescue;
 use crate::scan::drive_states;
 use crate::scan::faults::FaultQueue;
 use crate::status::StatusTracker;
@@ -78,6 +79,14 @@ impl Rewrite {
         let destination =
             if batch.iter().any(Reshape::is_endangered) { Destination::Anywhere } else { Destination::Spread };
         Self { selections, profile: batch[0].row.profile(), destination: destination(batch[0].to) }
+    }
+
+    pub(crate) fn of_rescue(rescue: Rescue) -> Self {
+        Self {
+            profile: rescue.profile,
+            selections: vec![Selection::Readable(rescue)],
+            destination: Destination::Fitted,
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use cairn_core::stripe::CHUNK_ALIGNMENT;
 use cairn_core::{ChunkName, Clock, Drives, NodeId, StripeShape};
 use cairn_erasure::{ChunkSource, CodingPool, StripePlacement, StripeReader};
 use cairn_state_machine::rows::stripe::PlacedChunk;
+use futures::TryFutureExt as _;
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -114,7 +115,9 @@ impl MoveWorker {
         {
             return Ok(record);
         }
-        match timeout(STEP_TIMEOUT, read(ChunkSource::Decode)).await {
+        // If the device has lost the only copy of a block or of a header, a cache may still have it.
+        let decoding = read(ChunkSource::Decode).or_else(|_| read(ChunkSource::CopyOrDecode));
+        match timeout(STEP_TIMEOUT, decoding).await {
             Ok(decoded) => decoded.map_err(|error| TaskError::Undecodable(error.to_string())),
             Err(_) => Err(TaskError::Undecodable(format!("its drives did not respond within {STEP_TIMEOUT:?}"))),
         }

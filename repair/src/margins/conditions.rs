@@ -92,7 +92,9 @@ impl Conditions {
         for (drive, row) in drive_states(rows)? {
             conditions.nodes.insert(drive, row.node);
             // The end of a rebuild thus changes the conditions, which starts a walk.
-            if row.state == DriveState::Lost && DriveLedgerRow::get(rows, &drive)?.is_some_and(|it| it.chunks > 0) {
+            if matches!(row.state, DriveState::Lost | DriveState::Removed)
+                && DriveLedgerRow::get(rows, &drive)?.is_some_and(|it| it.chunks > 0)
+            {
                 conditions.failed.insert(drive);
             }
         }

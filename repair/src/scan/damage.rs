@@ -6,9 +6,10 @@
 //! scrubs (already verified) ─────────────────────────┘
 //! ```
 //! Damage is therefore not forgotten when it cannot be rebuilt, for example while repair is paused or no drive is
-//! free.
+//! free. The verifier also surveys each chunk for its bad blocks, and the node stores the set on its drives.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use cairn_core::lock::Mutex;
 use cairn_core::{ChunkName, DriveId, LogIndex, StripeId, WriteId};
@@ -17,15 +18,49 @@ use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 use tokio::sync::Notify;
 
-/// Maximum number of entries, at about 70 bytes each. Any excess is found again by a later read or scrub.
+use super::blocks::BadBlocks;
+
+/// Maximum number of entries, at about 100 bytes each and a bit for each block. Any excess is found again by a later read or scrub.
 pub const ENTRIES_MAX: usize = 64 * 1024;
 
 pub type Position = (StripeId, u8);
 
+/// Damaged chunks with their bad blocks, which are `None` until a survey has found them.
+pub type DamagedChunks = BTreeMap<ChunkName, Option<Arc<BadBlocks>>>;
+
 #[derive(Debug, Default)]
 pub struct DamageSet {
-    entries: Mutex<BTreeMap<Position, DamageRecord>>,
+    state: Mutex<State>,
     changed: Notify,
+    survey_requested: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    entries: BTreeMap<Position, Entry>,
+    /// Rises when a chunk is added or removed, or its bad blocks change.
+    version: u64,
+    is_truncated: bool,
+}
+
+#[derive(Debug)]
+struct Entry {
+    record: DamageRecord,
+    blocks: Option<Arc<BadBlocks>>,
+    needs_survey: bool,
+}
+
+impl State {
+    fn entry(&mut self, chunk: ChunkName) -> Option<&mut Entry> {
+        self.entries.get_mut(&(chunk.stripe, chunk.position)).filter(|entry| entry.record.write == chunk.write)
+    }
+
+    fn remove(&mut self, position: &Position) -> bool {
+        let was_present = self.entries.remove(position).is_some();
+        self.version += u64::from(was_present);
+        self.is_truncated &= !self.entries.is_empty();
+        was_present
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,41 +72,116 @@ pub struct DamageRecord {
 
 impl DamageSet {
     /// Records a missing or corrupt chunk. Returns `false` if the table is full.
-    pub fn record(&self, position: Position, found: DamageRecord) -> bool {
-        let mut entries = self.entries.lock();
-        if entries.len() >= ENTRIES_MAX && !entries.contains_key(&position) {
-            return false;
+    pub fn record(&self, position: Position, record: DamageRecord) -> bool {
+        let state = &mut *self.state.lock();
+        let is_full = state.entries.len() >= ENTRIES_MAX;
+        match state.entries.get_mut(&position) {
+            // A report with a later index may be about another block of the chunk.
+            Some(entry) if entry.record.write == record.write => {
+                entry.needs_survey |= record.index > entry.record.index;
+                entry.record.index = entry.record.index.max(record.index);
+            }
+            None if is_full => {
+                state.is_truncated = true;
+                return false;
+            }
+            _ => {
+                state.entries.insert(position, Entry { record, blocks: None, needs_survey: true });
+                state.version += 1;
+                self.changed.notify_one();
+            }
         }
-        let before = entries.insert(position, found);
-        drop(entries);
-        if before.is_none_or(|before| before.write != found.write) {
+        self.survey_requested.notify_one();
+        true
+    }
+
+    /// Adds the damage from before a restart. It counts at once, and is checked again in the background.
+    pub fn restore(&self, chunks: DamagedChunks, is_truncated: bool) {
+        let state = &mut *self.state.lock();
+        state.is_truncated |= is_truncated;
+        for (chunk, blocks) in chunks.into_iter().take(ENTRIES_MAX.saturating_sub(state.entries.len())) {
+            let record = DamageRecord { write: chunk.write, index: LogIndex(0) };
+            state.entries.insert((chunk.stripe, chunk.position), Entry { record, blocks, needs_survey: true });
+        }
+    }
+
+    /// Has a recorded chunk surveyed again, because more of its blocks may be bad now.
+    pub fn request_survey(&self, chunk: ChunkName) {
+        if let Some(entry) = self.state.lock().entry(chunk) {
+            entry.needs_survey = true;
+            self.survey_requested.notify_one();
+        }
+    }
+
+    pub(crate) async fn survey_requested(&self) {
+        self.survey_requested.notified().await;
+    }
+
+    /// The positions whose survey was requested and has not finished.
+    pub(crate) fn to_survey(&self) -> Vec<Position> {
+        self.state
+            .lock()
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.needs_survey)
+            .map(|(position, _)| *position)
+            .collect()
+    }
+
+    /// Records the result of a survey. If it is new, the entry gets this index, so that it is reported again.
+    pub(crate) fn set_bad_blocks(&self, chunk: ChunkName, blocks: BadBlocks, index: LogIndex) {
+        let state = &mut *self.state.lock();
+        let Some(entry) = state.entry(chunk) else { return };
+        entry.needs_survey = false;
+        if entry.blocks.as_deref() != Some(&blocks) {
+            entry.blocks = Some(Arc::new(blocks));
+            entry.record.index = entry.record.index.max(index);
+            state.version += 1;
             self.changed.notify_one();
         }
-        true
     }
 
     /// Removes a position whose chunk is readable again.
     pub fn remove(&self, position: &Position) {
-        self.entries.lock().remove(position);
+        if self.state.lock().remove(position) {
+            self.changed.notify_one();
+        }
     }
 
     pub fn contains(&self, position: &Position, write: WriteId) -> bool {
-        self.entries.lock().get(position).is_some_and(|found| found.write == write)
+        self.state.lock().entries.get(position).is_some_and(|entry| entry.record.write == write)
     }
 
-    /// Waits until new damage has been recorded since the last call.
+    /// Whether damage was left out for lack of room, since the set was last empty.
+    pub fn is_truncated(&self) -> bool {
+        self.state.lock().is_truncated
+    }
+
+    /// Changes whenever [`Self::snapshot`] does.
+    pub fn version(&self) -> u64 {
+        self.state.lock().version
+    }
+
+    pub fn snapshot(&self) -> DamagedChunks {
+        let named = |(&(stripe, position), entry): (&Position, &Entry)| {
+            (ChunkName { stripe, position, write: entry.record.write }, entry.blocks.clone())
+        };
+        self.state.lock().entries.iter().map(named).collect()
+    }
+
+    /// Waits until a verification or a report has changed the set since the last call.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
     pub fn all(&self) -> BTreeMap<Position, DamageRecord> {
-        self.entries.lock().clone()
+        self.state.lock().entries.iter().map(|(position, entry)| (*position, entry.record)).collect()
     }
 
     pub fn page(&self, after: Option<Position>, count: usize) -> Vec<Position> {
         use std::ops::Bound::{Excluded, Unbounded};
         let range = (after.map_or(Unbounded, Excluded), Unbounded);
-        self.entries.lock().range(range).take(count).map(|(position, _)| *position).collect()
+        self.state.lock().entries.range(range).take(count).map(|(position, _)| *position).collect()
     }
 
     /// Returns the damaged chunks that `rows`, which are at `index`, still reference. Entries for chunks that have been
@@ -81,24 +191,26 @@ impl DamageSet {
         rows: &impl RowSource,
         index: LogIndex,
     ) -> Result<BTreeMap<Position, DamageRecord>, RowError> {
-        let (entries, mut rebuilt) = (self.entries.lock().clone(), BTreeSet::new());
         let mut damaged = BTreeMap::new();
-        for (position, found) in entries {
+        for (position, found) in self.all() {
             if chunk_at(rows, position)?.is_some_and(|(_, chunk)| chunk.write == found.write) {
                 damaged.insert(position, found);
             } else if found.index <= index {
-                rebuilt.insert((position, found.write));
+                let mut state = self.state.lock();
+                if state.entries.get(&position).is_some_and(|entry| entry.record == found) {
+                    state.remove(&position);
+                }
             }
         }
-        self.entries.lock().retain(|position, found| !rebuilt.contains(&(*position, found.write)));
         Ok(damaged)
     }
 
     /// Like [`Self::current`], by name.
-    pub(crate) fn chunks(&self, view: &View) -> Result<BTreeSet<ChunkName>, RowError> {
-        let name =
-            |((stripe, position), found): (Position, DamageRecord)| ChunkName { stripe, position, write: found.write };
-        Ok(self.current(view, view.index())?.into_iter().map(name).collect())
+    pub(crate) fn chunks(&self, view: &View) -> Result<DamagedChunks, RowError> {
+        let current = self.current(view, view.index())?;
+        let mut chunks = self.snapshot();
+        chunks.retain(|chunk, _| current.contains_key(&(chunk.stripe, chunk.position)));
+        Ok(chunks)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_core::fault::FaultKind;
 use cairn_core::{ChunkStore, DriveId, Drives};
 
 /// A drive is readable if one of `SAMPLE_CHUNKS` chunks is. They are spread over the first `SAMPLE_RANGE`, since one
@@ -22,6 +23,15 @@ pub async fn is_readable(store: &dyn ChunkStore, timeout: Duration) -> bool {
         page.is_empty()
     };
     tokio::time::timeout(timeout, reading).await.unwrap_or(false)
+}
+
+/// Whether a drive is open and its filesystem responds. Readers use such a drive even if it is lost or accepts no writes.
+pub fn is_attached(drives: &Drives, drive: DriveId) -> bool {
+    drives.get(drive).is_ok_and(|store| {
+        let is_silent =
+            store.writable().is_err_and(|fault| matches!(fault.kind, FaultKind::Unreachable | FaultKind::Hung));
+        !is_silent && store.health().total_bytes > 0
+    })
 }
 
 /// Whether a drive has reported an error and returns no chunks. Its listing must then not be trusted.

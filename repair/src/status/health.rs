@@ -14,9 +14,13 @@ pub mod count;
 pub mod walk;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use cairn_core::{ChunkName, DriveId, Geometry, StripeId, WallTime};
 use cairn_state_machine::rows::stripe::StripeRow;
+
+use crate::scan::blocks::{BadBlocks, Losses};
+use crate::scan::damage::DamagedChunks;
 
 /// Maximum number of missing chunks recorded: a few MiB. Beyond that the set is marked as truncated.
 pub const CHUNKS_MAX: usize = 65_536;
@@ -33,7 +37,9 @@ struct UnavailableDrive {
 pub struct Unavailable {
     drives: BTreeMap<DriveId, UnavailableDrive>,
     pub chunks: BTreeMap<ChunkName, WallTime>,
-    truncated: bool,
+    /// Those of `chunks` that their drives still have, so that some of their blocks may be intact.
+    pub damaged: DamagedChunks,
+    pub(crate) truncated: bool,
     /// The size of the extents whose copy in the external backup is lost.
     pub lost_pack_bytes: u64,
 }
@@ -45,7 +51,7 @@ pub enum Health {
     Intact,
     /// It has reduced redundancy and tolerates this many further losses.
     Degraded(u8),
-    /// It is unreadable until drives respond again.
+    /// It is unreadable until drives respond again, or may be until its damaged chunks have been surveyed.
     Unreachable,
     Lost,
 }
@@ -143,7 +149,46 @@ impl Unavailable {
 
     pub fn health(&self, id: StripeId, row: &StripeRow) -> Health {
         let (missing, unresponsive) = self.positions(id, row);
-        Health::of(row.shape.geometry, &missing, &unresponsive)
+        self.health_without(id, row, &missing, &unresponsive, |losses| losses.is_decodable())
+    }
+
+    /// The health of a range of a stripe's data, which can be readable although the stripe is not.
+    pub fn range_health(&self, id: StripeId, row: &StripeRow, range: Range<u64>) -> Health {
+        let (missing, unresponsive) = self.positions(id, row);
+        self.health_without(id, row, &missing, &unresponsive, |losses| losses.is_readable(range.clone()))
+    }
+
+    /// The margin counts whole chunks, because repair replaces whole chunks. Only the blocks decide what is unreadable.
+    pub(crate) fn health_without(
+        &self,
+        id: StripeId,
+        row: &StripeRow,
+        missing: &[u8],
+        unresponsive: &[u8],
+        survives: impl Fn(&Losses<'_>) -> bool,
+    ) -> Health {
+        let by_chunks = Health::of(row.shape.geometry, missing, unresponsive);
+        if by_chunks.is_readable() {
+            return by_chunks;
+        }
+        let mut losses = Losses { shape: row.shape, chunks: Vec::new() };
+        let mut unknown = unresponsive.to_vec();
+        for &position in missing {
+            match self.bad_blocks(id, row, position) {
+                Some(blocks) => losses.chunks.push((position, blocks)),
+                None => unknown.push(position),
+            }
+        }
+        if !survives(&losses) {
+            return Health::Lost;
+        }
+        losses.chunks.extend(unknown.into_iter().map(|position| (position, &BadBlocks::All)));
+        if survives(&losses) { Health::Degraded(0) } else { Health::Unreachable }
+    }
+
+    /// The bad blocks of a missing position, or `None` if its survey has not finished.
+    pub(crate) fn bad_blocks(&self, id: StripeId, row: &StripeRow, position: u8) -> Option<&BadBlocks> {
+        self.damaged.get(&row.chunk(id, position)?).map_or(Some(&BadBlocks::All), Option::as_deref)
     }
 
     /// A stripe's missing positions, and those on unresponsive drives.

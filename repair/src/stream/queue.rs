@@ -16,6 +16,8 @@ use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Row, RowError, RowSource};
 
 use crate::plan::relocation::{PositionMove, Priority, Relocator};
+use crate::scan::blocks::{BadBlocks, Losses};
+use crate::scan::damage::DamagedChunks;
 use crate::scan::{PAGE, drive_states, stripe_page};
 use crate::status::jobs::{Amount, Backlog, RepairJobKind};
 
@@ -31,6 +33,8 @@ pub struct Situation {
     /// Lost or detached drives, and draining drives, that still hold positions.
     pub lost: BTreeSet<DriveId>,
     pub draining: BTreeSet<DriveId>,
+    /// Lost drives that are still attached, such as one that was dropped after write errors.
+    pub attached: BTreeSet<DriveId>,
     /// What their ledgers count.
     pub backlog: Backlog,
     /// Active drives that accept writes.
@@ -40,7 +44,7 @@ pub struct Situation {
     /// Drives that did not respond to the last reconciliation scan. They lower the margin, but their chunks are not rebuilt.
     pub unresponsive: BTreeSet<DriveId>,
     /// Chunks that are missing or corrupt on drives in use.
-    pub damaged: BTreeSet<ChunkName>,
+    pub damaged: DamagedChunks,
     /// The layout to rebalance toward, if that may run now.
     pub rebalance: Option<Arc<Layout>>,
 }
@@ -56,13 +60,13 @@ impl Situation {
         for (&drive, row) in &found.states {
             let (drives, job) = match row.state {
                 _ if found.detached.contains(&drive) => (&mut found.lost, RepairJobKind::Rebuild),
-                DriveState::Lost => (&mut found.lost, RepairJobKind::Rebuild),
+                DriveState::Lost | DriveState::Removed => (&mut found.lost, RepairJobKind::Rebuild),
                 DriveState::Draining => (&mut found.draining, RepairJobKind::Drain),
                 DriveState::Active if accepts_writes(drive) => {
                     found.usable.insert(drive);
                     continue;
                 }
-                DriveState::Active | DriveState::Removed => continue,
+                DriveState::Active => continue,
             };
             if let Some(ledger) = DriveLedgerRow::get(rows, &drive)?.filter(|ledger| ledger.chunks > 0) {
                 drives.insert(drive);
@@ -90,7 +94,7 @@ impl Situation {
         let is_missing = |position: u8| {
             let placed = row.positions[usize::from(position)];
             self.lost.contains(&placed.drive)
-                || self.damaged.contains(&ChunkName { stripe, position, write: placed.write })
+                || self.damaged.contains_key(&ChunkName { stripe, position, write: placed.write })
         };
         let missing: Vec<u8> =
             placed().map(|(position, _)| position).filter(|&position| is_missing(position)).collect();
@@ -101,8 +105,11 @@ impl Situation {
         let unreachable = placed().filter(|(_, placed)| self.unresponsive.contains(&placed.drive)).map(|(at, _)| at);
         let unavailable = unreachable.chain(missing.iter().copied());
         let margin = row.shape.geometry.margin(unavailable.clone());
-        let is_gone = |position: &u8| !self.detached.contains(&row.positions[usize::from(*position)].drive);
-        if margin < 0 && !row.shape.geometry.is_decodable(unavailable.filter(is_gone)) {
+        // An attached drive may have the only good copy of a bad block.
+        let has_damage = missing.iter().any(|&at| !self.lost.contains(&row.positions[usize::from(at)].drive));
+        let may_be_read = |drive| self.detached.contains(drive) || (has_damage && self.attached.contains(drive));
+        let is_gone = |position: &u8| !may_be_read(&row.positions[usize::from(*position)].drive);
+        if margin < 0 && !self.losses(stripe, row, unavailable.filter(is_gone)).is_decodable() {
             return None;
         }
         let margin = margin.max(0) as u8;
@@ -110,6 +117,16 @@ impl Situation {
             placed().filter(|(at, placed)| !missing.contains(at) && self.usable.contains(&placed.drive)).count();
         let moves = missing.into_iter().map(|position| PositionMove { position, to: None });
         (self.usable.len() > taken).then(|| (Priority::Rebuild { margin }, moves.collect()))
+    }
+
+    fn losses(&self, stripe: StripeId, row: &StripeRow, unavailable: impl Iterator<Item = u8>) -> Losses<'_> {
+        let surveyed = |position: u8| {
+            let drive = &row.positions[usize::from(position)].drive;
+            let blocks = self.damaged.get(&row.chunk(stripe, position)?)?.as_deref();
+            blocks.filter(|_| !self.lost.contains(drive) && !self.unresponsive.contains(drive))
+        };
+        let chunks = unavailable.map(|position| (position, surveyed(position).unwrap_or(&BadBlocks::All)));
+        Losses { shape: row.shape, chunks: chunks.collect() }
     }
 }
 

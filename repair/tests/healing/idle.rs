@@ -1,6 +1,5 @@
 //! What an idle node stores and reads after a mass delete.
 
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -122,7 +121,7 @@ fn idle_node_frees_and_stops_reading_the_rows_of_deleted_stripes() {
         daemon.stop().await;
 
         let (view, drives) = (cluster.client.read_stale(), &cluster.drives.drives);
-        let (damaged, timers) = (&BTreeSet::new(), &DriveStateTimers::default());
+        let (damaged, timers) = (&Default::default(), &DriveStateTimers::default());
         let input =
             ScanInput { drives, damaged, now: cluster.clock.wall(), timers, rebalances: false, config: &config };
         let gc = async {

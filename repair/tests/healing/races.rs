@@ -1,6 +1,5 @@
 //! Re-encoding under concurrent overwrites and deletions, and under crashes.
 
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -24,7 +23,7 @@ use crate::cluster::{TestCluster, run};
 async fn plan(cluster: &TestCluster) -> Plan {
     let config = RepairConfig::for_dev();
     let now = WallTime(cluster.clock.wall().0 + 3_600_000);
-    let (damaged, timers) = (BTreeSet::new(), DriveStateTimers::default());
+    let (damaged, timers) = (Default::default(), DriveStateTimers::default());
     let (drives, timers) = (&cluster.drives.drives, &timers);
     let input = ScanInput { drives, damaged: &damaged, now, timers, rebalances: false, config: &config };
     let plan = scan::run(|| cluster.client.read(), input).await.unwrap().plan;

@@ -20,7 +20,8 @@ fn every_noun_has_the_same_verbs_and_aliases() {
     let other_verbs = ["list", "info", "get", "describe", "create", "new", "make", "remove", "delete", "del", "clear"];
     walk(&help::command(), "cairn", &mut |path, command| {
         let verb = command.get_name().split('-').next().unwrap();
-        assert!(!other_verbs.contains(&verb), "{path}: use ls, show, add or rm");
+        // `drive clear` is not another word for `rm`: like `zpool clear`, it resets error counts and removes nothing.
+        assert!(!other_verbs.contains(&verb) || path == "cairn drive clear", "{path}: use ls, show, add or rm");
         assert_eq!(command.get_visible_aliases().count(), 0, "{path}");
         for (name, aliases) in SYNONYMS.iter().filter(|(name, _)| command.find_subcommand(name).is_some()) {
             for alias in *aliases {

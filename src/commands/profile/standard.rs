@@ -140,9 +140,11 @@ pub async fn wait_until_reencoded(client: &Client) -> anyhow::Result<()> {
             !status
                 .drives
                 .iter()
-                .any(|drive| drive.has_failed() || (drive.state == DriveState::Lost && drive.chunks > 0)),
+                .any(|drive| drive.has_failed()
+                    || (drive.state == DriveState::Lost && drive.chunks > 0 && !drive.stranded)),
             "a drive is unavailable, which may delay re-encoding: see `cairn status`"
         );
+        crate::commands::drain::require_readable_metadata(client, &status).await?;
         let job = jobs::active(&status.repair.jobs).find(|job| job.kind == RepairJobKind::Recode);
         if status.data.as_of_index < Some(index) {
             progress.message("counting the data to re-encode");
@@ -160,6 +162,12 @@ pub async fn wait_until_reencoded(client: &Client) -> anyhow::Result<()> {
                 index = request_scan(client).await?;
             }
         } else if status.data.stripes_to_reencode == 0 {
+            if status.data.stripes_lost > 0 {
+                crate::commands::unreadable::print_sample(client).await?;
+                anyhow::bail!(
+                    "all readable data is re-encoded, but some objects are unreadable: delete them or upload them again"
+                );
+            }
             // In a cluster, weak metadata needs more voters, not time.
             let is_weak =
                 status.nodes.len() == 1 && verdict.findings.iter().any(|it| it.kind == FindingKind::WeakMetadata);

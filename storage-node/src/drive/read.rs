@@ -33,9 +33,6 @@ const FIXED_HEADER_BYTES_MAX: u64 = 256;
 /// Longer chunks rarely hold small objects.
 const SHARED_CHUNK_BYTES: u64 = 2 * 1024 * 1024;
 
-/// How often an unreadable location is tried before it counts as damaged. A single error may be transient.
-const READ_ATTEMPTS_MAX: usize = 2;
-
 /// Where a read may get its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReadMode {
@@ -108,8 +105,10 @@ impl DriveInner {
 
     pub(super) async fn read_back(self: &Arc<Self>, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
         let verified = self.run_blocking(move |inner| inner.verify_on_device(name)).await;
-        if let Err(ChunkError::Damaged { .. }) = verified {
-            self.faults.record_damaged(name);
+        if let Err(ChunkError::Damaged { .. }) = verified
+            && self.faults.record_damaged(name)
+        {
+            self.dir.errors().count_damaged_chunk();
         }
         verified
     }
@@ -149,8 +148,8 @@ impl DriveInner {
             let within = body_start + u64::from(wanted.start)..body_start + u64::from(wanted.end);
             let read = match mode {
                 ReadMode::CacheOnly => Ok(self.reader().read_cached(location, within).ok_or(ReadMiss::NotCached)?),
-                ReadMode::Blocking => self.reader().read(location, within),
-                ReadMode::Uncached => self.reader().read_uncached(location, within),
+                ReadMode::Blocking => with_retry(|| self.reader().read(location, within.clone())),
+                ReadMode::Uncached => with_retry(|| self.reader().read_uncached(location, within.clone())),
             };
             read.map_err(|error| self.read_error(name, location, &error))?
         };
@@ -180,6 +179,11 @@ impl DriveInner {
             }
             ReadMode::Uncached => reader.read_front_uncached(location, &expected, header_bytes),
             ReadMode::Blocking => reader.read_header_within(location, &expected, header_bytes).map(without_data),
+        };
+        // Those reads extend into the data, where one bad block must not make the whole chunk unreadable.
+        let read = match read {
+            Err(error) if error.is_media_error() => reader.read_header_within(location, &expected, 0).map(without_data),
+            read => read,
         };
         let Record { mut header, body } = read.map_err(|error| self.read_error(name, location, &error))?;
         // The cached header must not keep the data's buffer alive.
@@ -219,28 +223,14 @@ impl DriveInner {
     /// Reads the whole record with direct I/O, bypassing all caches, and verifies its header and every block.
     fn verify_on_device(&self, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
         let location = self.lookup(&name)?.ok_or(ChunkError::NotFound(name, self.id))?;
-        let mut attempt = 1;
-        let record = loop {
-            match self.read_on_device(name, location) {
-                Ok(record) => break record,
-                Err(error) if error.is_media_error() && attempt < READ_ATTEMPTS_MAX => attempt += 1,
-                Err(error) => {
-                    let chunk_error = self.read_error(name, location, &error);
-                    if !matches!(chunk_error, ChunkError::NotFound(..)) {
-                        // Otherwise the next start would list the chunk again, from the journal's index file.
-                        self.journal.inspect_at_next_start(location.segment);
-                    }
-                    let is_truncated = matches!(&error, JournalError::Io { source, .. } if source.kind() == io::ErrorKind::UnexpectedEof);
-                    // If the whole device is unresponsive, the error may be transient. If other reads succeed, the
-                    // chunk is lost.
-                    if !(error.is_media_error() || is_truncated) || !self.reader().is_device_readable(location) {
-                        return Err(chunk_error);
-                    }
-                    self.ensure_not_deleted(name, location)?;
-                    return Err(self.damaged(name, format!("it cannot be read: {error}")));
-                }
+        let record = with_retry(|| self.read_on_device(name, location)).map_err(|error| {
+            let chunk_error = self.read_error(name, location, &error);
+            if !matches!(chunk_error, ChunkError::NotFound(..)) {
+                // Otherwise the next start would list the chunk again, from the journal's index file.
+                self.journal.inspect_at_next_start(location.segment);
             }
-        };
+            chunk_error
+        })?;
         let head = self.verified_head(name, &record.header)?;
         let verdict = verify::body(&head, |range| Ok(record.body.slice(range.start as usize..range.end as usize)));
         match verdict {
@@ -278,7 +268,13 @@ impl DriveInner {
             }
             JournalError::Io { source, .. } => {
                 self.faults.record_fault(Some(name), super::io_fault(source));
-                self.unavailable(error.to_string())
+                // If the whole device is unresponsive, the error may be transient. If other reads succeed, these blocks are bad.
+                let is_local = error.is_media_error() || source.kind() == io::ErrorKind::UnexpectedEof;
+                if !is_local || !self.reader().is_device_readable(location) {
+                    return self.unavailable(error.to_string());
+                }
+                let deleted = self.ensure_not_deleted(name, location).err();
+                deleted.unwrap_or_else(|| self.damaged(name, format!("it cannot be read: {error}")))
             }
             JournalError::Newer { .. }
             | JournalError::Foreign { .. }
@@ -319,6 +315,11 @@ impl DriveInner {
         });
         self.join_result(AbortOnDropHandle::new(waiting).await)?
     }
+}
+
+/// A single error may be transient, so a location counts as unreadable only after a second one.
+fn with_retry<T>(read: impl Fn() -> Result<T, JournalError>) -> Result<T, JournalError> {
+    read().or_else(|error| if error.is_media_error() { read() } else { Err(error) })
 }
 
 /// The length of a record's headers depends on its block size, which only they record. This is enough for nearly all chunks.

@@ -84,6 +84,7 @@ impl DriveInner {
         self.dir
             .detached()
             .map_or_else(|| self.faults.writable(), |reason| Err(Fault::new(FaultKind::Detached, reason)))?;
+        self.dir.dropped().cloned().map_or(Ok(()), Err)?;
         let hung = |busy: Duration| Fault::new(FaultKind::Hung, format!("a write has hung for {} s", busy.as_secs()));
         self.hung_for().map(hung).map_or(Ok(()), Err)
     }

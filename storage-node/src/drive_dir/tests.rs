@@ -250,3 +250,18 @@ fn created_directories_are_synced_in_their_parents() {
         DriveDir::format(files.shared(), path, identity(1, 1)).unwrap();
     }
 }
+
+#[test]
+fn correction_of_a_flipped_bit_names_its_line() {
+    let identity = DriveIdentity {
+        cluster: ClusterId(1),
+        node: NodeId(2),
+        drive: DriveId(3),
+        state: Formation::Formed,
+        created: cairn_core::WallTime(4),
+        slot: None,
+        class: DriveClass::Data,
+    };
+    let flipped = String::from_utf8(identity.encode()).unwrap().replace(": 4,", ": 5,");
+    assert!(correction(flipped.as_bytes()).unwrap().ends_with(r#"line 7 must be `"created_ms": 4,`"#));
+}

@@ -21,20 +21,20 @@ pub(super) struct DriveFile {
 
 impl File for DriveFile {
     fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()?;
+        self.drive.errors.count_write(self.file.sync_data())?;
         self.drive.verify_file(&self.dir, &self.path, *self.identity)
     }
 
     fn write_all_vectored_at(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
-        self.file.write_all_vectored_at(parts, offset)
+        self.drive.errors.count_write(self.file.write_all_vectored_at(parts, offset))
     }
 
     fn write_all_vectored_at_direct(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
-        self.file.write_all_vectored_at_direct(parts, offset)
+        self.drive.errors.count_write(self.file.write_all_vectored_at_direct(parts, offset))
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(buffer, offset)
+        self.drive.errors.count_read(self.file.read_exact_at(buffer, offset))
     }
 
     fn read_exact_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
@@ -42,23 +42,23 @@ impl File for DriveFile {
     }
 
     fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at_direct(buffer, offset)
+        self.drive.errors.count_read(self.file.read_exact_at_direct(buffer, offset))
     }
 
     fn read_direct(&self, offset: u64, length: usize) -> io::Result<Bytes> {
-        self.file.read_direct(offset, length)
+        self.drive.errors.count_read(self.file.read_direct(offset, length))
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        self.file.allocate(length)
+        self.drive.errors.count_write(self.file.allocate(length))
     }
 
     fn allocate_range(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.file.allocate_range(offset, length)
+        self.drive.errors.count_write(self.file.allocate_range(offset, length))
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.file.punch(offset, length)
+        self.drive.errors.count_write(self.file.punch(offset, length))
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
@@ -66,7 +66,7 @@ impl File for DriveFile {
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {
-        self.file.truncate(length)
+        self.drive.errors.count_write(self.file.truncate(length))
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -139,6 +139,7 @@ impl Server {
         let clock: Arc<dyn Clock> = SimulatedClock::at(SystemClock::start().wall());
         let env = Environment {
             imports: Default::default(),
+            faults: Default::default(),
             state_dir: None,
             files: disk.shared(),
             index_cache_mib: None,

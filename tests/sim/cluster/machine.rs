@@ -487,6 +487,7 @@ impl Machine {
         }
         Environment {
             imports: Default::default(),
+            faults: Default::default(),
             jobs: Default::default(),
             state_dir: None,
             files: Arc::new(PoweredFiles {

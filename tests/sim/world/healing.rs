@@ -131,7 +131,7 @@ pub(super) async fn status(client: &Client) -> ClusterStatus {
     serde_json::from_slice(&client.send("GET", "/.cairn/v1/status", "", Bytes::new()).await.1).unwrap()
 }
 
-async fn until(client: &Client, what: &str, holds: impl Fn(&ClusterStatus) -> bool) -> ClusterStatus {
+pub(super) async fn until(client: &Client, what: &str, holds: impl Fn(&ClusterStatus) -> bool) -> ClusterStatus {
     let deadline = Instant::now() + 2 * GRACE;
     loop {
         let status = status(client).await;
@@ -143,7 +143,7 @@ async fn until(client: &Client, what: &str, holds: impl Fn(&ClusterStatus) -> bo
     }
 }
 
-fn state(status: &ClusterStatus, number: u64) -> Option<DriveState> {
+pub(super) fn state(status: &ClusterStatus, number: u64) -> Option<DriveState> {
     status.drives.iter().find(|drive| disk(number).as_os_str() == &*drive.path).map(|drive| drive.state)
 }
 

@@ -50,15 +50,35 @@ pub struct Drive {
     pub available_bytes: Option<u64>,
     /// The device number of its filesystem; null for the drives of other nodes.
     pub device: Option<u64>,
-    /// Failed reads and writes since its node started.
+    /// The sum of `read_errors` and `write_errors`.
     pub errors: u64,
-    /// Chunks that it returned damaged since its node started, whether repaired or not.
+    /// Failed reads since its errors were last cleared.
+    #[serde(default)]
+    pub read_errors: u64,
+    /// Failed writes and syncs since then.
+    #[serde(default)]
+    pub write_errors: u64,
+    /// The chunks that have failed verification since then, whether repaired or not.
     pub damaged_chunks: u64,
+    /// The same for its copies of parts of the log and of the runs.
+    #[serde(default)]
+    pub damaged_metadata: u64,
+    /// How well it works. Release 0.2.0 omits it.
+    #[serde(default)]
+    pub condition: Option<DriveCondition>,
+    /// Whether it is draining or lost, and has only chunks of unreadable objects left, which cannot be moved.
+    #[serde(default)]
+    pub stranded: bool,
     /// Statistics of its storage engine; null unless the reporting node has the drive open.
     pub engine: Option<EngineStats>,
 }
 
 impl Drive {
+    /// The failed verifications of its chunks and of its metadata.
+    pub fn checksum_errors(&self) -> u64 {
+        self.damaged_chunks + self.damaged_metadata
+    }
+
     /// The kind of its problem, also if the status came from release 0.2.0.
     pub fn fault_kind(&self) -> Option<FaultKind> {
         let problem = self.problem.as_deref()?;
@@ -70,6 +90,22 @@ impl Drive {
         self.state != DriveState::Lost && self.problem.is_some() && !self.out_of_space
     }
 }
+
+/// How well a drive works.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DriveCondition {
+    /// It has had no error since its errors were last cleared.
+    Healthy,
+    /// It has had errors, and is still in use.
+    Suspect,
+    /// It is unavailable, or is no longer written to.
+    Failed,
+    /// It was declared lost and works again, so repair is about to take it back.
+    Returning,
+}
+
+display_as_json!(DriveCondition);
 
 /// The state of a drive in the metadata.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -208,6 +244,23 @@ pub struct StartScrubRequest {
 pub struct IdentifyRequest {
     /// The drive.
     pub drive: String,
+}
+
+/// Selects the drive to clear or to abandon.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DriveRequest {
+    /// The drive.
+    pub drive: String,
+}
+
+/// A drive whose errors have been cleared.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClearedDrive {
+    /// The drive name.
+    pub label: String,
+    /// Whether the drive had failed, so that its node now opens its drives again.
+    pub reopening: bool,
 }
 
 /// Reports collected from the nodes that own the drives.

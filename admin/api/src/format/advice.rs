@@ -66,6 +66,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
             "Too few drives remain to rebuild the widest stripes: add a drive with {ADD_DRIVE}{replace}. Otherwise they are re-encoded later, by default after a day."
         ));
     }
+    remedies.extend(status.drives.iter().filter(|drive| drive.stranded).map(for_stranded));
     if remedies.is_empty() && !verdict.level.is_healthy() {
         remedies.push(
             "Wait for repair to finish checking and rebuilding: `cairn repair status` shows its progress.".to_owned(),
@@ -169,25 +170,56 @@ fn for_drive(status: &ClusterStatus, drive: &Drive, excluded: Option<&ExcludedDr
             "{name} is missing: check that its disk is mounted (`findmnt`), and restart its server once it is. If the disk has failed, {replace}."
         ),
         Some(_) if !is_tolerated || is_storage_only => format!(
-            "Check the disk of {name} (`cairn drive identify {id}`, `dmesg`). Some data may need it, so keep it attached, {}. Only if it cannot be read, {replace}.",
+            "Check the disk of {name} (`cairn drive identify {id}`, `dmesg`). Some data may need it, so keep it attached, {}. Only if it cannot be read, {replace}. If the cause is gone, run `cairn drive clear {id}` instead.",
             for_moving(drive)
         ),
         Some(_) => format!(
-            "Check the disk of {name} (`cairn drive identify {id}`, `dmesg`), and restart its server if the cause is gone. Otherwise {replace}."
+            "Check the disk of {name} (`cairn drive identify {id}`, `dmesg`), and run `cairn drive clear {id}` if the cause is gone. Otherwise {replace}."
         ),
     }
 }
 
-/// One warning for each drive in use that has returned damaged chunks.
+/// The errors of a drive since they were last cleared, if it has had any.
+pub fn error_summary(drive: &Drive) -> Option<String> {
+    let counts = [
+        (drive.damaged_chunks, "damaged chunk"),
+        (drive.damaged_metadata, "damaged metadata record"),
+        (drive.read_errors, "read error"),
+        (drive.write_errors, "write error"),
+    ];
+    let counts: Vec<String> =
+        counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| counted(count, what)).collect();
+    (!counts.is_empty()).then(|| format!("returned {}", counts.join(", ")))
+}
+
+/// One warning for each drive that has had errors, unless it has been replaced or has a problem with its own remedy.
 pub fn damage_warnings(status: &ClusterStatus) -> impl Iterator<Item = String> {
-    status.drives.iter().filter(|drive| drive.damaged_chunks > 0 && drive.state != DriveState::Lost).map(|drive| {
-        let chunks = counted(drive.damaged_chunks, "damaged chunk");
-        format!(
-            "{} returned {chunks}: check the disk and consider replacing it. To do so, {}",
+    status.drives.iter().filter(|drive| !drive.replaced && !drive.stranded && !drive.has_failed()).filter_map(|drive| {
+        let replacement = match drive.state {
+            DriveState::Lost => format!("run {}", replace_command(drive)),
+            _ => for_moving(drive),
+        };
+        Some(format!(
+            "{} {}: check the disk and consider replacing it. To do so, {replacement}. To keep it, run `cairn drive clear {}`",
             drive.label,
-            for_moving(drive)
-        )
+            error_summary(drive)?,
+            drive.id
+        ))
     })
+}
+
+/// What to do with a drive whose remaining chunks cannot be moved.
+pub fn for_stranded(drive: &Drive) -> String {
+    let Drive { label, id, .. } = drive;
+    let situation = match drive.state {
+        DriveState::Lost if !drive.replaced => {
+            "may have the only intact copy of unreadable objects: attach it again if its disk can still be read. Otherwise delete"
+        }
+        _ => "has only parts of unreadable objects left, which cannot be moved. Delete",
+    };
+    format!(
+        "{label} {situation} those objects or upload them again, or remove the drive regardless with `cairn drive abandon {id}`."
+    )
 }
 
 /// Weaknesses of the drives that are not failures.

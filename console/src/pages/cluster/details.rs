@@ -54,8 +54,12 @@ pub async fn drive(cx: &Context<'_>) -> Result<Reply> {
                     @if let Some(percent) = map.used_percent(drive) { " (the filesystem is " (percent) "% used)" }
                 }
             }
+            @if let Some(condition) = drive.condition { dt { "Condition" } dd { (condition) } }
             dt { "Errors" }
-            dd { (counted(drive.errors, "I/O error")) ", " (counted(drive.damaged_chunks, "damaged chunk")) }
+            dd {
+                (counted(drive.read_errors, "read error")) ", " (counted(drive.write_errors, "write error")) ", "
+                (counted(drive.checksum_errors(), "checksum error"))
+            }
             @if let Some(report) = report {
                 dt { "Scrub" } dd { (scrub_progress(report)) }
                 @if let Some(location) = &report.disk { (physical_identity(location)) }
@@ -105,6 +109,9 @@ fn drive_actions(cx: &Context<'_>, drive: &Drive, node: &Node) -> Markup {
         div.actions {
             @if has_failed && node.is_alive() {
                 (action_button(cx, "cairn:AddDrive", url!("drive-add", replaces = id), "replace", "Replace"))
+            }
+            @if drive.errors + drive.checksum_errors() > 0 && node.is_alive() && !drive.replaced {
+                (action_button(cx, "cairn:ClearDrive", url!("drive-clear", id = id), "hard-drive", "Clear errors"))
             }
             @if !has_failed && node.is_alive() {
                 (action_button(cx, "cairn:StartScrub", url!("scrub", drive = id), "scan-search", "Scrub"))

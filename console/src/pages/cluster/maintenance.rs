@@ -2,7 +2,7 @@
 
 use core::cmp::Reverse;
 
-use cairn_admin_api::api::drive::{DriveReports, StartScrubRequest};
+use cairn_admin_api::api::drive::{DriveReports, DriveRequest, StartScrubRequest};
 use cairn_admin_api::api::rebalance::{RebalancePlan, RebalanceRequest};
 use cairn_admin_api::api::repair::RepairCommand;
 use cairn_admin_api::format::{bytes, counted, counted_phrase, duration};
@@ -24,6 +24,18 @@ const SCRUB_MIB_PER_SECOND: u64 = 64;
 const REBALANCE_PAGES_MAX: usize = 32;
 
 const REBALANCE_ROWS_MAX: usize = 12;
+
+pub async fn plan_clear(cx: &Context<'_>) -> Result<Reply> {
+    let id = cx.required("id")?;
+    let form = Form::new(url!("drive-clear", id = id), "Clear the errors", Command::new("cairn drive clear").arg(id));
+    let effect = html! { p { "This resets the error counts. If the drive has failed, its node opens its drives again, and requests wait meanwhile." } };
+    plan_dialog("Clear the drive's errors", Ok(form.fields(effect)))
+}
+
+pub async fn clear(cx: &Context<'_>) -> Result<Reply> {
+    let cleared = cx.admin(endpoints::CLEAR_DRIVE, &DriveRequest { drive: cx.required("id")?.to_owned() }).await?;
+    Ok(Reply::done(format!("The errors of {} were cleared.", cleared.label)))
+}
 
 pub async fn plan_scrub(cx: &Context<'_>) -> Result<Reply> {
     let drive = cx.optional("drive");

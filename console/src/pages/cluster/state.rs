@@ -36,7 +36,8 @@ impl State {
     pub const ACTIVE: Self = state("Active", Tone::Good, "hard-drive", "The drive receives new data.");
     const NEARLY_FULL: Self = state("Nearly full", Tone::Warning, "gauge", "Space is low. Writes are accepted.");
     const FULL: Self = state("Full", Tone::Danger, "ban", "The drive has no space for new data.");
-    const DAMAGED: Self = state("Damaged", Tone::Warning, "triangle-alert", "The drive has returned damaged chunks.");
+    const DAMAGED: Self =
+        state("Damaged", Tone::Warning, "triangle-alert", "The drive has returned errors or damaged chunks.");
     const DRAINING: Self = state("Draining", Tone::Info, "move-right", "Its data is moving to other drives.");
     const OFFLINE: Self = state("Offline", Tone::Warning, "cloud-off", "The drive's node does not respond.");
     const FAILED: Self = state("Failed", Tone::Danger, "octagon-alert", "The drive does not accept writes.");
@@ -80,7 +81,7 @@ impl State {
             DriveState::Draining => Self::DRAINING,
             _ if drive.out_of_space || fullness == Some(Fullness::Full) => Self::FULL,
             _ if drive.problem.is_some() => Self::FAILED,
-            _ if drive.damaged_chunks > 0 => Self::DAMAGED,
+            _ if drive.errors + drive.checksum_errors() > 0 => Self::DAMAGED,
             _ if fullness == Some(Fullness::NearlyFull) => Self::NEARLY_FULL,
             DriveState::Active => Self::ACTIVE,
         }

@@ -37,6 +37,7 @@ impl Node {
     pub async fn start(s3_transport: Arc<dyn S3Transport>) -> Self {
         let env = Environment {
             imports: Default::default(),
+            faults: Default::default(),
             state_dir: None,
             files: FaultyFs::new(0, FaultPlan::default()).shared(),
             index_cache_mib: None,

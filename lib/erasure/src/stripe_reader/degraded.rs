@@ -13,6 +13,7 @@
 //! A failed chunk is not read again, with one exception: scattered corruption can leave fewer than k chunks intact over
 //! a long range although every row of blocks has k. The range is then decoded row by row.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::task::Poll;
 use std::time::Duration;
@@ -87,9 +88,16 @@ impl StripeReader {
             }
             runs.push(run);
         }
-        for group in groups(lost) {
-            let decoded_columns =
-                self.decode_columns(stripe, &mut state, group.columns.clone(), &group.positions).await?;
+        let mut waiting = VecDeque::from(groups(lost.clone()));
+        while let Some(group) = waiting.pop_front() {
+            let decoded = self.decode_columns(stripe, &mut state, group.columns.clone(), &group.positions).await;
+            // A group covers more of each chunk than was requested, and the block that cannot be decoded may be in that excess.
+            if decoded.is_err() && group.positions.len() > 1 {
+                let members = lost.iter().filter(|run| group.positions.contains(&run.position));
+                waiting.extend(members.flat_map(|run| groups(vec![run.clone()])));
+                continue;
+            }
+            let decoded_columns = decoded?;
             for (position, bytes) in group.positions.into_iter().zip(decoded_columns) {
                 state.hold(position, group.columns.clone(), bytes);
             }
@@ -106,11 +114,10 @@ impl StripeReader {
         columns: Range<u32>,
         wanted: &[u8],
     ) -> Result<Vec<Bytes>, ReadStripeError> {
-        let block = stripe.shape.block_bytes;
         match self.decode(stripe, state, columns.clone(), wanted).await {
             Err(error) => {
                 let scattered = (0..stripe.positions.len() as u8).any(|position| state.is_corrupt(position));
-                if !scattered || columns.start / block == (columns.end - 1) / block {
+                if !scattered {
                     return Err(error);
                 }
                 self.decode_by_row(stripe, state, columns, wanted).await

@@ -183,7 +183,7 @@ impl Pipeline {
         let joined: Vec<usize> = joined.collect();
         healthy.extend(joined);
         healthy.retain(|drive| synced.contains_key(drive) && member(drive));
-        self.full.retain(member);
+        self.retried.retain(member);
         self.failed.retain(|failure| epoch.quorum.contains(failure.drive));
         self.copies = epoch.quorum.copies_len();
         self.tracker = InFlightGroups::new(self.copies, healthy, acknowledged);

@@ -118,6 +118,7 @@ impl Pipeline {
         stored.damaged.retain(|(drive, _)| *drive != copy.0);
         stored.damaged.push(copy);
         self.counters.damaged += 1;
+        *self.damaged_copies.entry(self.drives[copy.0]).or_default() += 1;
         if self.is_under_replicated(number) {
             self.under_replicated += usize::from(!was_under_replicated);
             effects.under_replicated = true;
@@ -186,19 +187,13 @@ impl Pipeline {
         self.timers.on_sent(drive, number, now);
     }
 
-    /// Restores a drive that was full and has now stored the record of `epoch`.
-    pub fn restore_full_drive(
-        &mut self,
-        drive: usize,
-        epoch: EpochId,
-        location: RecordLocation,
-        effects: &mut Effects,
-    ) {
+    /// Restores a drive that was full or hung, and has now stored the record of `epoch`.
+    pub fn restore_drive(&mut self, drive: usize, epoch: EpochId, location: RecordLocation, effects: &mut Effects) {
         // If the epoch has changed in the meantime, the next check writes the new record.
-        if epoch == self.epoch.id && self.stopped.is_none() && self.full.remove(&drive) {
+        if epoch == self.epoch.id && self.stopped.is_none() && self.retried.remove(&drive) {
             self.segments[drive].record_epoch(location.segment);
             let name = self.drives[drive];
-            tracing::info!(drive = %name, "the operation log resumed using a drive that was full");
+            tracing::info!(drive = %name, "the operation log resumed using a drive that was full or hung");
             self.failed.retain(|failure| failure.drive != name);
             self.tracker.restore(drive);
             self.count_under_replicated();

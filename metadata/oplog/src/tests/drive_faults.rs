@@ -107,6 +107,8 @@ async fn unresponsive_drive_is_excluded_and_rereplicated() {
     wait_until("all groups are fully replicated", || log.stats().under_replicated == 0).await;
     assert!(log.stats().copied >= 50, "{:?}", log.stats());
     gates[0].set_closed(false);
+    wait_until("the drive is used again", || log.stats().healthy.len() == 6).await;
+    assert_eq!(log.stats().failed, []);
     log.close().await.unwrap();
 }
 

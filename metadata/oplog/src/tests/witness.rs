@@ -69,7 +69,6 @@ enum Outcome {
     Stale,
     Unconfirmed,
     Torn,
-    InDoubt,
     Divergent,
     Failed,
 }
@@ -107,7 +106,6 @@ impl Machine {
         }
         self.fixture.crash();
         self.fixture.options.directives.declared_lost.clear();
-        self.fixture.options.directives.discard_in_doubt = false;
         *self.witness.fault.lock() = Fault::None;
         outcome
     }
@@ -117,9 +115,6 @@ impl Machine {
             let (log, recovered) = match self.fixture.open_with(|drive| present.contains(&drive.0)).await {
                 Ok(opened) => opened,
                 Err(OpLogError::Rejected { rejection: RecoveryRejection::Stale { .. }, .. }) => return Outcome::Stale,
-                Err(OpLogError::Rejected { rejection: RecoveryRejection::InDoubt { .. }, .. }) => {
-                    return Outcome::InDoubt;
-                }
                 Err(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { .. }, .. }) => {
                     return Outcome::Divergent;
                 }
@@ -248,42 +243,29 @@ async fn log_that_has_lost_its_end_on_all_drives_is_refused() {
 }
 
 #[tokio::test]
-async fn last_group_that_the_survivor_has_lost_is_discarded_only_on_request() {
+async fn returning_drive_that_proves_a_loss_is_not_overwritten() {
     let mut machine = Machine::new(1, 2).await;
     let (log, _) = machine.fixture.open().await.unwrap();
     let earlier = machine.fixture.disk(1).snapshot();
-    machine.write_many(&log, 1).await;
+    machine.write_many(&log, 2).await;
     drop(log);
     machine.fixture.crash();
     machine.fixture.disks[0].1 = FaultyFs::from_snapshot(1, FaultPlan::default(), earlier);
-    machine.acknowledged.pop();
+    machine.acknowledged.truncate(1);
     machine.rejoins_online = true;
     for _ in 0..2 {
         assert_eq!(machine.run(&[1]).await, Outcome::Wrote);
-        assert_eq!(machine.run(ALL).await, Outcome::InDoubt);
+        assert_eq!(machine.run(ALL).await, Outcome::Divergent);
     }
-    machine.rejoins_online = false;
 
-    machine.fixture.options.acknowledged_min.0 = 1000;
-    let opened = machine.fixture.open().await;
-    assert!(matches!(opened, Err(OpLogError::Rejected { rejection: RecoveryRejection::Shortened { .. }, .. })));
-    machine.fixture.options.acknowledged_min.0 = 0;
-
-    let options = machine.fixture.options.clone();
     machine.fixture.options.witness = None;
     machine.fixture.options.bypasses_witness = true;
     assert!(machine.fixture.open().await.unwrap().1.report.read_only);
-    machine.fixture.options = options;
-
-    machine.fixture.options.directives.discard_in_doubt = true;
-    for present in [ALL, ALL, &[1], ALL] {
-        assert_eq!(machine.run(present).await, Outcome::Wrote, "the decision is needed once");
-    }
 }
 
 #[tokio::test]
-async fn group_in_flight_is_discarded_unasked_only_if_the_log_was_closed() {
-    for (closes, expected) in [(true, Outcome::Wrote), (false, Outcome::InDoubt)] {
+async fn group_in_flight_on_a_returning_drive_is_discarded() {
+    for (closes, loses_witness) in [(true, false), (true, true), (false, false), (false, true)] {
         let mut machine = Machine::new(1, 2).await;
         let (log, _) = machine.fixture.open().await.unwrap();
         let earlier = machine.fixture.disk(1).snapshot();
@@ -299,7 +281,10 @@ async fn group_in_flight_is_discarded_unasked_only_if_the_log_was_closed() {
         for _ in 0..2 {
             assert_eq!(machine.run(&[1]).await, Outcome::Wrote);
         }
-        assert_eq!(machine.run(ALL).await, expected);
+        if loses_witness {
+            *machine.witness.stored.lock() = None;
+        }
+        assert_eq!(machine.run(ALL).await, Outcome::Wrote);
     }
 }
 
@@ -394,8 +379,6 @@ async fn random_life(seed: u64) -> Vec<Outcome> {
         machine.closes = fixture.below(4) == 0;
         outcomes.push(machine.run(&present).await);
     }
-    // No disk has lost a synced write, so a group in doubt was not acknowledged.
-    machine.fixture.options.directives.discard_in_doubt = true;
     assert_eq!(machine.run(ALL).await, Outcome::Wrote, "all drives always start");
     outcomes
 }

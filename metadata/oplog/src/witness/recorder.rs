@@ -135,7 +135,7 @@ impl Recorder {
         if update == Update::Refresh && previous.epoch == pipeline.epoch.id {
             return Some(previous);
         }
-        let mut record = WitnessRecord::of(&pipeline.epoch, Some(&previous));
+        let mut record = WitnessRecord::of(&pipeline.epoch);
         if is_end_recorded(&pipeline.epoch) {
             record.acknowledged = pipeline.tracker.acknowledged();
             let growth = if previous.limit.is_some() { record.acknowledged.0 - previous.acknowledged.0 } else { 0 };

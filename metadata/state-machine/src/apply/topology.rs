@@ -128,8 +128,8 @@ pub(crate) fn set_drive_state(
     match (from, to) {
         (Active, Draining | Lost) | (Draining, Active | Lost) | (Lost, Active) => {}
         (Draining | Lost, Removed) => {
-            let chunks = rows.require::<DriveLedgerRow>(&drive)?.chunks;
-            if chunks > 0 {
+            let DriveLedgerRow { chunks, abandoned, .. } = *rows.require::<DriveLedgerRow>(&drive)?;
+            if chunks > 0 && abandoned.is_none() {
                 return Err(Rejection::DriveInUse { chunks }.into());
             }
             rows.remove::<NodeDriveRow>(&(row.node, drive))?;
@@ -138,6 +138,21 @@ pub(crate) fn set_drive_state(
     }
     rows.put_at(&key, DriveRow { state: to, since: context.index, changed: context.time, ..(*row).clone() })?;
     Ok(Outcome::Done)
+}
+
+pub(crate) fn abandon_drive(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    drive: DriveId,
+    since: LogIndex,
+) -> Result<Outcome, Stop> {
+    let row = rows.get::<DriveRow>(&drive)?.ok_or_else(|| unknown("drive"))?;
+    if row.since != since {
+        return Err(Rejection::Conflict.into());
+    }
+    let ledger = *rows.require::<DriveLedgerRow>(&drive)?;
+    rows.put(&drive, DriveLedgerRow { abandoned: Some(context.index), ..ledger })?;
+    set_drive_state(rows, context, drive, row.state, DriveState::Removed)
 }
 
 /// Changes only the drive's node. Its ledger and the stripes on it are unaffected.

@@ -62,8 +62,12 @@ pub(super) fn usage_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>)
 
 /// Each drive's ledger counts the chunks that stripes have on it, and its garbage.
 pub(super) fn drive_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
-    let mut counted: BTreeMap<DriveId, DriveLedgerRow> =
-        rows.drives.keys().map(|id| (*id, DriveLedgerRow::default())).collect();
+    let abandoned = |id| rows.drive_ledgers.get(id)?.abandoned;
+    let mut counted: BTreeMap<DriveId, DriveLedgerRow> = rows
+        .drives
+        .keys()
+        .map(|id| (*id, DriveLedgerRow { abandoned: abandoned(id), ..DriveLedgerRow::default() }))
+        .collect();
     for stripe in rows.stripes.values() {
         for placed in &stripe.positions {
             let ledger = counted.entry(placed.drive).or_default();

@@ -7,7 +7,7 @@ use cairn_core::ChunkName;
 use super::Loaded;
 use crate::rows::topology::DriveState;
 
-/// A stripe has as many positions as its geometry, on distinct drives that are known and not removed.
+/// A stripe has as many positions as its geometry, on distinct drives that are known, and not removed unless they were abandoned.
 pub(super) fn stripes_are_placed(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, stripe) in &rows.stripes {
         let drives: BTreeSet<_> = stripe.positions.iter().map(|placed| placed.drive).collect();
@@ -15,18 +15,23 @@ pub(super) fn stripes_are_placed(rows: &Loaded, violations: &mut Vec<String>) {
             violations.push(format!("{id:?} with geometry {} is on {} drives", stripe.shape.geometry, drives.len()));
         }
         for drive in drives {
-            if rows.drives.get(&drive).is_none_or(|row| row.state == DriveState::Removed) {
+            if rows.drives.get(&drive).is_none_or(|row| row.state == DriveState::Removed) && !is_abandoned(rows, drive)
+            {
                 violations.push(format!("{id:?} is on unknown or removed {drive:?}"));
             }
         }
     }
 }
 
-/// A drive is removed only when its ledger counts no chunk.
+fn is_abandoned(rows: &Loaded, drive: cairn_core::DriveId) -> bool {
+    rows.drive_ledgers.get(&drive).is_some_and(|ledger| ledger.abandoned.is_some())
+}
+
+/// A drive is removed only when its ledger counts no chunk, or if it was abandoned.
 pub(super) fn removed_drives_hold_nothing(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, drive) in &rows.drives {
         let chunks = rows.drive_ledgers.get(id).map(|ledger| ledger.chunks);
-        if chunks.is_none() || drive.state == DriveState::Removed && chunks != Some(0) {
+        if chunks.is_none() || drive.state == DriveState::Removed && chunks != Some(0) && !is_abandoned(rows, *id) {
             violations.push(format!("{id:?} is {:?} and counts {chunks:?} chunks", drive.state));
         }
     }

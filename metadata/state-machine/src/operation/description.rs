@@ -88,6 +88,7 @@ impl Operation {
                 plain("SetLeaderZone", format!("zone={:?}", zone.as_deref().unwrap_or_default()))
             }
             Self::SetZone(node, zone) => plain("SetZone", format!("node={node} zone={zone:?}")),
+            Self::AbandonDrive(drive, _) => plain("AbandonDrive", format!("drive={drive}")),
             Self::ReportFull(node, full) => plain("ReportFull", format!("node={node} full={full}")),
             Self::SetVoterEligibility(node, eligible) => {
                 plain("SetVoterEligibility", format!("node={node} eligible={eligible}"))

@@ -24,7 +24,7 @@ impl Operation {
                 RELEASE_0_3_VERSION
             }
             Self::BeginRecovery(start) if start.drill.is_some() => RELEASE_0_3_VERSION,
-            Self::Profile(ProfileChange::RenameClass { .. }) => RELEASE_0_3_VERSION,
+            Self::Profile(ProfileChange::RenameClass { .. }) | Self::AbandonDrive(..) => RELEASE_0_3_VERSION,
             Self::PutBucketConfig { config, .. } => config.min_version(),
             Self::RemoveBucketConfig { kind, .. } => kind.min_version(),
             Self::Bootstrap { .. }

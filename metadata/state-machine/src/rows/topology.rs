@@ -50,7 +50,7 @@ pub enum DriveState {
     /// have not been rebuilt.
     #[n(2)]
     Lost,
-    /// Final. Requires that the drive's ledger counts no chunks (invariant 6).
+    /// Final. Requires that the drive's ledger counts no chunks, or that they were abandoned (invariant 6).
     #[n(3)]
     Removed,
 }
@@ -129,6 +129,9 @@ pub struct DriveLedgerRow {
     pub garbage_chunks: u64,
     #[n(3)]
     pub garbage_bytes: u64,
+    /// The log index at which an operator gave up its remaining chunks.
+    #[n(4)]
+    pub abandoned: Option<LogIndex>,
 }
 
 impl Row for DriveLedgerRow {

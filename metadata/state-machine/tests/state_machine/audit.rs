@@ -68,7 +68,8 @@ fn each_wrong_count_is_reported() {
         (
             "drive 0000000000000001",
             Box::new(|rows| {
-                let ledger = DriveLedgerRow { chunks: 1, bytes: 64, garbage_chunks: 1, garbage_bytes: 5 };
+                let ledger =
+                    DriveLedgerRow { chunks: 1, bytes: 64, garbage_chunks: 1, garbage_bytes: 5, abandoned: None };
                 put(rows, &DriveId(1), ledger);
             }),
         ),

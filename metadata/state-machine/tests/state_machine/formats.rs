@@ -282,7 +282,7 @@ fn every_row(on: &mut impl Examples) {
     };
     on.row("bucket", &BucketId(9 << 16), bucket);
     on.row("bucket_ledger", &BucketId(9 << 16), BucketLedgerRow { objects: 1, versions: 2, bytes: 1 << 40 });
-    let ledger = DriveLedgerRow { chunks: 1, bytes: 6400, garbage_chunks: 2, garbage_bytes: 12_800 };
+    let ledger = DriveLedgerRow { chunks: 1, bytes: 6400, garbage_chunks: 2, garbage_bytes: 12_800, abandoned: None };
     on.row("drive_ledger", &DriveId(1), ledger);
     on.row("object", &(BucketId(9 << 16), key()), object());
     let marker = ObjectRow { kind: VersionKind::DeleteMarker, older_null: Some(version()), null: true, ..object() };

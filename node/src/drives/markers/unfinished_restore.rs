@@ -34,7 +34,7 @@ pub fn unmark(files: &dyn FileSystem, dir: &Path) -> anyhow::Result<()> {
 }
 
 fn is_marked(files: &dyn FileSystem, dir: &Path) -> bool {
-    files.open_read_only(&dir.join(RESTORE_MARKER)).is_ok()
+    super::is_present(files, dir, RESTORE_MARKER)
 }
 
 /// Whether there are directories, and no server has run on any of them.

@@ -47,7 +47,6 @@ fn machine(drives: u8, hanging: usize) -> Machine {
         acknowledged: GroupNumber(1),
         limit: Some(GroupNumber(2)),
         state: LogState::Open,
-        exact_ends: Vec::new(),
     }));
     let gate = Arc::new(RwLock::default());
     let passing = gate.clone();

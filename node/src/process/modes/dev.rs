@@ -86,9 +86,7 @@ pub async fn run(mut config: NodeConfig, mut options: DevOptions) -> anyhow::Res
     let Some(node) = dev.node.filter(|_| !process.config.is_temporary) else { return Err(failure.into()) };
     let settings = server_settings(&dir, &dev.plan);
     let may_be_stale = match &failure {
-        StartFailure::Store(error) => {
-            matches!(error.rejection(), Some(RecoveryRejection::Stale { .. } | RecoveryRejection::InDoubt { .. }))
-        }
+        StartFailure::Store(error) => matches!(error.rejection(), Some(RecoveryRejection::Stale { .. })),
         other => matches!(other, StartFailure::Refused(StartRefusal::MayBeStale { .. })),
     };
     if may_be_stale {

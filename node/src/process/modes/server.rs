@@ -271,13 +271,6 @@ fn log_advice(error: &StoreError, mut advice: Vec<String>, discovery: &Discovery
             advice.insert(0, "each has changes that the other lacks".to_owned());
             advice.extend(epochs.iter().map(|(_, drives)| keep_history(drives, discovery, process)));
         }
-        Some(RecoveryRejection::InDoubt { drives, .. }) => {
-            return vec![format!(
-                "to discard that write and keep everything since, start once with --accept-loss; to decide later, \
-                 unmount the drives that have it; {}, which discards everything since",
-                keep_history(drives, discovery, process)
-            )];
-        }
         Some(RecoveryRejection::DamagedStructure { drives }) => {
             let name = |drive: &DriveId| {
                 let found = discovery.present.iter().find(|(_, identity)| identity.drive == *drive);

@@ -106,7 +106,7 @@ impl Opening<'_> {
             (Fact::Log, None) => {
                 // A log that is complete is continued, even if a loss would be accepted.
                 let asked = self.evidence.policy.directives.clone();
-                let strict = RecoveryDirectives { accept_loss: false, discard_in_doubt: asked.accept_loss, ..asked };
+                let strict = RecoveryDirectives { accept_loss: false, ..asked };
                 let started = Box::pin(self.start_store(strict)).await;
                 self.store = started.as_ref().ok().cloned();
                 self.evidence.round.log = Some(started.map(|store| OpenLog::of(&store, self.locked)));

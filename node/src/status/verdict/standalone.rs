@@ -38,7 +38,11 @@ fn check_new_data(seen: &Observations<'_>, findings: &mut Findings) {
     let commands = lost.map(|drive| format!("{} for {}", replace_command(drive), drive.label));
     let command = commands.reduce(|first, next| format!("{first}, and {next}"));
     let command = command.unwrap_or_else(|| ADD_DRIVE.to_owned());
-    let remedy = format!("Run {command}. If the old disk works again, restart the server instead.");
+    let with_errors =
+        seen.status.drives.iter().find(|it| it.state == DriveState::Lost && !it.replaced && it.write_errors > 0);
+    let take_back =
+        with_errors.map_or("restart the server".to_owned(), |drive| format!("run `cairn drive clear {}`", drive.id));
+    let remedy = format!("Run {command}. If the old disk works again, {take_back} instead.");
     findings.add_with_remedy(FindingKind::ReducedWrites, shortfall(copies.tolerance() as i32), message, remedy);
 }
 

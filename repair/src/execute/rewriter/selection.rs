@@ -1,8 +1,9 @@
 //! Turns the extents that a job has selected into the sources of a worker's task.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use cairn_core::{ExtentId, StripeId};
+use cairn_core::{BucketId, ExtentId, ObjectKey, StripeId};
 use cairn_erasure::{Origin, StripeReader, TocEntry};
 use cairn_metadata::View;
 use cairn_placement::placement_of;
@@ -15,6 +16,7 @@ use tokio::time::timeout;
 use crate::error::RepairError;
 use crate::execute::worker::STEP_TIMEOUT;
 use crate::execute::worker::rewrite::Source;
+use crate::scan::broken::Rescue;
 use crate::scan::damaged;
 
 #[derive(Debug, Clone)]
@@ -23,6 +25,8 @@ pub(crate) enum Selection {
     Stripe(StripeId),
     /// Some extents of a stripe. If the rows provide all their entries, its table of contents is not read.
     Extents(StripeId, BTreeMap<ExtentId, Option<TocEntry>>),
+    /// The readable extents of a stripe that cannot be rebuilt.
+    Readable(Rescue),
     Inline(ExtentId),
 }
 
@@ -30,14 +34,16 @@ impl Selection {
     /// `None` if the data has been deleted or moved since it was selected.
     pub(super) async fn locate(&self, reader: &StripeReader, rows: &View) -> Result<Option<Source>, RepairError> {
         let (stripe, wanted) = match self {
-            Self::Stripe(stripe) => (*stripe, None),
+            Self::Stripe(stripe) | Self::Readable(Rescue { stripe, .. }) => (*stripe, None),
             Self::Extents(stripe, wanted) => (*stripe, Some(wanted)),
             Self::Inline(extent) => return Ok(inline_source(rows, *extent)?),
         };
         let Some(row) = StripeRow::get(rows, &stripe)? else { return Ok(None) };
-        let mut entries = match wanted.and_then(|wanted| wanted.values().cloned().collect::<Option<Vec<_>>>()) {
-            Some(entries) => entries,
-            None => live_entries(rows, stripe, read_toc(reader, stripe, &row).await?)?,
+        let provided = wanted.and_then(|wanted| wanted.values().cloned().collect::<Option<Vec<_>>>());
+        let mut entries = match (self, provided) {
+            (Self::Readable(rescue), _) => rescued_entries(rescue, read_toc(reader, stripe, &row).await),
+            (_, Some(entries)) => entries,
+            (_, None) => live_entries(rows, stripe, read_toc(reader, stripe, &row).await?)?,
         };
         entries.retain(|entry| wanted.is_none_or(|wanted| wanted.contains_key(&entry.extent)));
         entries.sort_by_key(|entry| entry.offset);
@@ -66,6 +72,24 @@ pub(crate) async fn read_toc(
         Err(_) => format!("its drives did not respond within {STEP_TIMEOUT:?}"),
     };
     Err(RepairError::Undecodable { stripe, reason })
+}
+
+/// If the table of contents is lost, the new entries name no object. Only a salvage, which has no rows, needs those names.
+fn rescued_entries(rescue: &Rescue, toc: Result<Vec<TocEntry>, RepairError>) -> Vec<TocEntry> {
+    let toc = toc.inspect_err(|error| tracing::warn!(%error, "rescuing extents without their table of contents"));
+    let mut listed: BTreeMap<_, _> = toc.into_iter().flatten().map(|entry| (entry.extent, entry)).collect();
+    let unnamed = |extent, range: &Range<u64>| TocEntry {
+        extent,
+        bucket: BucketId(u64::MAX),
+        key: ObjectKey::new("unknown").expect("the key is valid"),
+        version: None,
+        part: None,
+        object_offset: 0,
+        offset: range.start,
+        length: range.end - range.start,
+        origin: None,
+    };
+    rescue.extents.iter().map(|(id, range)| listed.remove(id).unwrap_or_else(|| unnamed(*id, range))).collect()
 }
 
 /// The entries of a table of contents that the rows still locate in its stripe.

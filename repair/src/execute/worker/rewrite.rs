@@ -171,7 +171,7 @@ impl MoveWorker {
         let read_bytes: u64 = reads.iter().map(|(_, entries)| span(entries)).map(|it| it.end - it.start).sum();
         let chunk_bytes = task.bytes().div_ceil(task.geometry.k() as u64);
         let _memory = self.memory.acquire(read_bytes + chunk_bytes * task.geometry.positions() as u64).await;
-        let reads: Vec<_> = reads.into_iter().map(|(source, entries)| self.read_extents(source, entries)).collect();
+        let reads: Vec<_> = reads.into_iter().map(|(source, entries)| self.read_group(source, entries)).collect();
         let mut reads = stream::iter(reads).buffered(READS_IN_FLIGHT_MAX);
         let mut builder = StripeBuilder::new(task.stripe, task.geometry, task.block_bytes(), task.written);
         let mut undecodable = BTreeMap::new();
@@ -197,6 +197,19 @@ impl MoveWorker {
         }
         Failpoint::StripeReadBack.hit();
         RewriteOutcome::Written(encoded.shape, encoded.extents.iter().map(|extent| extent.offset).collect())
+    }
+
+    /// Reads the extents one by one if the gaps between them have a block that is lost.
+    async fn read_group(&self, source: &Source, entries: &[TocEntry]) -> Result<Vec<StripeExtent>, (StripeId, String)> {
+        let together = self.read_extents(source, entries).await;
+        if together.is_ok() || entries.len() == 1 {
+            return together;
+        }
+        let mut extents = Vec::with_capacity(entries.len());
+        for entry in entries.chunks(1) {
+            extents.extend(self.read_extents(source, entry).await?);
+        }
+        Ok(extents)
     }
 
     async fn read_extents(

@@ -1,13 +1,13 @@
 //! Forwards locally confirmed damage to the repair leader, which is the only daemon that rebuilds.
 //!
-//! The leader keeps damage only in memory, so reports are repeated periodically and sent to a new leader immediately.
+//! Each node stores only the damage that it knows of, so reports are repeated periodically and sent to a new leader immediately.
 //! An entry stays here until the log replaces its chunk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{MonotonicTime, SessionId};
+use cairn_core::{LogIndex, MonotonicTime, SessionId};
 use tokio_util::sync::CancellationToken;
 
 use super::ReportingDeps;
@@ -27,7 +27,7 @@ pub(super) struct DamageForwarder {
     peers: Arc<dyn RepairPeers>,
     /// The leader's session, and when reporting to it last started over.
     recipient: Option<(SessionId, MonotonicTime)>,
-    sent: BTreeSet<Position>,
+    sent: BTreeSet<(Position, LogIndex)>,
 }
 
 impl DamageForwarder {
@@ -61,13 +61,13 @@ impl DamageForwarder {
         if !self.recipient.is_some_and(is_current) {
             (self.recipient, self.sent) = (Some((leader.session, now)), BTreeSet::new());
         }
-        let unsent = damaged.into_iter().filter(|(position, _)| !self.sent.contains(position));
+        let unsent = damaged.into_iter().filter(|(position, found)| !self.sent.contains(&(*position, found.index)));
         let unsent: Vec<(Position, DamageRecord)> = unsent.collect();
         for batch in unsent.chunks(BATCH_MAX) {
             if !self.peers.report_damage(leader.node, batch).await {
                 break;
             }
-            self.sent.extend(batch.iter().map(|(position, _)| *position));
+            self.sent.extend(batch.iter().map(|(position, found)| (*position, found.index)));
         }
         Ok(())
     }

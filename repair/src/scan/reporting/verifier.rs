@@ -1,5 +1,5 @@
 //! Verifies reported faults by reading the chunk back on its device. A bit flip in memory or an unresponsive drive is
-//! not data loss.
+//! not data loss. A chunk that is damaged is then surveyed for its bad blocks.
 //!
 //! This runs separately from the main loop, because a disk can take a minute to fail a read and may have thousands of
 //! bad sectors. Drives are checked concurrently, in time-limited rounds.
@@ -14,10 +14,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::ReportingDeps;
 use crate::error::RepairError;
+use crate::scan::blocks::BadBlocks;
 use crate::scan::damage::{DamageRecord, Position, chunk_at};
 
 /// Timeout for one chunk. A disk retries for a long time before it reports an error, and the read is attempted twice.
 const READ_TIMEOUT: Duration = Duration::from_secs(150);
+
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// No more reports are taken from the queue while this many are pending.
 const WAITING_MAX: usize = 8 * 1024;
@@ -53,12 +56,14 @@ impl FaultVerifier {
     pub(super) async fn run(self) {
         let (mut pending, mut last_recheck, mut after) = (Pending::default(), self.deps.clock.elapsed(), None);
         loop {
-            let idle = pending.untried.is_empty() && pending.deferred.is_empty();
+            let idle =
+                pending.untried.is_empty() && pending.deferred.is_empty() && self.deps.damage.to_survey().is_empty();
             let due = if idle { RECHECK_INTERVAL } else { self.interval };
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,
                 () = self.deps.faults.arrived() => {}
+                () = self.deps.damage.survey_requested() => {}
                 () = tokio::time::sleep(due) => {}
             }
             let mut known = Vec::new();
@@ -86,13 +91,15 @@ impl FaultVerifier {
         }
         let view = self.deps.client.read().await?;
         let mut by_drive: BTreeMap<DriveId, Vec<(Position, ChunkName)>> = BTreeMap::new();
-        let reported =
-            pending.untried.iter().chain(pending.deferred.difference(&pending.untried)).map(|at| (*at, false));
-        for (position, is_recheck) in reported.chain(known.into_iter().map(|position| (position, true))) {
+        if !self.deps.damage.to_survey().is_empty() {
+            // This drops the entries of chunks that were rebuilt before their survey.
+            self.deps.damage.current(&view, view.index())?;
+        }
+        let known = self.deps.damage.to_survey().into_iter().chain(known);
+        pending.untried.extend(known.filter(|position| !pending.deferred.contains(position)).take(WAITING_MAX / 2));
+        for &position in pending.untried.iter().chain(pending.deferred.difference(&pending.untried)) {
             // A chunk that is no longer referenced does not matter.
-            if let Some((drive, chunk)) = chunk_at(&view, position)?
-                && (is_recheck || !self.deps.damage.contains(&position, chunk.write))
-            {
+            if let Some((drive, chunk)) = chunk_at(&view, position)? {
                 by_drive.entry(drive).or_default().push((position, chunk));
             }
         }
@@ -113,21 +120,11 @@ impl FaultVerifier {
         let (started, mut left) = (self.deps.clock.elapsed(), Pending::default());
         let mut chunks = chunks.into_iter();
         for (position, chunk) in chunks.by_ref() {
-            match self.read_back(drive, chunk).await {
-                Ok(()) => self.deps.damage.remove(&position),
-                Err(error @ (ChunkError::NotFound(..) | ChunkError::Damaged { .. })) => {
-                    tracing::warn!(%chunk, %drive, %error, "a reported chunk is damaged");
-                    if !self.deps.damage.record(position, DamageRecord { write: chunk.write, index }) {
-                        tracing::warn!(%chunk, "the damage table is full; this chunk will be found again by a later read or scrub");
-                    }
-                }
-                Err(error) => {
-                    // The log decides whether this drive is lost. Rebuilding now would move data only because a drive
-                    // was busy.
-                    tracing::debug!(%chunk, %drive, %error, "cannot verify a reported chunk");
-                    left.deferred.insert(position);
-                    break;
-                }
+            if let Err(error) = self.verify(drive, chunk, index).await {
+                // The log decides whether this drive is lost. Rebuilding now would move data only because a drive was busy.
+                tracing::debug!(%chunk, %drive, %error, "cannot verify a reported chunk");
+                left.deferred.insert(position);
+                break;
             }
             if self.is_round_over(started) {
                 break;
@@ -137,13 +134,42 @@ impl FaultVerifier {
         left
     }
 
+    async fn verify(&self, drive: DriveId, chunk: ChunkName, index: LogIndex) -> Result<(), ChunkError> {
+        let damage = &self.deps.damage;
+        let position = (chunk.stripe, chunk.position);
+        let error = match self.read_back(drive, chunk).await {
+            Err(error @ (ChunkError::NotFound(..) | ChunkError::Damaged { .. })) => error,
+            read => return read.map(|()| damage.remove(&position)),
+        };
+        if !damage.contains(&position, chunk.write) {
+            tracing::warn!(%chunk, %drive, %error, "a reported chunk is damaged");
+            if !damage.record(position, DamageRecord { write: chunk.write, index }) {
+                tracing::warn!(%chunk, "the damage table is full; this chunk will be found again by a later read or scrub");
+                return Ok(());
+            }
+        }
+        let store = self.deps.drives.get(drive)?;
+        // Each bad sector can take seconds to fail. A survey that does not finish leaves the chunk's blocks unknown.
+        let blocks = with_timeout(drive, SURVEY_TIMEOUT, BadBlocks::survey(&*store, chunk)).await?;
+        damage.set_bad_blocks(chunk, blocks, index);
+        Ok(())
+    }
+
     fn is_round_over(&self, started: MonotonicTime) -> bool {
         self.deps.clock.elapsed().since(started) >= ROUND_TIMEOUT
     }
 
     async fn read_back(&self, drive: DriveId, chunk: ChunkName) -> Result<(), ChunkError> {
-        let timed_out = |_| Err(ChunkError::Unavailable(drive, Arc::from(format!("timed out after {READ_TIMEOUT:?}"))));
         let store = self.deps.drives.get(drive)?;
-        tokio::time::timeout(READ_TIMEOUT, store.read_back(chunk)).await.unwrap_or_else(timed_out).map(drop)
+        with_timeout(drive, READ_TIMEOUT, store.read_back(chunk)).await.map(drop)
     }
+}
+
+async fn with_timeout<T>(
+    drive: DriveId,
+    timeout: Duration,
+    read: impl Future<Output = Result<T, ChunkError>>,
+) -> Result<T, ChunkError> {
+    let timed_out = |_| Err(ChunkError::Unavailable(drive, Arc::from(format!("timed out after {timeout:?}"))));
+    tokio::time::timeout(timeout, read).await.unwrap_or_else(timed_out)
 }

@@ -8,7 +8,7 @@ use core::ops::ControlFlow;
 use core::str::FromStr;
 use std::collections::HashMap;
 
-use cairn_core::{BucketId, ObjectKey, StripeId};
+use cairn_core::{BucketId, ExtentId, ObjectKey, StripeId};
 use cairn_metadata::query::{self, LocatedPlace, StoredAs, StoredVersion, VERSION_TABLES};
 use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
@@ -156,7 +156,9 @@ impl VersionWalk {
             let local = match extent.place {
                 // Inline extents are as durable as the metadata.
                 ExtentPlace::Inline { .. } => continue,
-                ExtentPlace::Stripe { stripe, .. } => Some(self.stripe_health(rows, unavailable, stripe)?),
+                ExtentPlace::Stripe { stripe, .. } => {
+                    Some(local_health(rows, unavailable, range.extent, self.stripe_health(rows, unavailable, stripe)?)?)
+                }
                 ExtentPlace::Remote => None,
             };
             health = health.worse(extent_health(rows, local, extent.packed())?);
@@ -189,7 +191,9 @@ impl VersionWalk {
             for place in &places {
                 let local = match &place.place {
                     LocatedPlace::Inline(_) => continue,
-                    LocatedPlace::Stripe { id, row, .. } => Some(unavailable.health(*id, row)),
+                    LocatedPlace::Stripe { id, row, .. } => {
+                        Some(local_health(rows, unavailable, place.extent, unavailable.health(*id, row))?)
+                    }
                     LocatedPlace::Remote => None,
                 };
                 health = health.worse(extent_health(rows, local, place.copy)?);
@@ -220,6 +224,21 @@ impl VersionWalk {
         self.stripes.insert(id, health);
         Ok(health)
     }
+}
+
+/// The health of an extent in a stripe that has the given health.
+fn local_health(
+    rows: &impl RowSource,
+    unavailable: &Unavailable,
+    id: ExtentId,
+    of_stripe: Health,
+) -> Result<Health, RowError> {
+    if of_stripe.is_readable() {
+        return Ok(of_stripe);
+    }
+    let extent = ExtentRow::require(rows, &id)?;
+    let ExtentPlace::Stripe { stripe, offset } = extent.place else { return Ok(of_stripe) };
+    Ok(unavailable.range_health(stripe, &StripeRow::require(rows, &stripe)?, offset..offset + u64::from(extent.length)))
 }
 
 /// Combines the health of an extent's stripe, if it has one, with that of its copy in the external backup.

@@ -174,7 +174,7 @@ fn run_scan(rows: &MapRows, drives: &Drives) -> ScanResult {
 /// The views are used last to first.
 fn scan_views(mut views: Vec<MapRows>, drives: &Drives) -> ScanResult {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    let (damaged, timers, config) = (BTreeSet::new(), DriveStateTimers::default(), RepairConfig::default());
+    let (damaged, timers, config) = (Default::default(), DriveStateTimers::default(), RepairConfig::default());
     let input =
         ScanInput { drives, damaged: &damaged, now: WallTime(1), timers: &timers, rebalances: false, config: &config };
     runtime.block_on(run(|| std::future::ready(Ok(views.pop().unwrap())), input)).unwrap()

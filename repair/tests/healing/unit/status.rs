@@ -7,15 +7,20 @@ use std::collections::BTreeMap;
 
 use cairn_core::{Geometry, LogIndex, WallTime};
 use cairn_repair::lease::Leadership;
-use cairn_repair::status::health::Unavailable;
 use cairn_repair::status::health::count::HealthReport;
+use cairn_repair::status::health::{Health, Unavailable};
 use cairn_repair::status::{Redundancy, StatusTracker};
+
+fn count(found: &mut Redundancy, missing: &[u8], unreachable: &[u8]) {
+    let geometry = Geometry::standard_for(6);
+    found.count(geometry, missing, unreachable, Health::of(geometry, missing, unreachable));
+}
 
 #[test]
 fn stripes_are_counted_by_remaining_redundancy() {
     let mut found = Redundancy::default();
     for missing in [0, 0, 1, 2, 3] {
-        found.count(Geometry::standard_for(6), &[0, 1, 2][..missing], &[]);
+        count(&mut found, &[0, 1, 2][..missing], &[]);
     }
     assert_eq!(found.stripes, 5);
     assert_eq!(found.stripes_by_margin, BTreeMap::from([(2, 2), (1, 1), (0, 1)]));
@@ -27,7 +32,7 @@ fn unreachable_positions_are_at_risk_but_not_lost() {
     let mut found = Redundancy::default();
     for (missing, unreachable) in [(0, 1), (1, 1), (1, 2), (0, 6), (3, 1)] {
         let (missing, others) = [0, 1, 2, 3, 4, 5].split_at(missing);
-        found.count(Geometry::standard_for(6), missing, &others[..unreachable]);
+        count(&mut found, missing, &others[..unreachable]);
     }
     assert_eq!(found.stripes_by_margin, BTreeMap::from([(1, 1), (0, 1)]));
     assert_eq!((found.stripes_unreachable, found.stripes_lost, found.stripes_degraded), (2, 1, 5));

@@ -101,9 +101,10 @@ fn read_errors_on_many_chunks_make_drive_read_only() {
             drive.put(record(name(counter, 0), 5000)).await.unwrap();
         }
         let fails = async |counter: u64| {
-            disk.files.fail_next(FileOperation::Read, ".segment");
+            // The first error is retried.
+            (0..2).for_each(|_| disk.files.fail_next(FileOperation::Read, ".segment"));
             let result = drive.get(name(counter, 0), 0..5000).await;
-            assert!(matches!(result, Err(ChunkError::Unavailable(..))), "{result:?}");
+            assert!(matches!(result, Err(ChunkError::Damaged { .. })), "{result:?}");
         };
         for failed in 1..=3 * faults_max {
             fails(0).await;
@@ -179,8 +180,7 @@ fn persistent_read_error_is_damage_but_transient_one_is_not() {
         assert_eq!(drive.read_back(name(1, 0)).await.unwrap(), bad.header, "a transient error is retried");
         let (path, at) = disk.find(&bad.body.concat()[4096..4200]);
         disk.files.set_unreadable(&path, at..at + 512).unwrap();
-        // `get` reports the drive as unavailable, while `read_back` reports the chunk as damaged.
-        assert!(matches!(drive.get(name(1, 0), 0..9000).await, Err(ChunkError::Unavailable(..))));
+        assert!(matches!(drive.get(name(1, 0), 0..9000).await, Err(ChunkError::Damaged { .. })));
         let verdict = drive.read_back(name(1, 0)).await;
         assert!(
             matches!(&verdict, Err(ChunkError::Damaged { reason, .. }) if reason.contains("cannot be read")),

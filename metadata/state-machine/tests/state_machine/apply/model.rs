@@ -305,8 +305,10 @@ impl Model {
             Background::Move { stripe, position, drive } => self.move_position(*stripe, *position, *drive),
             Background::Rewrite { extents } => self.rewrite_extents(extents),
             Background::State { drive, to } => {
-                let from = self.harness.get::<DriveRow>(&DriveId(*drive)).unwrap().state;
-                if from != DriveState::Active || self.active().len() > 3 {
+                let DriveRow { state: from, since, .. } = self.harness.get::<DriveRow>(&DriveId(*drive)).unwrap();
+                if *to == DriveState::Removed && drive % 2 == 0 {
+                    self.harness.one(REPAIR, Operation::AbandonDrive(DriveId(*drive), since));
+                } else if from != DriveState::Active || self.active().len() > 3 {
                     self.harness.set_state(*drive, from, *to);
                 }
             }

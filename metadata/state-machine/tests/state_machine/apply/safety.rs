@@ -233,6 +233,25 @@ fn one_row_not_due_rejects_whole_collection() {
 }
 
 #[test]
+fn drive_is_abandoned_only_if_it_has_stayed_out_of_service() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    harness.put(bucket, "a");
+    let abandon = |harness: &Harness| {
+        let row = harness.get::<cairn_state_machine::rows::topology::DriveRow>(&DriveId(0)).unwrap();
+        Operation::AbandonDrive(DriveId(0), row.since)
+    };
+    let while_active = abandon(&harness);
+    assert!(is_malformed(&harness.one(REPAIR, while_active.clone())));
+    harness.set_state(0, Active, Lost);
+    assert_eq!(rejection(&harness.one(REPAIR, while_active)), Some(&Rejection::Conflict));
+    assert_eq!(harness.ledger(0).abandoned, None);
+    assert_eq!(harness.one(REPAIR, abandon(&harness)), Outcome::Done);
+    assert!(is_malformed(&harness.set_state(0, Removed, Active)));
+    harness.one(GATEWAY, delete(bucket, "a"));
+    assert_eq!(harness.ledger(0).chunks, 0);
+}
+
+#[test]
 fn lost_drive_is_removable_once_empty() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let (stripe, _) = harness.put(bucket, "a");

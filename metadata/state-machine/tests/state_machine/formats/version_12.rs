@@ -1,6 +1,6 @@
 //! Examples of what state machine version 12 can newly store.
 
-use cairn_core::{BucketId, BucketName, LogIndex, NodeId, VersionId, WallTime};
+use cairn_core::{BucketId, BucketName, DriveId, LogIndex, NodeId, VersionId, WallTime};
 use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::{BackupChange, MigrationChange, Operation, ProfileChange, RecoveryStart};
 use cairn_state_machine::rows::backup::{BackupFailure, BackupFailureKind, BackupProgress, BackupTarget, LogPoint};
@@ -9,6 +9,7 @@ use cairn_state_machine::rows::encryption::DefaultEncryption;
 use cairn_state_machine::rows::logging::{BucketLogging, LogKeyFormat};
 use cairn_state_machine::rows::migration::{Finding, MigrationProgress, MigrationReportRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::topology::DriveLedgerRow;
 
 use super::{Examples, key};
 
@@ -37,6 +38,8 @@ pub(super) fn rows(on: &mut impl Examples) {
     let drill =
         RecoveryRow { generation, recovered: POINT, source: "a".into(), began, finished: None, drill: Some(true) };
     on.row("recovery_drill", &(), drill);
+    let ledger = DriveLedgerRow { chunks: 1, bytes: 64, abandoned: Some(LogIndex(9)), ..DriveLedgerRow::default() };
+    on.row("drive_ledger_abandoned", &DriveId(3), ledger);
 }
 
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
@@ -59,6 +62,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("rename_class", Operation::Profile(change)),
         ("backup_report_displaced", Operation::Backup(report)),
         ("begin_drill", Operation::BeginRecovery(drill)),
+        ("abandon_drive", Operation::AbandonDrive(DriveId(3), LogIndex(9))),
     ]
 }
 

@@ -40,6 +40,7 @@ impl Mode for StorageOnly {
         let running = RunningNode { peer: Some(advertised), ..process.running_node(node.node()) };
         let reason = tokio::select! {
             result = process.interrupt.received() => StopReason::Exit(result),
+            () = process.env.faults.reopen_requested() => StopReason::drive_cleared(),
             reason = self.cluster.stop_reason(advertised) => reason,
             Err(failure) = Box::pin(self.serve(&process.config, &node, unregistered, running)) => match failure {
                 StartFailure::Superseded(newer) => StopReason::Restart(newer.to_string()),

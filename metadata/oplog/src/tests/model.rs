@@ -1,0 +1,482 @@
+//! An exhaustive model of the operation log with its witness. `docs/testing.md` states its bounds.
+//!
+//! The decisions are the real ones: [`decide`], [`check_proven_loss`] and the methods of [`WitnessRecord`]. The model restates the order
+//! of the writes in `start.rs`, and the node's rule that only confirmed drives fail over (`standalone_with_log`).
+//! Each durable write is one step, and the process can crash between any two. A failed write is a crash before it.
+
+use std::collections::BTreeSet;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use cairn_core::{DriveId, EpochId};
+use stateright::{Checker, HasDiscoveries, Model, Property};
+
+use super::fixture::identity;
+use crate::epoch::EpochRecord;
+use crate::group::{GroupDigest, GroupName, GroupNumber};
+use crate::recover::{Decision, KeptGroups, RecoveryDirectives, RecoveryParams, StartPlan, decide};
+use crate::scan::{DriveScan, ScannedGroup};
+use crate::witness::{LogState, WitnessRecord, check_proven_loss};
+
+const NO_LOSS: &str = "no acknowledged entry is lost";
+const NOT_STALE: &str = "no stale drive is served";
+const RESUMES: &str = "writes resume without a flag";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Defect {
+    /// Release 0.1.0 accepted a log that had lost its end after a clean shutdown.
+    CloseNotRecorded,
+    NoVote,
+    TornEndForgotten,
+    FailoverWithoutConfirmation,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct LogModel {
+    drives: u64,
+    budget: Budget,
+    defect: Option<Defect>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Hash)]
+struct Budget {
+    starts: u8,
+    appends: u8,
+    /// Interrupted starts, torn or lost ends, and lost witnesses. Other crashes and absent drives are free.
+    faults: u8,
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Start {
+    present: Vec<DriveId>,
+    replaced: Option<DriveId>,
+    /// The operator passes `--without` for the missing drives.
+    is_overridden: bool,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+enum Action {
+    Start(Start),
+    /// Begins to write a group to these drives.
+    Append(Vec<DriveId>),
+    /// Completes this step of the first pending stage.
+    Step(usize),
+    Close,
+    Crash,
+    /// A crash that tears a write in flight to this drive, or else damages its last acknowledged group.
+    Tear(DriveId),
+    /// A shutdown, after which all drives lose the last group without a trace.
+    LoseEnd,
+    LoseWitness,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+enum Step {
+    Group(DriveId, ScannedGroup),
+    Epoch(DriveId),
+    Witness(WitnessRecord),
+    Open,
+    Acknowledge(GroupName),
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct Process {
+    epoch: Arc<EpochRecord>,
+    members: Vec<DriveId>,
+    last: GroupNumber,
+    /// The stages complete in order, and the steps of one stage in any order.
+    pending: Vec<Vec<Step>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+struct State {
+    /// Indexed by drive id.
+    disks: Vec<Arc<DriveScan>>,
+    torn: BTreeSet<DriveId>,
+    witness: Option<WitnessRecord>,
+    process: Option<Process>,
+    left: Budget,
+    // The protocol cannot see the remaining fields.
+    acknowledged: Vec<GroupName>,
+    last_opened: Option<Arc<EpochRecord>>,
+    /// No fault has occurred since the log was last opened.
+    is_settled: bool,
+    has_lost_end: bool,
+}
+
+fn hash_record(record: &WitnessRecord, hasher: &mut impl Hasher) {
+    (record.epoch, &record.drives, record.copies, record.acknowledged, record.limit, record.state as u8).hash(hasher);
+}
+
+impl Hash for State {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        for disk in &self.disks {
+            (disk.epochs.len(), disk.groups.len()).hash(hasher);
+            disk.epochs.iter().for_each(|epoch| epoch.encode().hash(hasher));
+            disk.groups.iter().for_each(|group| group.name.hash(hasher));
+        }
+        self.witness.iter().for_each(|record| hash_record(record, hasher));
+        if let Some(process) = &self.process {
+            (process.epoch.encode(), &process.members, process.last).hash(hasher);
+            for step in process.pending.iter().flatten() {
+                std::mem::discriminant(step).hash(hasher);
+                match step {
+                    Step::Group(drive, group) => (drive, group.name).hash(hasher),
+                    Step::Epoch(drive) => drive.hash(hasher),
+                    Step::Witness(record) => hash_record(record, hasher),
+                    Step::Open | Step::Acknowledge(_) => {}
+                }
+            }
+        }
+        self.last_opened.as_ref().map(|epoch| epoch.id).hash(hasher);
+        (&self.torn, self.left, &self.acknowledged, self.is_settled, self.has_lost_end).hash(hasher);
+    }
+}
+
+fn subsets(drives: &[DriveId]) -> Vec<Vec<DriveId>> {
+    let subset = |mask: u32| (0..drives.len()).filter(|bit| (mask >> bit) & 1 == 1).map(|bit| drives[bit]).collect();
+    (1..1 << drives.len()).map(subset).collect()
+}
+
+/// One group is in flight at a time, so each one records that its predecessor was acknowledged.
+fn write_group(drive: DriveId, name: GroupName) -> Step {
+    let acknowledged = name.number.previous();
+    Step::Group(drive, ScannedGroup { name, acknowledged, floor: GroupNumber(1), digest: GroupDigest([0; 16]) })
+}
+
+fn keeps(kept: &KeptGroups, name: GroupName) -> bool {
+    kept.groups.iter().any(|group| group.name == name)
+}
+
+impl State {
+    fn disk(&mut self, drive: DriveId) -> &mut DriveScan {
+        Arc::make_mut(&mut self.disks[drive.0 as usize])
+    }
+
+    fn epochs(&self) -> impl Iterator<Item = &EpochRecord> {
+        self.disks.iter().flat_map(|disk| &disk.epochs)
+    }
+
+    fn is_open(&self) -> bool {
+        self.process.as_ref().zip(self.last_opened.as_ref()).is_some_and(|(process, last)| process.epoch.id == last.id)
+    }
+
+    fn spend_fault(&mut self) -> Option<()> {
+        self.left.faults = self.left.faults.checked_sub(1)?;
+        self.is_settled = false;
+        Some(())
+    }
+
+    fn crash(&mut self) -> Option<Process> {
+        if !self.is_open() {
+            self.spend_fault()?;
+        }
+        self.process.take()
+    }
+
+    fn step(&mut self, index: usize) -> Option<()> {
+        let process = self.process.as_mut()?;
+        let step = process.pending.first_mut()?.remove(index);
+        process.pending.retain(|stage| !stage.is_empty());
+        let epoch = process.epoch.clone();
+        match step {
+            Step::Group(drive, group) => self.disk(drive).groups.push(group),
+            Step::Epoch(drive) => self.disk(drive).epochs.push((*epoch).clone()),
+            Step::Witness(record) => self.witness = Some(record),
+            Step::Open => {
+                self.last_opened = Some(epoch);
+                self.is_settled = self.torn.is_empty();
+            }
+            Step::Acknowledge(name) => {
+                process.last = name.number;
+                self.acknowledged.push(name);
+            }
+        }
+        Some(())
+    }
+
+    /// The last acknowledged entry, if an idle mirror has written it. Only a mirror claims to detect its loss.
+    fn end_of_mirror(&self) -> Option<GroupName> {
+        let process = self.process.as_ref().filter(|process| process.pending.is_empty())?;
+        self.witness.as_ref()?.limit?;
+        self.acknowledged.last().copied().filter(|name| name.epoch == process.epoch.id)
+    }
+
+    fn tear(&mut self, drive: DriveId) -> Option<()> {
+        if let Some(name) = self.end_of_mirror() {
+            self.disk(drive).groups.pop_if(|group| group.name == name)?;
+        } else {
+            let stage = self.process.as_ref()?.pending.first()?;
+            stage.iter().find(|step| matches!(step, Step::Group(to, _) | Step::Epoch(to) if *to == drive))?;
+        }
+        self.torn.insert(drive);
+        self.process = None;
+        self.spend_fault()
+    }
+
+    /// The witness as `Recovery::read_witness` returns it.
+    fn read_witness(&self, present: &[DriveId]) -> Option<WitnessRecord> {
+        let mut record = self.witness.clone()?;
+        if self.torn.iter().any(|drive| present.contains(drive) && record.must_record_torn_end(*drive)) {
+            record.state = LogState::Torn;
+        }
+        Some(record)
+    }
+}
+
+impl LogModel {
+    fn all(&self) -> Vec<DriveId> {
+        (0..self.drives).map(DriveId).collect()
+    }
+
+    /// Decides as a standalone server does. `None` if it refuses to start.
+    fn plan(&self, state: &State, start: &Start) -> Option<Box<StartPlan>> {
+        let scans: Vec<_> = start.present.iter().map(|drive| (*state.disks[drive.0 as usize]).clone()).collect();
+        let record = state.read_witness(&start.present);
+        let confirms = |base: &EpochRecord, last| {
+            check_proven_loss(&scans, base).ok()?;
+            record.as_ref().map_or(Some(false), |record| record.confirms(&scans, base, last).ok())
+        };
+        let mut params = RecoveryParams {
+            identity: identity(),
+            initialized: state.last_opened.is_some(),
+            failing: BTreeSet::new(),
+            copies_wanted: self.drives as u8 / 2 + 1,
+            new_epoch: EpochId(state.epochs().map(|epoch| epoch.id.0).max().unwrap_or(0) + 1),
+            directives: RecoveryDirectives { replaced: start.replaced.into_iter().collect(), ..Default::default() },
+        };
+        let skips_confirmation = start.is_overridden || self.defect == Some(Defect::FailoverWithoutConfirmation);
+        loop {
+            match decide(&scans, &params) {
+                Decision::Reject(_) => return None,
+                Decision::Start(plan) => {
+                    if let Some(base) = state.epochs().find(|epoch| Some(epoch.id) == plan.base) {
+                        confirms(base, plan.kept.last)?;
+                        // The caller must not drop the last survivor while it fails over. The vote would name no drive, and after a
+                        // crash all drives would be refused as stale.
+                        if plan.epoch.forced && WitnessRecord::vote_for(&plan.epoch, base, None).drives.is_empty() {
+                            return None;
+                        }
+                    }
+                    return Some(plan);
+                }
+                Decision::ReadOnly(log) => {
+                    let may_force = confirms(&log.base, log.kept.last)? || skips_confirmation;
+                    let mut missing = log.base.missing(|drive| start.present.contains(&drive));
+                    missing.extend(log.missing.iter().filter(|drive| !log.base.quorum.contains(**drive)));
+                    let dropped = &mut params.directives.declared_lost;
+                    if !may_force || missing.iter().all(|drive| dropped.contains(drive)) {
+                        return None;
+                    }
+                    dropped.extend(missing);
+                }
+            }
+        }
+    }
+
+    fn start(&self, state: &mut State, start: &Start) -> Option<()> {
+        state.left.starts -= 1;
+        let plan = self.plan(state, start);
+        if start.is_overridden {
+            // The operator overrides only a refusal, and only if the server has not continued on the other drives.
+            let plan = plan.as_ref()?;
+            let has_rival = state.epochs().any(|epoch| epoch.forced && !plan.epoch.descends_from(epoch.id));
+            if has_rival || self.plan(state, &Start { is_overridden: false, ..start.clone() }).is_some() {
+                return None;
+            }
+            state.acknowledged.retain(|name| keeps(&plan.kept, *name));
+        }
+        // A refused start also truncates the torn ends. Otherwise it changes nothing.
+        if plan.is_none() && state.torn.is_empty() {
+            return None;
+        }
+        if self.defect != Some(Defect::TornEndForgotten) {
+            state.witness = state.read_witness(&start.present);
+        }
+        state.torn.retain(|drive| !start.present.contains(drive));
+        state.process = plan.map(|plan| self.schedule(state, &start.present, *plan));
+        Some(())
+    }
+
+    /// Orders the writes of a start as `start.rs` does.
+    fn schedule(&self, state: &State, present: &[DriveId], mut plan: StartPlan) -> Process {
+        let epoch = plan.epoch;
+        let mut pending = Vec::new();
+        if epoch.forced && self.defect != Some(Defect::NoVote) {
+            let base = state.epochs().find(|base| Some(base.id) == plan.base).unwrap();
+            pending.push(vec![Step::Witness(WitnessRecord::vote_for(&epoch, base, state.witness.as_ref()))]);
+        }
+        plan.copies.sort_by_key(|copy| copy.to);
+        pending.extend(plan.copies.iter().map(|copy| vec![write_group(present[copy.to], copy.name)]));
+        // No drive is blank after the first start, so joining drives need no stage of their own.
+        let quorums = || epoch.prior_quorums.iter().chain([&epoch.quorum]);
+        let targets = present.iter().copied().filter(|drive| quorums().any(|quorum| quorum.contains(*drive)));
+        pending.push(targets.map(Step::Epoch).collect());
+        let members: Vec<_> = present.iter().copied().filter(|drive| epoch.quorum.contains(*drive)).collect();
+        let first = GroupName { epoch: epoch.id, number: epoch.kept.next() };
+        pending.push(members[..epoch.quorum.copies_len()].iter().map(|drive| write_group(*drive, first)).collect());
+        pending.extend([vec![Step::Witness(WitnessRecord::of(&epoch))], vec![Step::Open]]);
+        Process { epoch: Arc::new(epoch), members, last: first.number, pending }
+    }
+
+    fn close(&self, state: &mut State) -> Option<()> {
+        let process = state.process.take()?;
+        let record = state.witness.as_mut().filter(|record| record.limit.is_some())?;
+        if self.defect != Some(Defect::CloseNotRecorded) {
+            record.state = LogState::Closed;
+            record.acknowledged = process.last;
+            record.limit = Some(if process.pending.is_empty() { process.last } else { process.last.next() });
+        }
+        Some(())
+    }
+
+    /// Checks one more start without a flag, on each subset of the drives of a stopped server.
+    fn every_start(&self, state: &State, holds: impl Fn(&StartPlan) -> bool) -> bool {
+        let plan = |present| self.plan(state, &Start { present, ..Start::default() });
+        state.process.is_some() || subsets(&self.all()).into_iter().filter_map(plan).all(|plan| holds(&plan))
+    }
+
+    /// All drives always suffice, also to drop one. Without a recent fault, so do any that have the complete log.
+    fn resumes(&self, state: &State) -> bool {
+        if state.process.is_some() || state.has_lost_end {
+            return true;
+        }
+        let starts = |present, replaced| self.plan(state, &Start { present, replaced, is_overridden: false }).is_some();
+        let epoch = state.last_opened.as_ref().unwrap();
+        let suffices = |present: &Vec<DriveId>| {
+            state.is_settled && epoch.missing(|drive| present.contains(&drive)).len() <= epoch.missing_max()
+        };
+        self.all().into_iter().map(Some).chain([None]).all(|replaced| starts(self.all(), replaced))
+            && subsets(&self.all()).into_iter().filter(suffices).all(|present| starts(present, None))
+    }
+}
+
+impl Model for LogModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        let disks = self.all().into_iter().map(DriveScan::empty).map(Arc::new).collect();
+        let mut state = State { disks, left: self.budget, ..State::default() };
+        self.start(&mut state, &Start { present: self.all(), ..Start::default() }).unwrap();
+        while state.step(0).is_some() {}
+        vec![State { left: self.budget, ..state }]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        if let Some(process) = &state.process {
+            actions.push(Action::Crash);
+            actions.extend(self.all().into_iter().map(Action::Tear));
+            if state.is_open() {
+                actions.extend([Action::Close, Action::LoseEnd]);
+            }
+            if let Some(stage) = process.pending.first() {
+                actions.extend((0..stage.len()).map(Action::Step));
+            } else if state.left.appends > 0 {
+                let is_quorum = |drives: &Vec<DriveId>| drives.len() == process.epoch.quorum.copies_len();
+                actions.extend(subsets(&process.members).into_iter().filter(is_quorum).map(Action::Append));
+            }
+        } else if !state.has_lost_end {
+            actions.push(Action::LoseWitness);
+            for present in subsets(&self.all()).into_iter().filter(|_| state.left.starts > 0) {
+                for replaced in present.iter().copied().map(Some).chain([None]) {
+                    actions.push(Action::Start(Start { present: present.clone(), replaced, is_overridden: false }));
+                }
+                actions.push(Action::Start(Start { present, replaced: None, is_overridden: true }));
+            }
+        }
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let mut state = state.clone();
+        match action {
+            Action::Start(start) => self.start(&mut state, &start)?,
+            Action::Append(drives) => {
+                state.left.appends -= 1;
+                let process = state.process.as_mut()?;
+                let name = GroupName { epoch: process.epoch.id, number: process.last.next() };
+                let writes = drives.into_iter().map(|drive| write_group(drive, name)).collect();
+                process.pending = vec![writes, vec![Step::Acknowledge(name)]];
+            }
+            Action::Step(index) => state.step(index)?,
+            Action::Close => self.close(&mut state)?,
+            Action::Crash => drop(state.crash()?),
+            Action::Tear(drive) => state.tear(drive)?,
+            Action::LoseEnd => {
+                let name = state.end_of_mirror()?;
+                state.spend_fault()?;
+                self.close(&mut state)?;
+                self.all().into_iter().for_each(|drive| state.disk(drive).groups.retain(|group| group.name != name));
+                state.has_lost_end = true;
+            }
+            Action::LoseWitness => {
+                state.spend_fault()?;
+                state.witness.take()?;
+            }
+        }
+        Some(state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::<Self>::always(NO_LOSS, |model, state| {
+                state.acknowledged.is_empty()
+                    || model.every_start(state, |plan| state.acknowledged.iter().all(|name| keeps(&plan.kept, *name)))
+            }),
+            Property::<Self>::always(NOT_STALE, |model, state| {
+                let last = state.last_opened.as_ref().unwrap();
+                model.every_start(state, |plan| {
+                    keeps(&plan.kept, GroupName { epoch: last.id, number: last.kept.next() })
+                })
+            }),
+            Property::always(RESUMES, Self::resumes),
+        ]
+    }
+}
+
+fn exhaust(drives: u64, starts: u8, appends: u8, faults: u8) {
+    let model = LogModel { drives, budget: Budget { starts, appends, faults }, defect: None };
+    let checker = model.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
+    println!("{model:?}: {} states", checker.unique_state_count());
+    if let Some((property, path)) = checker.discoveries().into_iter().next() {
+        panic!("\"{property}\" is violated after {:?}", path.into_actions());
+    }
+}
+
+fn assert_found(defect: Defect, property: &'static str, budget: Budget) {
+    let checker = LogModel { drives: 2, budget, defect: Some(defect) }.checker();
+    checker.finish_when(HasDiscoveries::AnyOf([property].into())).spawn_bfs().join().assert_any_discovery(property);
+}
+
+#[test]
+fn properties_hold_in_every_reachable_state() {
+    exhaust(2, 2, 1, 2);
+    exhaust(3, 1, 1, 2);
+    exhaust(4, 1, 1, 1);
+    if std::env::var_os("CAIRN_LONG").is_some_and(|value| !value.is_empty()) {
+        exhaust(2, 2, 2, 2);
+        exhaust(2, 3, 1, 1);
+        exhaust(3, 2, 1, 1);
+        exhaust(4, 1, 1, 2);
+    }
+}
+
+#[test]
+fn model_finds_a_shutdown_that_does_not_record_the_end() {
+    assert_found(Defect::CloseNotRecorded, NO_LOSS, Budget { starts: 1, appends: 1, faults: 1 });
+}
+
+#[test]
+fn model_finds_an_epoch_that_is_forced_without_a_vote() {
+    assert_found(Defect::NoVote, RESUMES, Budget { starts: 2, appends: 0, faults: 1 });
+}
+
+#[test]
+fn model_finds_a_torn_end_that_is_forgotten() {
+    assert_found(Defect::TornEndForgotten, NO_LOSS, Budget { starts: 1, appends: 1, faults: 1 });
+}
+
+#[test]
+fn model_finds_a_failover_without_confirmation() {
+    assert_found(Defect::FailoverWithoutConfirmation, NOT_STALE, Budget { starts: 1, appends: 0, faults: 1 });
+}

@@ -1,0 +1,152 @@
+//! Examines the stripes that cannot be rebuilt, extent by extent (ADR 0143).
+//!
+//! Their readable extents are **rescued**: rewritten into a new stripe. What then remains is **stranded**, until its objects are
+//! deleted or a drive returns. A stripe's table of contents may be among its lost blocks, so the extents come from the rows.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use cairn_core::{DriveId, ExtentId, StripeId};
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
+use cairn_state_machine::{Row, RowError, RowSource};
+
+use super::blocks::{BadBlocks, Losses};
+use super::{PAGE, ScanResult};
+use crate::status::health::{Health, Unavailable};
+use crate::status::jobs::{Amount, RepairJobKind};
+
+/// The stripes that one scan examines, at about 400 bytes each. Any others count as lost.
+const STRIPES_MAX: usize = 64 * 1024;
+
+/// The extents that one plan rescues. The next scan finds the rest.
+const EXTENTS_MAX: usize = 256 * 1024;
+
+/// The readable extents of a stripe, with their ranges in its data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rescue {
+    pub stripe: StripeId,
+    pub profile: ProfileId,
+    pub extents: BTreeMap<ExtentId, Range<u64>>,
+}
+
+impl Rescue {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.extents.values().map(|range| range.end - range.start).sum()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct BrokenStripes {
+    examined: BTreeMap<StripeId, (StripeRow, Contents)>,
+    planned_extents: usize,
+    /// The number of chunks of stranded stripes on each drive.
+    pub stranded_chunks: BTreeMap<DriveId, u64>,
+    /// A page of the stripes, with their numbers of live extents. When one changes, the scan is outdated.
+    pub watched: Vec<(StripeId, u32)>,
+}
+
+/// What the live extents of a stripe have been found to be.
+#[derive(Debug, Default)]
+struct Contents {
+    to_rescue: BTreeMap<ExtentId, Range<u64>>,
+    lost: u32,
+    readable: u32,
+    unreachable: u32,
+    bytes_in_backup: u64,
+}
+
+impl BrokenStripes {
+    pub(super) fn needs_extents(&self) -> bool {
+        !self.examined.is_empty()
+    }
+}
+
+/// Whether the chunks that are gone entirely leave no room for a readable extent. That settles most stripes of a large loss.
+fn is_plainly_stranded(unavailable: &Unavailable, id: StripeId, row: &StripeRow, live: StripeLiveRow) -> bool {
+    let (mut gone, _) = unavailable.positions(id, row);
+    gone.retain(|&position| unavailable.bad_blocks(id, row, position) == Some(&BadBlocks::All));
+    let losses =
+        Losses { shape: row.shape, chunks: gone.into_iter().map(|position| (position, &BadBlocks::All)).collect() };
+    let chunks_left =
+        (0..row.shape.geometry.k() as u8).filter(|&position| losses.is_block_readable(position, 0)).count();
+    let bytes_left = chunks_left as u64 * u64::from(row.shape.chunk_bytes);
+    live.copied.is_none() && (bytes_left == 0 || (live.extents == 1 && live.bytes > bytes_left))
+}
+
+impl ScanResult {
+    /// Notes a stripe that has been counted as lost.
+    pub(super) fn add_broken(&mut self, rows: &impl RowSource, id: StripeId, row: &StripeRow) -> Result<(), RowError> {
+        let Some(live) = StripeLiveRow::get(rows, &id)? else { return Ok(()) };
+        if self.broken.watched.len() < PAGE {
+            self.broken.watched.push((id, live.extents));
+        }
+        if is_plainly_stranded(&self.unavailable, id, row, live) {
+            self.count_stranded(row);
+        } else if self.broken.examined.len() < STRIPES_MAX && !self.unavailable.is_truncated() {
+            self.broken.examined.insert(id, (row.clone(), Contents::default()));
+        }
+        Ok(())
+    }
+
+    fn count_stranded(&mut self, row: &StripeRow) {
+        self.redundancy.stripes_stranded += 1;
+        for placed in &row.positions {
+            *self.broken.stranded_chunks.entry(placed.drive).or_default() += 1;
+        }
+    }
+
+    /// Reads a page of all extents. Returns the last one, unless the table has ended.
+    pub(super) fn examine_extents(
+        &mut self,
+        rows: &impl RowSource,
+        after: Option<ExtentId>,
+    ) -> Result<Option<ExtentId>, RowError> {
+        let page = ExtentRow::page(rows, after.as_ref(), PAGE)?;
+        for (id, extent) in &page {
+            let ExtentPlace::Stripe { stripe, offset } = extent.place else { continue };
+            let Some((row, contents)) = self.broken.examined.get_mut(&stripe) else { continue };
+            let range = offset..offset + u64::from(extent.length);
+            match self.unavailable.range_health(stripe, row, range.clone()) {
+                Health::Lost if extent.packed().map_or(Ok(false), |copy| copy.is_usable(rows))? => {
+                    contents.bytes_in_backup += u64::from(extent.length);
+                }
+                Health::Lost => contents.lost += 1,
+                Health::Unreachable => contents.unreachable += 1,
+                Health::Intact | Health::Degraded(_) => {
+                    contents.readable += 1;
+                    if self.broken.planned_extents < EXTENTS_MAX {
+                        self.broken.planned_extents += 1;
+                        contents.to_rescue.insert(*id, range);
+                    }
+                }
+            }
+        }
+        Ok(page.last().filter(|_| page.len() == PAGE).map(|(id, _)| *id))
+    }
+
+    /// After the last page, plans the rescues and counts each stripe by its worst extent.
+    pub(super) fn plan_rescues(&mut self) {
+        for (stripe, (row, contents)) in std::mem::take(&mut self.broken.examined) {
+            let redundancy = &mut self.redundancy;
+            redundancy.stripes_lost -= u64::from(contents.lost == 0);
+            redundancy.stripes_to_reshape += u64::from(contents.readable > 0);
+            redundancy.bytes_in_backup += contents.bytes_in_backup;
+            match contents {
+                Contents { lost: 1.., readable: 0, unreachable: 0, bytes_in_backup: 0, .. } => {
+                    self.count_stranded(&row)
+                }
+                Contents { lost: 1.., .. } => {}
+                Contents { unreachable: 1.., .. } => redundancy.stripes_unreachable += 1,
+                Contents { bytes_in_backup: 1.., .. } => redundancy.stripes_in_backup += 1,
+                _ => *redundancy.stripes_by_margin.entry(0).or_default() += 1,
+            }
+            if !contents.to_rescue.is_empty() {
+                let rescue = Rescue { stripe, profile: row.profile(), extents: contents.to_rescue };
+                self.backlog.count(RepairJobKind::Recode, Amount { chunks: 1, bytes: rescue.bytes() });
+                self.plan.rescues.push(rescue);
+            }
+        }
+    }
+}
