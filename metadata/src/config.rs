@@ -43,6 +43,8 @@ pub struct MetadataConfig {
     pub flush: FlushPolicy,
     /// How much of the log to retain before the latest checkpoint.
     pub retention: RetentionPolicy,
+    /// The delay between a start and the first scrub.
+    pub scrub_delay: Duration,
     pub scrub_interval: Duration,
     pub sessions: SessionPolicy,
     pub timers: RaftTimers,
@@ -88,6 +90,7 @@ impl MetadataConfig {
             runs_in_flight: 8,
             flush: FlushPolicy::default(),
             retention: RetentionPolicy::default(),
+            scrub_delay: Duration::from_secs(60),
             scrub_interval: Duration::from_secs(24 * 3600),
             sessions: SessionPolicy::default(),
             timers: RaftTimers::default(),

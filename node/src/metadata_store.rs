@@ -153,6 +153,10 @@ impl MetadataStore {
         config.checkpoints_at_stop =
             member.standalone && config.start_mode == StartMode::Bootstrap && !env.is_temporary;
         config.plain_copies = member.standalone;
+        // Damage in a run must not disappear from the verdict after a restart.
+        if env.faults.errors().values().any(|errors| errors.read + errors.metadata_checksum > 0) {
+            config.scrub_delay = Duration::ZERO;
+        }
         config.idle = idle;
         config.halted = halted;
         config.panic_on_key = crate::fault_injection::panic_on_key();

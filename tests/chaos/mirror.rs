@@ -141,6 +141,23 @@ async fn only_disk_keeps_serving_after_errors_that_also_hit_the_restart() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_disk_that_accepts_no_write_is_named_and_can_be_copied() {
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(&home.path().canonicalize().unwrap(), 1);
+    form(machine.all()).await.kill();
+    let trigger = home.path().join("trigger");
+    fs::write(&trigger, "x".repeat(1000)).unwrap();
+    let failing = with_failing_syncs(&machine, &machine.drives[0].join("log"), &trigger);
+    let error = assert_start_fails(&failing, &["cannot be written", "Input/output error", "cp -a"]);
+    assert!(!error.contains("cairn recover"), "{error}");
+    let copy = home.path().join("copy");
+    copy_dir(&machine.drives[0], &copy);
+    destroy(&machine.drives[0]);
+    assert_has(&Launch::server(CAIRN, &machine.state, &[copy]).start(), &["before"]).await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flaky_disk_is_dropped_and_returns_when_it_is_cleared() {
     let home = tempfile::tempdir().unwrap();
     let machine = Machine::new(&home.path().canonicalize().unwrap(), 2);

@@ -6,12 +6,14 @@
 //! A pass reads the runs in the order of their ids. It begins after the saved position and wraps around, so that a node that restarts
 //! during every pass still verifies all runs.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_journal::files::FileSystem;
 use cairn_lsm::{LsmError, RunId};
 use tokio::time::Instant;
@@ -21,9 +23,6 @@ use crate::config::RunLocations;
 use crate::device_reads::DeviceReads;
 use crate::error::NodeFailure;
 use crate::raft::Raft;
-
-/// Delay before the first scrub after startup.
-const INITIAL_DELAY: Duration = Duration::from_secs(60);
 
 /// Pause after scrubbing the runs that reads reported. On a sole voter, reads report a corrupt run again and again.
 const REPORTED_INTERVAL: Duration = Duration::from_secs(60);
@@ -44,6 +43,8 @@ pub(crate) struct Scrubber {
     pub(crate) files: Arc<dyn FileSystem>,
     pub(crate) device_reads: Arc<DeviceReads>,
     pub(crate) raft: Raft,
+    /// The runs without an intact copy, with their errors. They are read again regularly, because a read error can end.
+    pub(crate) unrepairable: Mutex<BTreeMap<RunId, String>>,
 }
 
 impl Scrubber {
@@ -55,35 +56,31 @@ impl Scrubber {
             _ = self.store.failure.wait() => {}
             () = self.scrub_forever() => {}
             () = self.scrub_reported() => {}
+            () = self.retry_unrepairable() => {}
         }
     }
 
     async fn scrub_forever(&self) {
-        tokio::time::sleep(INITIAL_DELAY.min(self.store.config.scrub_interval)).await;
+        tokio::time::sleep(self.store.config.scrub_delay.min(self.store.config.scrub_interval)).await;
         loop {
             let started = Instant::now();
-            if self.scrub_all().await {
-                self.store.report.set_damage(None);
-            }
+            self.scrub_all().await;
             tokio::time::sleep_until(started + self.store.config.scrub_interval).await;
         }
     }
 
-    /// Returns false if a run is beyond repair.
-    async fn scrub_all(&self) -> bool {
+    async fn scrub_all(&self) {
         let position = self.access_position(load_position).await.flatten();
         let mut runs: Vec<RunId> = self.store.rows.runs().iter().map(|run| run.id).collect();
         runs.sort_by_key(|run| (Some(*run) <= position, *run));
-        let mut intact = true;
         for batch in runs.chunks(RUNS_PER_SAVE) {
-            intact &= self.scrub_runs(batch.to_vec()).await;
+            self.scrub_runs(batch.to_vec()).await;
             if runs.len() > RUNS_PER_SAVE
                 && let Some(&last) = batch.last()
             {
                 self.access_position(move |files, directory| save_position(files, directory, last)).await;
             }
         }
-        intact
     }
 
     async fn access_position<T: Send + 'static>(
@@ -107,16 +104,21 @@ impl Scrubber {
         }
     }
 
-    /// Returns false if one of the runs is beyond repair.
-    async fn scrub_runs(&self, runs: Vec<RunId>) -> bool {
-        let mut intact = true;
+    async fn retry_unrepairable(&self) {
+        loop {
+            tokio::time::sleep(REPORTED_INTERVAL).await;
+            let runs = self.unrepairable.lock().keys().copied().collect();
+            self.scrub_runs(runs).await;
+        }
+    }
+
+    async fn scrub_runs(&self, runs: Vec<RunId>) {
         for run in runs {
             match self.scrub(run).await {
-                Ok(()) => {}
+                Ok(()) => _ = self.unrepairable.lock().remove(&run),
                 Err(error @ LsmError::Stalled { .. }) => tracing::warn!(%run, %error, "cannot scrub a metadata run"),
                 Err(error) => {
-                    intact = false;
-                    self.store.report.set_damage(Some(error.to_string()));
+                    self.unrepairable.lock().insert(run, error.to_string());
                     if self.raft.leadership().borrow().voters > 1 {
                         // Other voters have the rows, so stopping this node is safer than serving with missing data.
                         let index = self.store.rows.applied().0;
@@ -124,8 +126,8 @@ impl Scrubber {
                     }
                 }
             }
+            self.store.report.set_damage(self.unrepairable.lock().values().next().cloned());
         }
-        intact
     }
 
     /// Scrubs one run and repairs it if necessary. An error means that the repair failed.

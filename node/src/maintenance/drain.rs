@@ -8,7 +8,9 @@ use std::sync::Arc;
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_admin_api::api::drive::DriveRequest;
 use cairn_core::{ChunkStore as _, DriveId, Geometry, NodeId};
+use cairn_erasure::{CodingPool, StripeReader};
 use cairn_metadata::View;
+use cairn_repair::has_only_lost_extents;
 use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::batch::RELEASE_0_3_VERSION;
@@ -41,9 +43,9 @@ pub async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<Drain
     Ok(plan)
 }
 
-/// Removes a drive although it has chunks, if the last scan has found that none of them belongs to anything readable.
+/// Removes a drive although it has chunks, if none of them belongs to anything that can be read now.
 pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<DrainPlan> {
-    let view = drainer.nodes.client.read().await?.into_rows_only();
+    let view = drainer.nodes.client.read().await?;
     if ClusterRow::version(&view)? < RELEASE_0_3_VERSION {
         return Err(conflict("abandoning a drive is available after `cairn upgrade finalize`"));
     }
@@ -53,6 +55,14 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
     if !status.drives.iter().any(|it| it.id == drive.to_string() && it.stranded) {
         return Err(conflict(format_args!(
             "{} may have data that can still be moved or rebuilt. A drive can be abandoned only once `cairn status` advises that",
+            names.drive(drive)
+        )));
+    }
+    let reader = StripeReader::new(drainer.status.drives.clone(), CodingPool::inline(), drainer.status.faults.clone());
+    if !has_only_lost_extents(&view, &reader.uncached(), drive).await? {
+        return Err(conflict(format_args!(
+            "{} has data that can be read again, or that needs a drive which does not respond. Keep the drives attached; repair \
+             will move it. See `cairn status` in a few minutes",
             names.drive(drive)
         )));
     }

@@ -12,9 +12,9 @@ use cairn_admin_api::api::status::{ClusterStatus, DataRedundancy, MetadataRedund
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::legacy_text;
 use cairn_core::{ChunkStore as _, DriveId, Drives, MonotonicTime, WallTime};
+use cairn_repair::StatusTracker;
 use cairn_repair::status::jobs;
 use cairn_repair::status::{Redundancy, RepairProgress};
-use cairn_repair::{StatusTracker, is_attached};
 use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::{self, BucketLedgerRow, BucketRow};
@@ -133,15 +133,9 @@ fn drives(rows: &impl RowSource, sources: &Sources<'_>, names: &Names) -> Result
     let mut drives = Vec::new();
     let listed = listed_drives(rows)?;
     let scan = sources.repair_status.redundancy();
-    // A drive that has returned since the scan may have what is missing, even if it still counts as lost.
-    let is_back = |id: &DriveId| {
-        listed.get(id).is_some_and(|row| row.state == topology::DriveState::Lost) && is_attached(sources.drives, *id)
-    };
-    let is_current =
-        listed.values().all(|row| Some(row.since) <= scan.as_of_index) && !scan.stranded_drives.iter().any(is_back);
     for (id, row) in &listed {
         let ledger = DriveLedgerRow::get(rows, id)?.unwrap_or_default();
-        let stranded = is_current && ledger.chunks > 0 && scan.stranded_drives.contains(id);
+        let stranded = Some(row.since) <= scan.as_of_index && ledger.chunks > 0 && scan.stranded_drives.contains(id);
         drives.push(Drive {
             replaced: is_replaced(row, &listed),
             stranded,

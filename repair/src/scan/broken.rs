@@ -3,17 +3,20 @@
 //! Their readable extents are **rescued**: rewritten into a new stripe. What then remains is **stranded**, until its objects are
 //! deleted or a drive returns. A stripe's table of contents may be among its lost blocks, so the extents come from the rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use cairn_core::{DriveId, ExtentId, StripeId};
+use cairn_erasure::StripeReader;
+use cairn_placement::placement_of;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
+use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{Row, RowError, RowSource};
 
 use super::blocks::{BadBlocks, Losses};
-use super::{PAGE, ScanResult};
+use super::{PAGE, ScanResult, drive_states, stripe_page};
 use crate::status::health::{Health, Unavailable};
 use crate::status::jobs::{Amount, RepairJobKind};
 
@@ -73,6 +76,42 @@ fn is_plainly_stranded(unavailable: &Unavailable, id: StripeId, row: &StripeRow,
         (0..row.shape.geometry.k() as u8).filter(|&position| losses.is_block_readable(position, 0)).count();
     let bytes_left = chunks_left as u64 * u64::from(row.shape.chunk_bytes);
     live.copied.is_none() && (bytes_left == 0 || (live.extents == 1 && live.bytes > bytes_left))
+}
+
+/// Reads every extent of the drive's stripes as a GET would, and returns whether all are lost. A scan cannot show that, because a read
+/// error may have ended or a drive may have returned since.
+pub async fn has_only_lost_extents(
+    rows: &(impl RowSource + Sync),
+    reader: &StripeReader,
+    drive: DriveId,
+) -> Result<bool, RowError> {
+    let states = drive_states(rows)?;
+    let is_lost = |id| states.get(&id).is_none_or(|row| matches!(row.state, DriveState::Lost | DriveState::Removed));
+    let mut stripes = BTreeSet::new();
+    let mut page = stripe_page(rows, None)?;
+    while let Some(&(last, _)) = page.last() {
+        page.retain(|(_, row)| row.positions.iter().any(|placed| placed.drive == drive));
+        stripes.extend(page.iter().map(|(id, _)| *id));
+        tokio::task::yield_now().await;
+        page = stripe_page(rows, Some(last))?;
+    }
+    let mut page = ExtentRow::page(rows, None, PAGE)?;
+    while let Some(&(last, _)) = page.last() {
+        for (_, extent) in page {
+            if let ExtentPlace::Stripe { stripe, offset } = extent.place
+                && stripes.contains(&stripe)
+            {
+                let placement = placement_of(stripe, &StripeRow::require(rows, &stripe)?);
+                let read = Box::pin(reader.read(&placement, offset..offset + u64::from(extent.length))).await;
+                if !read.is_err_and(|error| error.is_data_loss(is_lost)) {
+                    return Ok(false);
+                }
+            }
+        }
+        tokio::task::yield_now().await;
+        page = ExtentRow::page(rows, Some(&last), PAGE)?;
+    }
+    Ok(true)
 }
 
 impl ScanResult {

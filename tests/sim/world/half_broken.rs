@@ -331,6 +331,26 @@ fn bad_block_strands_one_object_and_its_drive_can_be_abandoned() {
 }
 
 #[test]
+fn drive_cannot_be_abandoned_once_its_read_error_has_ended() {
+    with_shared_stripes(1, |machine| {
+        machine.damage_object(1, 7, true);
+        machine.boot(async |machine, client| {
+            machine.mount(2);
+            post(client, "drives", json!({ "path": disk(2) })).await;
+            post(client, "drain", json!({ "name": disk(1) })).await;
+            until(client, "the end of the drain", |status| drive(status, 1).stranded).await;
+            for (path, ..) in machine.pages(1) {
+                machine.files(1).set_unreadable(&path, 1 << 40..2 << 40).unwrap();
+            }
+            let abandon = json!({ "drive": disk(1) }).to_string();
+            assert_eq!(client.send("POST", "/.cairn/v1/drives/abandon", "", abandon.into()).await.0, 409);
+            until(client, "the removal", |status| state(status, 1).is_none()).await;
+            assert_eq!(machine.check_unreadable(client).await, BTreeSet::new());
+        });
+    });
+}
+
+#[test]
 fn damage_that_a_reader_finds_survives_a_restart_until_the_object_is_deleted() {
     with_shared_stripes(1, |machine| {
         machine.boot(async |_, client| scrub(client).await);

@@ -110,6 +110,9 @@ fn drive_actions(cx: &Context<'_>, drive: &Drive, node: &Node) -> Markup {
             @if has_failed && node.is_alive() {
                 (action_button(cx, "cairn:AddDrive", url!("drive-add", replaces = id), "replace", "Replace"))
             }
+            @if drive.stranded {
+                (action_button(cx, "cairn:AbandonDrive", url!("drive-abandon", id = id), "hard-drive", "Abandon"))
+            }
             @if drive.errors + drive.checksum_errors() > 0 && node.is_alive() && !drive.replaced {
                 (action_button(cx, "cairn:ClearDrive", url!("drive-clear", id = id), "hard-drive", "Clear errors"))
             }

@@ -37,6 +37,21 @@ pub async fn clear(cx: &Context<'_>) -> Result<Reply> {
     Ok(Reply::done(format!("The errors of {} were cleared.", cleared.label)))
 }
 
+pub async fn plan_abandon(cx: &Context<'_>) -> Result<Reply> {
+    let id = cx.required("id")?;
+    let form =
+        Form::new(url!("drive-abandon", id = id), "Abandon the drive", Command::new("cairn drive abandon").arg(id));
+    let effect = html! {
+        p { "This removes the drive for good, with its parts of the objects that " code { "cairn unreadable" } " lists. It is refused if one of them can be read again." }
+    };
+    plan_dialog("Abandon the drive", Ok(form.dangerous().confirm("abandon").fields(effect)))
+}
+
+pub async fn abandon(cx: &Context<'_>) -> Result<Reply> {
+    cx.admin(endpoints::ABANDON_DRIVE, &DriveRequest { drive: cx.required("id")?.to_owned() }).await?;
+    Ok(Reply::done("The drive was abandoned."))
+}
+
 pub async fn plan_scrub(cx: &Context<'_>) -> Result<Reply> {
     let drive = cx.optional("drive");
     let command = drive.into_iter().fold(Command::new("cairn scrub start"), Command::arg);

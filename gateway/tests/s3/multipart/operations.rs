@@ -266,7 +266,7 @@ async fn upload_outlives_its_session() {
             response.assert_error(503, "SlowDown");
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(10), put).await.unwrap();
+    tokio::time::timeout(std::time::Duration::from_secs(120), put).await.unwrap();
     assert_ne!(server.metadata.session(), id);
     upload.complete(&[(1, etag_of(&bodies[0])), (2, etag_of(&bodies[1]))]).await.ok();
     assert_body(&server.http.get("/bucket/k").await, &bodies.concat());

@@ -3,7 +3,7 @@
 use anyhow::Context as _;
 use cairn_admin_api::format::shell::quote;
 use cairn_core::DriveId;
-use cairn_oplog::{RecoveryDirectives, RecoveryRejection};
+use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
@@ -232,6 +232,15 @@ fn add_advice(failure: StartFailure, discovery: &Discovery, process: &Process) -
     let advice = match &failure {
         // A server that has halted stays up, and prints a remedy of its own.
         _ if failure.panic().is_some() => Vec::new(),
+        // The log may be intact, so nothing that rebuilds it is advised.
+        StartFailure::Store(StoreError::Log(OpLogError::Rejected {
+            rejection: RecoveryRejection::LogLost { .. },
+            failed,
+        })) if failed.iter().any(|failure| process.env.faults.has_write_failure(failure.drive)) => {
+            let causes: Vec<String> = failed.iter().map(ToString::to_string).chain(skipped).collect();
+            return anyhow::anyhow!("the operation log cannot be written: {}. {UNWRITABLE_ADVICE}", causes.join("; "))
+                .into();
+        }
         StartFailure::Store(error) => log_advice(error, skipped, discovery, process),
         _ => skipped,
     };
@@ -240,6 +249,9 @@ fn add_advice(failure: StartFailure, discovery: &Discovery, process: &Process) -
     }
     anyhow::anyhow!("{:#}; {}", anyhow::Error::from(failure), advice.join("; ")).into()
 }
+
+const UNWRITABLE_ADVICE: &str = "Check the disk, its cable and the kernel's log, and start again. If the disk accepts no more writes, \
+     copy the drive's directory to another disk with `cp -a`, unmount the old disk, and start with the new path";
 
 const REBUILD_ADVICE: &str = "first reattach any drive that is absent; if the metadata is permanently lost, rebuild it with \
      `cairn recover --scan`, or with `cairn restore --from URL --key-file FILE` (URL is an external backup, and FILE is its key)";
