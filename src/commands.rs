@@ -1,5 +1,6 @@
 //! The top-level commands and their dispatch. Each submodule has the arguments, API calls and rendering of one command.
 
+mod alert;
 mod apply;
 mod audit;
 mod backup;
@@ -275,7 +276,10 @@ enum Command {
     /// Verify the checksums of stored data
     #[command(subcommand)]
     Scrub(scrub::ScrubCommand),
-    /// Back up the metadata, and check the backups
+    /// Get a message when the data needs attention, and when it has recovered
+    #[command(subcommand)]
+    Alert(alert::AlertCommand),
+    /// Back up the objects and the metadata, and check the backups
     #[command(subcommand)]
     Backup(backup::BackupCommand),
     /// List Raft members, change voters and transfer leadership
@@ -322,7 +326,7 @@ enum Command {
     /// on confirmation makes this node the only voter of a new generation of the cluster. It is refused while a quorum answers. It also
     /// writes cluster.json, if that is missing.
     ///
-    /// If the backup was enabled with --data, the drives can be empty directories, of any number. The server then reads the objects from
+    /// If the backup has the objects, the drives can be empty directories, of any number. The server then reads the objects from
     /// the backup at once, and fills the drives after `cairn recover finish`. With --peers, it becomes the first node of a cluster.
     ///
     /// Otherwise the drives must still hold the chunks. No chunk is deleted until `cairn recover finish`.
@@ -419,6 +423,7 @@ impl Cli {
             Command::Rebalance(command) => client(rebalance::run(command)),
             Command::Jobs(args) => client(jobs::run(args)),
             Command::Scrub(command) => client(scrub::run(command)),
+            Command::Alert(command) => client(alert::run(command)),
             Command::Backup(command) => client(backup::run(command)),
             Command::Raft(command) => client(raft::run(command)),
             Command::Upgrade(command) => client(upgrade::run(command)),

@@ -146,6 +146,14 @@ groups:
           summary: "The backup of object data has not reached a complete restore point for over an hour"
           runbook: docs/how-to/alerts.md#cairnbackupdatabehind
 
+      - alert: CairnProtectionLapsed
+        expr: max by (namespace, job, protection) (cairn_protection_lapsed) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The protection {{ $labels.protection }} has lapsed"
+          runbook: docs/how-to/alerts.md#cairnprotectionlapsed
+
       # The new upload soon resets the gauge, but the cause remains.
       - alert: CairnBackupDataLost
         expr: max by (namespace, job) (max_over_time(cairn_backup_data_lost_bytes[1h])) > 0

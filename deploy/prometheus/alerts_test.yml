@@ -105,6 +105,8 @@ tests:
       - { series: 'cairn_backup_data_lost_bytes{job="cairn-b"}', values: 0x70 }
       - { series: 'cairn_backup_lock_overdue{job="cairn-a"}', values: 1x70 }
       - { series: 'cairn_backup_lock_overdue{job="cairn-b"}', values: 0x65 1x4 }
+      - { series: 'cairn_protection_lapsed{job="cairn-a",protection="backup"}', values: 1x70 }
+      - { series: 'cairn_protection_lapsed{job="cairn-b",protection="backup"}', values: 0x70 }
       - { series: 'cairn_stripes_in_backup{job="cairn-a"}', values: 9x70 }
       - { series: 'cairn_stripes_in_backup{job="cairn-b"}', values: 9x30 0x39 }
     promql_expr_test:
@@ -114,6 +116,7 @@ tests:
           - { labels: '{alertname="CairnBackupDataBehind"}', value: 1 }
           - { labels: '{alertname="CairnBackupDataLost"}', value: 1 }
           - { labels: '{alertname="CairnBackupLockOverdue"}', value: 1 }
+          - { labels: '{alertname="CairnProtectionLapsed"}', value: 1 }
           - { labels: '{alertname="CairnDataOnlyInBackup"}', value: 1 }
 
   - name: a target that is slow or down is reported, and one that is briefly behind is not

@@ -7,6 +7,7 @@
 //! A handler parses, authorizes, calls and converts the result. Whether a change is safe is decided in `backup`, `kms`, `maintenance`
 //! and `status` of this crate, or in the crate that owns the subject. Where nothing needs converting, the router calls those directly.
 
+mod alert;
 mod audit;
 mod backup;
 mod bucket;
@@ -53,14 +54,15 @@ use futures::future::BoxFuture;
 
 use self::minio::MinioApi;
 use self::trace::Tracer;
+use crate::alerts::Monitor;
 use crate::backup::{BackupAccess, external};
 use crate::drives::replacement::DriveAdder;
 use crate::kms::Kms;
 use crate::metrics_history::History;
 use crate::peers::forward;
 use crate::peers::rpc::{
-    ADD_DRIVE, BACKUP_LABEL, CLEAR_DRIVE, CONFIRM_CLOCK, DRIVE_OPERATION, JOBS, MASTER_KEYS, METRICS_HISTORY,
-    REPAIR_REPORT, TRACE, UNREADABLE,
+    ADD_DRIVE, ALERT_STATE, BACKUP_LABEL, CLEAR_DRIVE, CONFIRM_CLOCK, DRIVE_OPERATION, JOBS, MASTER_KEYS,
+    METRICS_HISTORY, REPAIR_REPORT, TRACE, UNREADABLE,
 };
 use crate::status::nodes::NodeDirectory;
 use crate::status::{StatusService, quorum};
@@ -76,6 +78,7 @@ pub struct AdminDeps {
     pub entropy: Arc<dyn Entropy>,
     pub master_keys: MasterKeys,
     pub backups: Arc<BackupAccess>,
+    pub monitor: Arc<Monitor>,
     pub targets: Arc<Targets>,
     /// `None` if this node serves no console.
     pub console: Option<ConsoleAddress>,
@@ -93,6 +96,7 @@ pub struct Admin {
     router: axum::Router,
     minio: MinioApi,
     status: Arc<StatusService>,
+    pub monitor: Arc<Monitor>,
     tracer: Arc<Tracer>,
     kms: Arc<Kms>,
     history: Arc<History>,
@@ -109,7 +113,7 @@ impl Admin {
         let history = Arc::new(History::new(status.local_drives.clone(), status.clock.clone()));
         let router = router::build(&deps, &kms, &tracer, &history);
         let (minio, drive_adder) = (MinioApi::new(&deps), deps.drive_adder.clone());
-        Self { router, minio, drive_adder, kms, tracer, status, history, backups: deps.backups }
+        Self { router, minio, drive_adder, kms, tracer, status, history, backups: deps.backups, monitor: deps.monitor }
     }
 
     pub fn tracer(&self) -> &Tracer {
@@ -157,6 +161,7 @@ impl Service for Admin {
                 CONFIRM_CLOCK => {
                     forward::reply(&clock::confirm_locally(&self.status.node, forward::decode(&request.head)?).await)
                 }
+                ALERT_STATE => forward::reply(&Ok(self.monitor.deliveries())),
                 JOBS => forward::reply(&Ok(self.status.jobs.statuses())),
                 TRACE => forward::reply(&self.tracer.read_local(&forward::decode(&request.head)?)),
                 METRICS_HISTORY => {

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_apply::MinioImport;
@@ -39,10 +39,10 @@ pub struct Imports {
     secrets: Secrets,
     open: Mutex<BTreeMap<String, (Instant, Arc<Drives>)>>,
     protected: Mutex<BTreeSet<PathBuf>>,
+    /// Held while MinIO's files are compared with the takeover, so that a disk that hangs blocks only one thread.
+    pub(crate) comparing: Arc<tokio::sync::Mutex<()>>,
     /// Whether the state directory is on a drive.
     pub(crate) has_keys_on_drive: bool,
-    /// What the start has found on MinIO's drives that this server lacks.
-    pub(crate) warnings: OnceLock<Vec<String>>,
 }
 
 impl Imports {
@@ -83,9 +83,12 @@ impl Imports {
 
     /// Clients would write to two servers. Drives that cannot be opened do not prevent a start, because they may no longer be needed.
     pub(crate) fn require_minio_stopped(&self) -> Result<(), Error> {
-        let drives =
-            self.paths(TAKEOVER_ADDRESS).ok().and_then(|paths| Drives::open(&paths, self.secrets.clone()).ok());
-        drives.as_ref().map_or(Ok(()), require_stopped)
+        self.open_taken_over().ok().flatten().as_ref().map_or(Ok(()), require_stopped)
+    }
+
+    /// Like [`OpenDrives::open`], also while MinIO runs. `None` if its files are gone.
+    pub(crate) fn open_taken_over(&self) -> Result<Option<Drives>, Error> {
+        self.paths(TAKEOVER_ADDRESS).ok().map(|paths| Drives::open(&paths, self.secrets.clone())).transpose()
     }
 
     fn paths(&self, address: &str) -> Result<Vec<PathBuf>, String> {

@@ -1,6 +1,7 @@
 //! One running Cairn process. `README.md` describes the modules and their order.
 
 mod admin;
+mod alerts;
 mod api_error;
 mod backup;
 pub mod config;

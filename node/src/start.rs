@@ -75,6 +75,7 @@ pub struct NodeRuntime {
     repair: Option<RepairDaemon>,
     backup: Option<BackupDaemon>,
     events: Option<Runner>,
+    alerts: Runner,
     client: Client,
     gateway: Gateway,
     pub(crate) admin: Arc<Admin>,
@@ -262,6 +263,7 @@ impl NodeRuntime {
         if let Some(peers) = &self.peers {
             peers.announce_shutdown().await;
         }
+        shutdown.wait_for("the alerts", self.alerts.stop()).await;
         if let Some(events) = self.events {
             shutdown.wait_for("the events daemon", events.stop()).await;
         }

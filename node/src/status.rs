@@ -9,6 +9,7 @@ pub mod can_stop;
 mod capacity;
 pub mod classes;
 mod degraded;
+pub mod delays;
 mod durability;
 pub mod engine;
 mod imports;
@@ -16,6 +17,7 @@ pub mod node_check;
 pub mod nodes;
 mod observe;
 pub mod probe;
+mod protections;
 pub mod quarantine;
 pub mod quorum;
 pub mod raft;
@@ -29,7 +31,7 @@ mod verdict;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_admin_api::api::certificate::check_expiry;
+use cairn_admin_api::api::alert::Alert;
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::repair::{RestartedTask, StalledJob};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
@@ -84,6 +86,10 @@ pub struct StatusService {
     pub damage: Arc<DamageSet>,
     pub margins: MarginTracker,
     pub earlier: EarlierFindings,
+    pub backup_interval: Duration,
+    pub delays: Mutex<delays::Delays>,
+    /// As of the last check.
+    pub alerts: Mutex<Vec<Alert>>,
 }
 
 /// What a status keeps for the next one.
@@ -135,18 +141,17 @@ pub async fn for_operator(service: &StatusService) -> Result<ClusterStatus> {
     if cluster.is_none() {
         status.advice.extend(cairn_admin_api::format::advice::for_lost_drives(&status.drives));
     }
-    let certificates = status.nodes.iter().filter_map(|node| {
-        let expiry =
-            if is_local(node) { service.certificates.expiry() } else { probes.get(node)?.as_ref().ok()?.certificates };
-        Some((node.name(), expiry.into()))
-    });
-    let (expired, expiring) = check_expiry(certificates, service.clock.wall());
-    status.advice.extend(expired.into_iter().chain(expiring));
+    status.advice.extend(status.alerts.iter().filter_map(|Alert { name, error, .. }| {
+        Some(format!("the alert {name} could not be delivered: {}. Try again with `cairn alert test`", error.as_ref()?))
+    }));
     status.advice.extend(cairn_admin_api::format::tiers::advice(&status));
     status.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
     status.advice.extend(status.backups.iter().filter_map(cairn_admin_api::format::backup::advice));
-    status.transfers.takeover_warnings = service.takeover_warnings(&status)?;
+    status.transfers.takeover_warnings = service.takeover_warnings(&status).await?;
     status.clock = raft::clock(&service.node);
+    if status.clock.late_seconds > 0 && !report::has_periods(&service.client.read_stale())? {
+        status.clock.late_seconds = 0;
+    }
     status.advice.extend(status.clock.findings());
     status.upgrade = upgrade::describe(service, &service.client.read_stale(), &status.nodes, &probes)?;
     status.advice.extend(status.upgrade.advice().map(str::to_owned));
@@ -219,6 +224,7 @@ impl StatusService {
         let mut status = report::build(&view, &sources)?;
         status.undecryptable_access_keys = self.secret_cipher.count_undecryptable(&view)?;
         status.backups = backup::read(&view, &self.node, self.clock.wall())?.backups;
+        backup::add_details(&mut status.backups, &view, &self.jobs)?;
         Ok(status)
     }
 }

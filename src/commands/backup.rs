@@ -24,18 +24,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Back up the metadata, and with --data the objects, continuously to a directory or an S3 bucket
+    /// Back up the objects and the metadata continuously to a directory or an S3 bucket
     ///
     /// The backup is encrypted with the key in --key-file, which is created if it does not exist. The server tests the location
     /// first. A directory is a path on the server; in a cluster, every node with the repair role must mount it. Run the command
     /// again to change an option or the credentials; the options that it omits keep their values.
     #[command(
-        after_help = "Examples:\n  cairn backup enable /mnt/backup/cairn --key-file backup.key\n  cairn backup enable s3://backups/cairn --s3-endpoint https://s3.example.org --key-file backup.key --data --window 7d\n  cairn backup enable s3://locked/cairn --key-file backup.key --data --rate 50MiB --lock 30d\n  cairn backup enable --drives"
+        after_help = "Examples:\n  cairn backup enable /mnt/backup/cairn --key-file backup.key\n  cairn backup enable s3://backups/cairn --s3-endpoint https://s3.example.org --key-file backup.key --window 7d\n  cairn backup enable s3://locked/cairn --key-file backup.key --rate 50MiB --lock 30d\n  cairn backup enable --drives"
     )]
     Enable(Box<settings::EnableArgs>),
     /// Stop the external backup, or the one on the drives
     #[command(after_help = "Examples:\n  cairn backup disable\n  cairn backup disable --drives --yes")]
     Disable(settings::DisableArgs),
+    /// Leave the object data of a bucket, and of its later forks, out of the external backup
+    ///
+    /// Its metadata and objects of up to 64 KiB are still backed up. Existing copies stay until their objects are deleted.
+    #[command(after_help = "Example:\n  cairn backup exclude scratch")]
+    Exclude(settings::BucketArgs),
+    /// Back up the object data of a bucket again
+    #[command(after_help = "Example:\n  cairn backup include scratch")]
+    Include(settings::BucketArgs),
     /// Make this cluster the owner of the external backup, after another copy of it has used the location
     ///
     /// Run it on production when `cairn backup status` reports another copy, such as a cloned machine. If that copy wrote last,
@@ -51,7 +59,7 @@ pub enum BackupCommand {
     },
     /// Show the age and the state of both backups
     ///
-    /// Exit code: 0 on success, 3 if a backup is failing, paused or contested, or --wait timed out, 1 if no node responds.
+    /// Exit code: 0 on success, 3 if a backup is failing, behind, paused or contested, or --wait timed out, 1 if no node responds.
     #[command(after_help = "Examples:\n  cairn backup status\n  cairn backup status --wait --timeout 1m")]
     Status {
         /// Wait until the enabled backups contain everything that was committed before this command
@@ -106,6 +114,8 @@ pub async fn run(command: BackupCommand) -> anyhow::Result<ExitCode> {
     match command {
         BackupCommand::Enable(args) => settings::enable(*args).await.map(|()| ExitCode::SUCCESS),
         BackupCommand::Disable(args) => settings::disable(args).await.map(|()| ExitCode::SUCCESS),
+        BackupCommand::Exclude(args) => settings::set_bucket(args, true).await.map(|()| ExitCode::SUCCESS),
+        BackupCommand::Include(args) => settings::set_bucket(args, false).await.map(|()| ExitCode::SUCCESS),
         BackupCommand::TakeOver { yes, connection } => {
             settings::take_over(yes, &connection).await.map(|()| ExitCode::SUCCESS)
         }
@@ -127,7 +137,17 @@ async fn status(wait: Option<Duration>, connection: &ConnectionArgs) -> anyhow::
             && (last.is_none_or(|last| last.index < needed) || backup.lock.is_some_and(|lock| lock.until_ms.is_none()))
     };
     let mut gave_up = false;
-    while let Some((timeout, behind)) = wait.zip(status.backups.iter().find(is_behind)) {
+    while let Some(timeout) = wait {
+        let behind =
+            match (status.backups.iter().find(is_behind), status.backups.iter().find(|it| it.location.is_some())) {
+                (Some(behind), _) => behind,
+                (None, Some(external))
+                    if external.failure.is_none() && !location_has(&client, external, needed).await =>
+                {
+                    external
+                }
+                (None, _) => break,
+            };
         let name = backup::name(behind.target);
         if behind.paused || behind.displaced {
             gave_up = true;
@@ -160,6 +180,15 @@ async fn status(wait: Option<Duration>, connection: &ConnectionArgs) -> anyhow::
     Ok(output::exit_code(!gave_up && !status.backups.iter().any(backup::needs_action)))
 }
 
+/// The status is up to a round old, so this asks the location itself. If that fails, the next round reports why.
+async fn location_has(client: &Client, external: &BackupStatus, index: u64) -> bool {
+    let Ok(contents) = client.call(endpoints::LIST_BACKUP, &BackupRequest { target: external.target }).await else {
+        return false;
+    };
+    let ranges = if backup::lacks_objects(external) { contents.ranges } else { contents.data_ranges };
+    ranges.iter().any(|range| range.last.index >= index)
+}
+
 fn render_point(point: BackupPoint) -> String {
     match point.time_ms {
         // The beginning of the log has no time.
@@ -175,6 +204,7 @@ fn render_status(status: &Backups) -> String {
         let window = duration::elapsed(it.window_seconds.unwrap_or(0));
         let details = [
             it.location.as_ref().map(|location| format!("in {location}, with a restore window of {window}")),
+            backup::omission(it),
             it.last.map(|last| format!("contains the metadata up to {}", render_point(last))),
             it.hold_index.map(|hold| format!("data that was deleted after index {hold} is kept")),
         ];

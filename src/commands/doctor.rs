@@ -7,14 +7,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
 use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::format::{advice, backup, capacity, consumer, durability};
 use cairn_admin_api::{Empty, endpoints};
-use cairn_core::Clock as _;
-use cairn_core::clock::SystemClock;
 use cairn_node::config::permissions;
 use cairn_node::config::state_dir::read_nodes;
 use serde::Serialize;
@@ -96,7 +93,6 @@ async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), Clien
     report.add(nodes::check(&probes));
     report.add((Vec::from_iter(status.clock.problem()), Vec::new()));
     report.warnings.extend(status.clock.warning());
-    report.add(check_expiry(probes.iter().map(|node| (node.name(), node.certificates)), SystemClock::start().wall()));
     let is_new = |line: &&String| {
         [&report.problems, &report.remedies, &report.warnings, &report.advice].iter().all(|lines| !lines.contains(line))
     };
@@ -125,12 +121,14 @@ async fn check_master_keys(client: &Client, status: &ClusterStatus, report: &mut
 
 fn check_status(status: &ClusterStatus) -> Report {
     let verdict = status.verdict();
-    // Unlike other failures of a backup, the loss of its location never ends by itself.
-    let backups =
-        |displaced: bool| status.backups.iter().filter(move |it| it.displaced == displaced).filter_map(backup::advice);
+    let backups = |lapsed: bool| status.backups.iter().filter(move |it| it.lapsed == lapsed).filter_map(backup::advice);
     let mut report = Report {
         healthy: !verdict.needs_attention,
-        problems: verdict.problems(),
+        problems: verdict
+            .problems()
+            .into_iter()
+            .chain(verdict.lapses.iter().map(|lapse| lapse.message.clone()))
+            .collect(),
         remedies: advice::remedies(status),
         warnings: advice::damage_warnings(status).chain(backups(false)).collect(),
         advice: advice::drive_advice(status),

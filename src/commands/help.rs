@@ -29,6 +29,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "repair",
             "rebalance",
             "scrub",
+            "alert",
             "backup",
             "recover",
             "restore",

@@ -328,7 +328,7 @@ fn advice(migration: &Migration) -> Vec<String> {
 
 async fn report(bucket: String, connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
     let report = connection.client()?.call(endpoints::MIGRATION_REPORT, &MigrationRequest { bucket }).await?;
-    let MigrationReport { migration, findings } = &report;
+    let MigrationReport { migration, findings, warnings } = &report;
     let mut text = Text::default();
     text.line(describe(migration));
     for finding in findings.iter().chain(migration.pruning.iter().flat_map(|pruning| &pruning.kept)) {
@@ -346,6 +346,7 @@ async fn report(bucket: String, connection: &ConnectionArgs) -> anyhow::Result<E
             "  Assumed, but not listed: up to {more}. Search the servers' logs for \"assumed to be older\""
         ));
     }
+    warnings.iter().for_each(|warning| text.field("Warning", output::escape(warning)));
     output::print(connection.json, &report, text.into())?;
-    Ok(output::exit_code(differences == 0 && migration.differences() == 0))
+    Ok(output::exit_code(warnings.is_empty() && differences == 0 && migration.differences() == 0))
 }

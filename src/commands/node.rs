@@ -10,7 +10,7 @@ use cairn_admin_api::api::drive::Drive;
 use cairn_admin_api::api::node::find_node;
 use cairn_admin_api::api::node::{Node, NodeRemoval, RemoveNodeRequest};
 use cairn_admin_api::client::Client;
-use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::format::{bytes, counted, jobs};
 use cairn_admin_api::{Empty, endpoints};
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -157,8 +157,14 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<NodeRemoval> {
         if removal.removed || !args.wait {
             return Ok(removal);
         }
-        drain::require_movable(&client, details(&client, &request.node).await?.drives.iter()).await?;
-        progress.remaining(removal.chunks_left, &format!("{} left to rebuild", counted(removal.chunks_left, "chunk")));
+        let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
+        drain::require_movable(&client, status.drives.iter().filter(|drive| drive.node == request.node)).await?;
+        let obstacle = jobs::active(&status.repair.jobs).find_map(|job| job.blocked_by.as_ref());
+        let obstacle = obstacle.map(|reason| format!("; waiting: {reason}")).unwrap_or_default();
+        progress.remaining(
+            removal.chunks_left,
+            &format!("{} left to rebuild{obstacle}", counted(removal.chunks_left, "chunk")),
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

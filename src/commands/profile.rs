@@ -4,7 +4,8 @@ pub(super) mod standard;
 
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::profile::{
-    ApplyProfileRequest, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest, RemoteClassRequest,
+    AllowRemoteRequest, ApplyProfileRequest, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
+    RemoteClassRequest,
 };
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{bytes, counted, tiers};
@@ -15,6 +16,9 @@ use clap::{Args, Subcommand};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Table, Text, or_dash};
 use cairn_admin_api::format::duration;
+
+const ONLY_COPY: &str = "the backup location has the ONLY COPY of the objects in a remote class. They are lost if it is emptied, \
+    rolled back or closed, or if the backup key is lost";
 
 #[derive(Debug, Subcommand)]
 pub enum ProfileCommand {
@@ -41,6 +45,22 @@ pub enum ProfileCommand {
         remote: bool,
         #[command(flatten)]
         args: GeometryArgs,
+    },
+    /// Allow the lifecycle rules of a bucket to move its data to remote storage classes
+    #[command(
+        after_help = "Examples:\n  cairn profile allow-remote photos\n  cairn profile allow-remote photos --revoke"
+    )]
+    AllowRemote {
+        /// Bucket name
+        bucket: String,
+        /// Move no more data. What is remote already stays so
+        #[arg(long)]
+        revoke: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
     },
     /// Change the geometry or the drives of STANDARD
     ///
@@ -93,7 +113,19 @@ pub async fn run(command: ProfileCommand) -> anyhow::Result<()> {
             output::print(args.json, &profiles, render(&profiles))
         }
         ProfileCommand::Add { class, geometry: Some(geometry), args, .. } => put(class, geometry, args).await,
-        ProfileCommand::Add { class, args: GeometryArgs { connection, .. }, .. } => {
+        ProfileCommand::AllowRemote { bucket, revoke, yes, connection } => {
+            if !revoke {
+                output::notice(ONLY_COPY);
+                output::confirm(yes, &format!("Allow that for {bucket}?"))?;
+            }
+            let text =
+                format!("{bucket} may {} use remote storage classes\n", if revoke { "no longer" } else { "now" });
+            let request = AllowRemoteRequest { bucket, allowed: !revoke };
+            output::print(connection.json, &connection.client()?.call(endpoints::ALLOW_REMOTE, &request).await?, text)
+        }
+        ProfileCommand::Add { class, args: GeometryArgs { connection, yes, .. }, .. } => {
+            output::notice(ONLY_COPY);
+            output::confirm(yes, &format!("Add the remote class {class}?"))?;
             let profiles =
                 connection.client()?.call(endpoints::ADD_REMOTE_CLASS, &RemoteClassRequest { class }).await?;
             output::print(connection.json, &profiles, render(&profiles))

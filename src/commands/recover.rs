@@ -272,7 +272,7 @@ async fn rebuild<'a>(
         user_state::record_paths(&config.state, &config.drives)?;
     }
     let mut text = Text::default();
-    text.line(format!("Recovered up to index {}. The cluster is now in generation {}.", plan.index, plan.generation));
+    text.line(format!("Recovered up to index {}.", plan.index));
     if is_written {
         let advice = if plan.new_drives { "" } else { " Copy it to every node that has lost it." };
         text.line(format!("Wrote {} from the backup.{advice}", cluster_path.display()));

@@ -73,7 +73,7 @@ fn render(status: &ClusterStatus) -> String {
     let label = if status.nodes.len() > 1 { "Nodes" } else { "Drives" };
     let members = if status.nodes.len() > 1 { nodes_summary(status) } else { drives_summary(status) };
     let active = jobs::active(&status.repair.jobs);
-    let mut remedies = Vec::new();
+    let mut remedies = advice::for_lapses(status);
     if verdict.level.is_healthy() {
         // Complete stripes may wait a day to be re-encoded.
         let is_deferred = |job: &RepairJob| job.kind == RepairJobKind::Recode && job.blocked_by.is_some();
@@ -92,6 +92,12 @@ fn render(status: &ClusterStatus) -> String {
     for data in status.backups.iter().filter(|it| !it.paused).filter_map(|it| it.data).filter(|data| data.enabled) {
         text.field("Backup", backup::data_summary(&data));
     }
+    status
+        .backups
+        .iter()
+        .filter(|it| it.enabled)
+        .filter_map(backup::omission)
+        .for_each(|omission| text.field("Backup", omission));
     let minor = status.clock.warning().filter(|_| status.clock.late_seconds < LATE_SECONDS_MIN);
     add_advice(&mut text, status, remedies, minor.as_deref());
     text.into()

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use cairn_admin_api::api::consumer::{ConsumerRequest, ListConsumersRequest};
-use cairn_admin_api::api::target::{PutTargetRequest, Target, TargetKind, TargetRequest};
+use cairn_admin_api::api::target::{PutTargetRequest, RemoveTargetRequest, Target, TargetKind, TargetRequest};
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::timestamp;
 use cairn_admin_api::{Empty, endpoints};
@@ -40,7 +40,13 @@ pub enum TargetCommand {
     Test(NameArgs),
     /// Remove a target that no bucket uses
     #[command(after_help = "Example:\n  cairn target rm hooks")]
-    Rm(NameArgs),
+    Rm {
+        /// After a takeover, remove it although MinIO's files may have objects that were not copied
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        args: NameArgs,
+    },
     /// Show the lag, progress and last error of each bucket and target
     ///
     /// Exit code: 0 on success, 3 if there is an error, a gap, a failure or a difference, or --wait timed out, 1 on failure.
@@ -150,9 +156,10 @@ pub async fn run(command: TargetCommand) -> anyhow::Result<ExitCode> {
             let text = format!("the target {} works: {}\n{}", target.name, target.url, advice(&target));
             output::print(connection.json, &target, text)?;
         }
-        TargetCommand::Rm(NameArgs { name, connection }) => {
+        TargetCommand::Rm { force, args: NameArgs { name, connection } } => {
             let text = format!("removed the target {name}\n");
-            let response = connection.client()?.call(endpoints::REMOVE_TARGET, &TargetRequest { name }).await?;
+            let response =
+                connection.client()?.call(endpoints::REMOVE_TARGET, &RemoveTargetRequest { name, force }).await?;
             output::print(connection.json, &response, text)?;
         }
         TargetCommand::Status { name, bucket, options } => {
@@ -168,10 +175,9 @@ fn variable(name: &str) -> Option<String> {
 }
 
 /// There is no option for the value itself, because other users of a machine can read command lines.
-fn secret(file: Option<PathBuf>, variable_name: &str) -> anyhow::Result<Option<String>> {
-    let Some(file) = file else { return Ok(variable(variable_name)) };
+pub(super) fn secret(file: PathBuf) -> anyhow::Result<String> {
     let secret = Secret::read(if file == Path::new("-") { Path::new("/dev/stdin") } else { &file });
-    Ok(Some(secret.with_context(|| format!("cannot read {}", file.display()))?.expose().to_owned()))
+    Ok(secret.with_context(|| format!("cannot read {}", file.display()))?.expose().to_owned())
 }
 
 async fn add(args: AddArgs) -> anyhow::Result<()> {
@@ -184,8 +190,8 @@ async fn add(args: AddArgs) -> anyhow::Result<()> {
         account: args.account,
         buckets: args.buckets,
         user: args.user.or_else(|| variable("CAIRN_TARGET_USER")),
-        secret: secret(args.secret_file, "CAIRN_TARGET_SECRET")?,
-        token: secret(args.token_file, "CAIRN_TARGET_TOKEN")?,
+        secret: args.secret_file.map(secret).transpose()?.or_else(|| variable("CAIRN_TARGET_SECRET")),
+        token: args.token_file.map(secret).transpose()?.or_else(|| variable("CAIRN_TARGET_TOKEN")),
         region: args.region,
         ca_pem: args.target_ca.map(read).transpose()?,
         sasl: args.sasl,

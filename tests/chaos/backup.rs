@@ -2,6 +2,7 @@
 
 mod copies;
 mod offsite;
+mod promises;
 mod stores;
 
 use std::collections::BTreeSet;
@@ -46,7 +47,7 @@ fn expect((text, code): (String, i32), expected_code: i32, part: &str) -> String
 }
 
 fn enable(dir: &Path, key: &str) -> String {
-    format!("enable {} --key-file {key}", dir.display())
+    format!("enable {} --key-file {key} --no-data", dir.display())
 }
 
 fn status(server: &Server) -> Vec<BackupStatus> {
@@ -143,6 +144,7 @@ async fn wrong_locations_and_keys_are_refused_without_a_change() {
     let before = label();
 
     expect(run(&owner, &enable(&dir, "other-key")), 1, "encrypted with another key");
+    assert!(!home.path().join("other-key").exists());
     expect(run(&other, &enable(&dir, "key")), 1, "belongs to cluster");
     expect(run(&other, &enable(&other.dir().join("drive-1/backup"), "key")), 1, "is inside the drive");
     expect(run(&other, &enable(home.path(), "key")), 1, "contains other files");
@@ -175,7 +177,7 @@ async fn unmounted_directory_stops_no_write_and_catches_up() {
     server.s3().put("photos", "cat", "meow".into()).await.ok();
     expect(run(&server, "status --wait --timeout 1s"), 3, "did not reach index");
     let (text, _) = server.cli(&["status"]);
-    for part in ["the external backup has been failing since", "mounted on this node", "is kept for it until"] {
+    for part in ["the external backup has been failing since", "mounted on this node"] {
         assert!(text.contains(part), "{text}");
     }
     let (text, _) = server.cli(&["doctor"]);
@@ -195,7 +197,8 @@ async fn s3_backup_survives_restarts_and_an_outage_of_its_server() {
     let server = launch(&home.path().join("server")).start();
     let target = Launch::dev(CAIRN, &home.path().join("target")).start();
     let enable = |server: &Server, target: &Server, key_of: &Server| {
-        let line = format!("enable s3://backups/a+b --key-file key --yes --s3-endpoint {}", target.endpoint());
+        let line =
+            format!("enable s3://backups/a+b --key-file key --no-data --yes --s3-endpoint {}", target.endpoint());
         run_with(server.dir(), &line, Some(key_of))
     };
     expect(enable(&server, &target, &target), 1, "create the bucket first");
@@ -240,6 +243,7 @@ fn cluster_accepts_only_a_directory_that_its_nodes_share() {
     let key = home.path().join("key");
     let args = ["backup", "enable", private.to_str().unwrap(), "--key-file", key.to_str().unwrap()];
     expect(cluster.cli_on(&cluster.nodes()[0], &args), 1, "must mount the same directory");
+    assert!(!key.exists() && !private.join(cairn_backup::LABEL_NAME).exists());
 
     expect(run_with(&dir, &enable(&home.path().join("shared"), "key"), None), 0, "is now backed up");
     expect(run_with(&dir, "status --wait", None), 0, "with a restore window");

@@ -145,6 +145,24 @@ async fn gap_after_a_first_start_a_year_behind_needs_its_cause() {
 }
 
 #[tokio::test]
+async fn healthy_server_that_was_off_for_a_day_says_nothing() {
+    let mut machine = Machine::new(0);
+    let server = machine.start();
+    machine.testbed.run_ok("one", "cairn backup enable /srv/backup --key-file /srv/key");
+    let receiver = crate::alerts::Receiver::add(|args| server.cli(args));
+    // No restore point has this change when the server stops.
+    server.s3().make_bucket("films").await.ok();
+    let launch = server.kill();
+    machine.set_clock(DAY);
+    let server = launch.start();
+    receiver.wait_for_two_heartbeats();
+    assert_eq!(receiver.messages(), [""; 0]);
+    let status = server.s3().with_clock_offset(DAY).get(".cairn", "v1/status").await.ok();
+    let status: cairn_admin_api::api::status::ClusterStatus = serde_json::from_slice(&status).unwrap();
+    assert_eq!((status.clock.warning(), status.verdict().lapses), (None, Vec::new()));
+}
+
+#[tokio::test]
 async fn write_after_a_step_of_all_clocks_is_not_backdated() {
     let machine = Machine::new(0);
     let cluster = Cluster::from_launch(machine.with_clock(Launch::dev(CAIRN, &machine.home.path().join("dev"))), 3);
@@ -168,9 +186,10 @@ async fn rewind_and_restore_refuse_a_time_that_a_wrong_clock_has_obscured() {
     let mut machine = Machine::new(0);
     let server = machine.start();
     server.s3().make_bucket("films").await.ok();
-    machine
-        .testbed
-        .run_ok("one", "cairn bucket history films --window 7d && cairn backup enable /srv/backup --key-file /srv/key");
+    machine.testbed.run_ok(
+        "one",
+        "cairn bucket history films --window 7d && cairn backup enable /srv/backup --no-data --key-file /srv/key",
+    );
     machine.testbed.run_until_ok("one", "cairn backup status --wait");
     machine.set_clock(YEAR);
     server.s3().with_clock_offset(YEAR).put("films", "ahead", Bytes::new()).await.ok();

@@ -71,7 +71,7 @@ async fn backup_from_before_deletes_and_a_drain_is_restored() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
     let mix = form(&mut testbed, &MACHINES, 3).await;
-    testbed.run_ok("one", "cairn backup enable /srv/backup --key-file /srv/backup.key");
+    testbed.run_ok("one", "cairn backup enable /srv/backup --no-data --key-file /srv/backup.key");
     testbed.run_until_ok("one", "cairn backup status --wait");
     let (backup, away) = (testbed.path("one", "/srv/backup"), testbed.path("one", "/srv/away"));
     fs::rename(&backup, &away).unwrap();

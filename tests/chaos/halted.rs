@@ -149,7 +149,7 @@ async fn restore_names_the_point_before_an_entry_that_panics() {
     let mut testbed = testbed_with_bug(home.path());
     let server = standalone(&testbed).args(FAST_BACKUPS).start();
     write_kept(&server.s3()).await;
-    testbed.run_ok("one", "cairn backup enable /srv/backup --key-file key && cairn backup status --wait");
+    testbed.run_ok("one", "cairn backup enable /srv/backup --no-data --key-file key && cairn backup status --wait");
     server.s3().put("films", "poison", body(2)).await.ok();
     testbed.run_ok("one", "cairn backup status --wait");
     let launch = server.kill();

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod alerts;
 mod backup;
 mod capacity;
 mod change_feed;

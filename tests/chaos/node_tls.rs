@@ -187,7 +187,11 @@ fn every_node_reports_expiring_certificates() {
         loop {
             // Retry until each node sees the other as alive.
             let (cli_output, _) = testbed.run(machine, "cairn status");
-            if cli_output.lines().filter(|line| line.starts_with("Advice") && line.contains("expires in")).count() == 2
+            if cli_output
+                .lines()
+                .filter(|line| line.contains("peer certificate") && line.contains("expires in"))
+                .count()
+                == 2
             {
                 break;
             }

@@ -176,7 +176,7 @@ async fn restore_returns_to_an_earlier_index_with_the_cluster_secret() {
     let (launch, drives) = standalone(&testbed);
     let server = launch.start();
     let root_key = server.credentials();
-    testbed.run_ok("one", "cairn backup enable /srv/backup --key-file /srv/key");
+    testbed.run_ok("one", "cairn backup enable /srv/backup --no-data --key-file /srv/key");
     server.s3().make_bucket("films").await.ok();
     server.s3().put("films", "kept", body(1)).await.ok();
     let index = json(&mut testbed, "one", "cairn backup status --wait")["last_change_index"].clone();

@@ -87,7 +87,7 @@ fn restore_and_scan_use_an_added_drive_when_the_listed_one_is_gone() {
     let Some(home) = ordinary_home() else { return };
     let mut running = start(&home, "first --backup-interval-seconds 1");
     home.shell("./cairn bucket add photos && mkdir second && ./cairn drive add second --yes");
-    home.shell("./cairn backup enable $PWD/backup --key-file key && ./cairn backup status --wait");
+    home.shell("./cairn backup enable $PWD/backup --no-data --key-file key && ./cairn backup status --wait");
     running.stop();
     home.shell("rm -r first");
     home.shell("./cairn restore first --from backup --key-file key --dry-run");

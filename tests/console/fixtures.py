@@ -289,7 +289,7 @@ class Tab:
 
 @contextlib.contextmanager
 def chromium():
-    flags = ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP *.test 127.0.0.1"]
+    flags = ["--disable-gpu", "--no-proxy-server", "--ignore-certificate-errors", "--host-resolver-rules=MAP *.test 127.0.0.1"]
     program = os.environ.get("CAIRN_CHROMIUM") or shutil.which("chromium-headless-shell") or shutil.which("chromium")
     with sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=program, args=flags)

@@ -42,6 +42,9 @@ fn run(script: &str, behind_proxy: bool) {
     if script == "web_application" && find_program(&["npm"]).is_none() {
         return cairn_harness::skip("Node.js is not installed; on Debian, install the package npm");
     }
+    if script == "protection" && find_program(&["openssl"]).is_none() {
+        return cairn_harness::skip("OpenSSL is not installed; on Debian, install the package openssl");
+    }
     let clients = Clients::install(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("browser"), REQUIREMENTS).unwrap();
     let mut command = clients.python();
     command.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/console/test_{script}.py")));
@@ -78,4 +81,10 @@ scripts!(
 #[test]
 fn web_application() {
     run("web_application", false);
+}
+
+/// Its server uses TLS, which the proxy does not.
+#[test]
+fn protection() {
+    run("protection", false);
 }

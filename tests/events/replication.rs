@@ -407,7 +407,7 @@ async fn buckets_are_spread_over_the_nodes_and_move_when_one_stops() {
 async fn backup_takeover_reports_a_changed_replica_and_deletes_nothing() {
     let (site, other) = (Site::standalone().await, Site::start(false).await);
     let outside = tempfile::tempdir().unwrap();
-    site.cli(&format!("backup enable {0}/backup --key-file {0}/key", outside.path().display()), 0).await;
+    site.cli(&format!("backup enable {0}/backup --no-data --key-file {0}/key", outside.path().display()), 0).await;
     site.bucket.put("deleted", "text", &[]).await;
     let url = format!("{}/data", other.server.endpoint().trim_end_matches('/'));
     site.replicate_to("copy", &url, &other.bucket, "").await;

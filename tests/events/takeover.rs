@@ -193,6 +193,39 @@ async fn four_drives_are_served_copied_and_pruned() {
 }
 
 #[tokio::test]
+async fn writes_of_a_minio_that_runs_again_are_reported_before_its_files_are_deleted() {
+    let Some(mut site) = Site::start(&[1], None) else { return };
+    site.minio.s3().make_bucket("photos").await.ok();
+    site.minio.kill();
+    let server = site.cairn(COPYING).start();
+    migrations(&server, is_finished).await;
+    site.minio.restart();
+    site.minio.s3().put("photos", "later", "text".into()).await.ok();
+    site.minio.kill();
+    for command in [&["status"][..], &["doctor"], &["migrate", "report", "photos"]] {
+        assert!(server.cli(command).0.contains("MinIO has run on these drives"), "{command:?}");
+    }
+    assert_refused(&server, "target rm minio", "MinIO has run on these drives");
+    assert_eq!(cli(&server, "target rm minio --force").await.1, 0);
+}
+
+#[test]
+fn backup_and_its_key_are_refused_in_the_directory_that_was_taken_over() {
+    let Some(mut site) = Site::start(&[1], None) else { return };
+    site.minio.kill();
+    let server = site.cairn_without_state(COPYING).start();
+    for (backup, key) in [(&*site.drives[0], site.home.path()), (site.home.path(), &*site.drives[0])] {
+        let (backup, key) = (backup.join("backup"), key.join("backup.key"));
+        assert_refused(
+            &server,
+            &format!("backup enable {} --key-file {}", backup.display(), key.display()),
+            "inside the drive",
+        );
+        assert!(!backup.exists() && !key.exists());
+    }
+}
+
+#[tokio::test]
 async fn one_drive_is_served_copied_and_pruned() {
     let Some(site) = Site::for_long_test(&[1]) else { return };
     take_over(site).await;

@@ -276,6 +276,12 @@ fn every_offered_point_restores_onto_new_drives() {
 }
 
 #[test]
+fn rolled_back_location_offers_only_points_that_restore() {
+    Seeds { test: "rolled_back_location", default_count: 1, long_count: 200 }
+        .run(cluster::recovery::offsite::rollback::simulate);
+}
+
+#[test]
 fn backup_stays_incremental_under_a_new_repair_leader() {
     Seeds { test: "backup_stays", default_count: 1, long_count: 20 }.run(cluster::recovery::new_leader::simulate);
 }

@@ -12,6 +12,7 @@ macro_rules! display_as_json {
     };
 }
 
+pub mod alert;
 pub mod audit;
 pub mod backup;
 pub mod bucket;

@@ -7,9 +7,9 @@ use http::{Method, StatusCode};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::api::{
-    Empty, audit, backup, bucket, clock, console, consumer, drain, drive, history, identity, jobs, kms, limit, log,
-    metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status,
-    target, trace, unreadable, upgrade,
+    Empty, alert, audit, backup, bucket, clock, console, consumer, drain, drive, history, identity, jobs, kms, limit,
+    log, metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso,
+    status, target, trace, unreadable, upgrade,
 };
 
 /// The common prefix of all paths.
@@ -156,6 +156,8 @@ endpoints! {
     TAKE_OVER_BACKUP: POST "backup/take-over", Empty => OK backup::TakenOver, LONG, "cairn:EnableExternalBackup";
     /// Enables the backup on the cluster's own drives.
     ENABLE_DRIVE_BACKUP: POST "backup/drives", Empty => OK Empty, LONG, "cairn:EnableDriveBackup";
+    /// Excludes the object data of a bucket from the external backup, or includes it.
+    SET_BUCKET_BACKUP: POST "backup/bucket", backup::BucketBackupRequest => OK Empty, LONG, "cairn:EnableExternalBackup";
     /// Disables a backup.
     DISABLE_BACKUP: POST "backup/disable", backup::BackupRequest => OK Empty, LONG, "cairn:DisableBackup";
     /// Returns the size of a backup, and the points that it can restore.
@@ -262,6 +264,16 @@ endpoints! {
     /// Brings a deleted bucket back, empty and private.
     UNDELETE_BUCKET: POST "history/undelete", history::UndeleteRequest => OK history::BucketHistory, LONG, "cairn:UndeleteBucket";
 
+    /// Lists the alerts, without their URLs, and the thresholds of the protections.
+    LIST_ALERTS: GET "alerts", Empty => OK alert::Alerts, SHORT, "cairn:ListAlerts";
+    /// Sends a test message to a URL, and then adds an alert for it.
+    ADD_ALERT: POST "alerts", alert::AddAlertRequest => OK alert::Alert, LONG, "cairn:ManageAlerts";
+    /// Sends a test message for each alert, from the node that receives the request.
+    TEST_ALERTS: POST "alerts/test", Empty => OK alert::Alerts, LONG, "cairn:TestAlerts";
+    /// Removes an alert.
+    REMOVE_ALERT: POST "alerts/remove", alert::AlertRequest => OK Empty, LONG, "cairn:ManageAlerts";
+    /// Sets when a protection counts as lapsed.
+    SET_THRESHOLD: POST "alerts/threshold", alert::ThresholdRequest => OK Empty, LONG, "cairn:ManageAlerts";
     /// Lists the targets, without their credentials.
     LIST_TARGETS: GET "targets", Empty => OK Vec<target::Target>, SHORT, "cairn:ListTargets";
     /// Connects to a target with its credentials, and then adds or replaces it.
@@ -269,7 +281,7 @@ endpoints! {
     /// Connects to a target from the node that receives the request.
     TEST_TARGET: POST "targets/test", target::TargetRequest => OK target::Target, LONG, "cairn:TestTarget";
     /// Removes a target that is not in use.
-    REMOVE_TARGET: POST "targets/remove", target::TargetRequest => OK Empty, LONG, "cairn:RemoveTarget";
+    REMOVE_TARGET: POST "targets/remove", target::RemoveTargetRequest => OK Empty, LONG, "cairn:RemoveTarget";
     /// Returns a page of consumers, with their lag, progress and last error.
     LIST_CONSUMERS: GET "consumers", consumer::ListConsumersRequest => OK consumer::ConsumerPage, SHORT, "cairn:ListConsumers";
     /// Returns the failure list of a consumer.
@@ -307,6 +319,8 @@ endpoints! {
     LIST_PROFILES: GET "profiles", Empty => OK profile::Profiles, SHORT, "cairn:ListProfiles";
     /// Adds a storage profile or changes its geometry and drives.
     PUT_PROFILE: POST "profiles", profile::PutProfileRequest => OK profile::Profiles, LONG, "cairn:PutProfile";
+    /// Allows or forbids the transitions of a bucket to remote storage classes.
+    ALLOW_REMOTE: POST "profiles/remote/bucket", profile::AllowRemoteRequest => OK Empty, LONG, "cairn:PutProfile";
     /// Adds a storage class for lifecycle transitions, whose data is only at the location of the external backup.
     ADD_REMOTE_CLASS: POST "profiles/remote", profile::RemoteClassRequest => OK profile::Profiles, LONG, "cairn:PutProfile";
     /// Returns the cost of re-encoding a bucket, without changing anything.

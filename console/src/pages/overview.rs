@@ -1,6 +1,7 @@
 //! The first page: whether the data is safe, capacity, running jobs and traffic.
 
 mod charts;
+mod protection;
 mod safety;
 
 use cairn_admin_api::api::metrics::{Forecast, HistoryRequest, MetricsHistory};
@@ -19,7 +20,13 @@ use crate::reply::{Page, Reply, Section};
 use crate::ui::{self, Tone, icon};
 use crate::url::url;
 
-pub static ROUTES: &[Route] = routes![GET "" => page];
+pub static ROUTES: &[Route] = routes![
+    GET "" => page,
+    GET "backup-enable" => protection::backup_dialog,
+    POST "backup-enable" => protection::enable_backup,
+    GET "alerts" => protection::alerts_dialog,
+    POST "alerts" => protection::add_alert,
+];
 
 /// The interval at which nodes take samples.
 const REFRESH_SECONDS: u32 = 5;
@@ -46,6 +53,7 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
             @if status.stored.buckets == 0 { (first_steps()) }
         }
         (stats(&status, history.as_ref().ok()))
+        (protection::card(cx, &status))
         (charts::section(&history, range))
         div.columns { (safety::durability(&status)) (capacity(&status, &history)) }
     };

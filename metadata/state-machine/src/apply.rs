@@ -299,6 +299,7 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
         Operation::RewrapKey(rewrap) => rewrap::apply(rows, rewrap),
         Operation::MoveDrive(moved) => topology::move_drive(rows, *moved),
         Operation::PauseJob(job, paused) => background::pause(rows, job, *paused),
+        Operation::SetAlerts(row) => background::set_alerts(rows, context, row),
         Operation::SaveJobCursor(job, cursor) => background::save_cursor(rows, context, job, cursor),
         Operation::ControlRepair(command) => repair::apply_command(rows, context, *command),
         Operation::Profile(change) => profile::change(rows, context, change),

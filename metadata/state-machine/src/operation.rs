@@ -672,4 +672,7 @@ pub enum Operation {
     /// value of its row's `since`.
     #[n(300)]
     AbandonDrive(#[n(0)] DriveId, #[n(1)] LogIndex),
+    /// Compare-and-set on the row's `changed`.
+    #[n(301)]
+    SetAlerts(#[n(0)] crate::rows::alert::AlertSettingsRow),
 }

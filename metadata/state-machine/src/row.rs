@@ -133,6 +133,7 @@ pub enum Table {
     PausedJobs = 0xA0,
     /// Where each background job continues.
     JobCursor = 0xA1,
+    AlertSettings = 0xA2,
 }
 
 /// The schema and encoding of one table.

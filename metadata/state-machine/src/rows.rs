@@ -2,6 +2,7 @@
 
 pub mod access_key;
 pub mod acl;
+pub mod alert;
 pub mod background;
 pub mod backup;
 pub mod bucket;

@@ -105,6 +105,8 @@ fn buckets_are_found_and_listed_by_name() {
             rate_limit: None,
             has_offloaded: None,
             stamp_floor: None,
+            backup: None,
+            allows_remote: None,
             filling: None,
             migration: None,
             id_prefix: None,

@@ -6,18 +6,24 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::backup::{self as api, BackupContents, BackupRange, BackupRequest, Backups, TakenOver};
 use cairn_backup::{BackupError, DataPoint};
 use cairn_state_machine::operation::BackupChange;
-use cairn_state_machine::rows::backup::LogPoint;
+use cairn_state_machine::rows::backup::{BucketBackup, LogPoint};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 
 use super::consumer::verify_all;
-use crate::api_error::{Result, unavailable};
+use crate::api_error::{Result, require_release_0_3, unavailable};
 use crate::backup::external;
 use crate::backup::service::BackupService;
-use crate::status::backup::{self as status, point};
+use crate::status::backup::point;
 
 pub(super) async fn get(service: Arc<BackupService>, _: Empty) -> Result<Backups> {
+    service.status.backups().await
+}
+
+pub(super) async fn set_bucket(service: Arc<BackupService>, request: api::BucketBackupRequest) -> Result<Empty> {
     let view = service.nodes.client.read().await?;
-    Ok(status::read(&view, &service.nodes.raft, service.status.clock.wall())?)
+    require_release_0_3(&view, "excluding a bucket")?;
+    let state = if request.excluded { BucketBackup::Excluded } else { BucketBackup::Included };
+    service.change(BackupChange::SetBucket(super::bucket::find(&view, &request.bucket)?.0, state)).await
 }
 
 pub(super) async fn enable_drives(service: Arc<BackupService>, _: Empty) -> Result<Empty> {

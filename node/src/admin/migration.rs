@@ -265,8 +265,12 @@ pub(super) async fn list(client: Client, _: Empty) -> Result<Vec<Migration>> {
     Ok(migrations)
 }
 
-pub(super) async fn report(client: Client, MigrationRequest { bucket }: MigrationRequest) -> Result<MigrationReport> {
-    let view = client.read().await?;
+pub(super) async fn report(
+    status: Arc<StatusService>,
+    MigrationRequest { bucket }: MigrationRequest,
+) -> Result<MigrationReport> {
+    let warnings = status.uncopied_from_minio().await?;
+    let view = status.client.read().await?;
     let (id, _) = find_bucket(&view, &bucket)?;
     let findings =
         MigrationReportRow::get(&view, &id)?.unwrap_or_default().findings.into_iter().map(|(key, finding)| {
@@ -282,7 +286,7 @@ pub(super) async fn report(client: Client, MigrationRequest { bucket }: Migratio
             };
             MigrationFinding { key, kind: kind.into(), reason }
         });
-    Ok(MigrationReport { migration: find(&view, id, &bucket)?, findings: findings.collect() })
+    Ok(MigrationReport { migration: find(&view, id, &bucket)?, findings: findings.collect(), warnings })
 }
 
 fn find(view: &View, id: BucketId, name: &str) -> Result<Migration> {

@@ -13,18 +13,18 @@ use cairn_admin_api::format::counted;
 use cairn_core::{Drives, Geometry};
 use cairn_metadata::{Client, View, query};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::operation::{ProfileChange, RepairCommand};
+use cairn_state_machine::operation::{BackupChange, ProfileChange, RepairCommand};
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
-use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::profile::{INSTANT_ACCESS_CLASSES, ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row};
 
 use super::bucket;
-use crate::api_error::{Result, commit, conflict, invalid, not_found};
+use crate::api_error::{Result, commit, conflict, invalid, not_found, require_release_0_3};
 use crate::drives::names::Names;
 use crate::status::{StatusService, classes, standard};
 
@@ -91,12 +91,23 @@ pub(super) async fn add_remote(
                 "{class} is already a storage class on the drives: choose another name"
             )));
         }
+        // Any bucket may already have a rule with this name.
+        None if INSTANT_ACCESS_CLASSES.contains(&class.as_str()) => {
+            return Err(conflict(format_args!("clients use {class} for ordinary objects: choose another name")));
+        }
         None => {
             commit(&service.client, vec![Operation::Profile(ProfileChange::AddRemote { id: next_id(&all), class })])
                 .await?
         }
     }
     list(service, Empty {}).await
+}
+
+pub(super) async fn allow_remote(client: Client, request: api::AllowRemoteRequest) -> Result<Empty> {
+    let view = client.read().await?;
+    require_release_0_3(&view, "this permission")?;
+    let change = BackupChange::AllowRemote(bucket::find(&view, &request.bucket)?.0, request.allowed);
+    commit(&client, vec![Operation::Backup(change)]).await.map(|()| Empty {})
 }
 
 /// Profiles are never deleted, so ids are never reused.

@@ -25,7 +25,7 @@ use tower::Service as _;
 
 use super::trace::{self, Tracer};
 use super::{
-    AdminDeps, audit, backup, bucket, console, consumer, drive, history, identity, jobs, limit, log, metrics,
+    AdminDeps, alert, audit, backup, bucket, console, consumer, drive, history, identity, jobs, limit, log, metrics,
     migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, sso, target, unreadable,
     upgrade,
 };
@@ -89,6 +89,7 @@ pub(super) fn build(
     routes.add(api::ENABLE_EXTERNAL_BACKUP, &backups, external::enable);
     routes.add(api::TAKE_OVER_BACKUP, &backups, backup::take_over);
     routes.add(api::ENABLE_DRIVE_BACKUP, &backups, backup::enable_drives);
+    routes.add(api::SET_BUCKET_BACKUP, &backups, backup::set_bucket);
     routes.add(api::DISABLE_BACKUP, &backups, backup_service::disable);
     routes.add(api::LIST_BACKUP, &backups, backup::list);
     routes.add(api::START_VERIFICATION, &backups, verify::start);
@@ -137,15 +138,20 @@ pub(super) fn build(
     routes.add_with_caller(api::CANCEL_HISTORY_JOB, &buckets, history::job::cancel);
     routes.add_with_caller(api::LIST_DELETED_BUCKETS, &buckets, history::deleted::list);
     routes.add_with_caller(api::UNDELETE_BUCKET, &buckets, history::deleted::undelete);
+    routes.add(api::LIST_ALERTS, &deps.monitor, alert::list);
+    routes.add(api::ADD_ALERT, &deps.monitor, alert::add);
+    routes.add(api::TEST_ALERTS, &deps.monitor, alert::test);
+    routes.add(api::REMOVE_ALERT, &deps.monitor, alert::remove);
+    routes.add(api::SET_THRESHOLD, &deps.monitor, alert::set_threshold);
     routes.add(api::LIST_TARGETS, client, target::list);
     routes.add(api::PUT_TARGET, &targets, target::put);
     routes.add(api::TEST_TARGET, &targets, target::test);
-    routes.add(api::REMOVE_TARGET, client, target::remove);
+    routes.add(api::REMOVE_TARGET, status, target::remove);
     routes.add(api::LIST_SOURCE_BUCKETS, &targets, migration::source_buckets);
     routes.add(api::PLAN_MIGRATION, &targets, migration::plan);
     routes.add(api::START_MIGRATION, &targets, migration::start);
     routes.add(api::LIST_MIGRATIONS, client, migration::list);
-    routes.add(api::MIGRATION_REPORT, client, migration::report);
+    routes.add(api::MIGRATION_REPORT, status, migration::report);
     routes.add(api::CONTROL_MIGRATION, client, migration::control);
     routes.add(api::PRUNE_SOURCE, &(targets.clone(), status.clone()), migration::prune);
     routes.add(api::LIST_CONSUMERS, &consumers, consumer::list);
@@ -158,6 +164,7 @@ pub(super) fn build(
     routes.add(api::SET_LIMITS, client, limit::set);
     routes.add(api::LIST_PROFILES, status, profile::list);
     routes.add(api::PUT_PROFILE, status, profile::put);
+    routes.add(api::ALLOW_REMOTE, client, profile::allow_remote);
     routes.add(api::ADD_REMOTE_CLASS, status, profile::add_remote);
     routes.add(api::SET_DRIVE_CLASS, status, profile::set_drive_class);
     routes.add(api::PLAN_PROFILE, &storage, profile::plan);

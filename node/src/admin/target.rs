@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::migration::{Migration, MigrationState};
-use cairn_admin_api::api::target::{self as api, PutTargetRequest, Target, TargetRequest};
+use cairn_admin_api::api::target::{self as api, PutTargetRequest, RemoveTargetRequest, Target, TargetRequest};
 use cairn_core::BucketName;
 use cairn_events::{TargetError, TargetSettings, Targets};
 use cairn_iam::entity;
@@ -18,6 +18,8 @@ use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use super::bucket::find_account;
 use super::migration::from_source;
 use crate::api_error::{AdminError, Result, conflict, invalid, not_found, refuse_in_drill};
+use crate::imports::TAKEOVER_TARGET;
+use crate::status::StatusService;
 
 pub(super) type Deps = (Client, Arc<Targets>, Files);
 
@@ -110,7 +112,11 @@ pub(super) async fn test((client, targets, files): Deps, TargetRequest { name }:
     describe(&client.read().await?, name, row)
 }
 
-pub(super) async fn remove(client: Client, TargetRequest { name }: TargetRequest) -> Result<Empty> {
+pub(super) async fn remove(
+    status: Arc<StatusService>,
+    RemoveTargetRequest { name, force }: RemoveTargetRequest,
+) -> Result<Empty> {
+    let client = status.client.clone();
     find(&client.read().await?, &name)?;
     let migrations = super::migration::list(client.clone(), Empty {}).await?;
     let is_running = |state| !matches!(state, MigrationState::Finished | MigrationState::Cancelled);
@@ -123,6 +129,12 @@ pub(super) async fn remove(client: Client, TargetRequest { name }: TargetRequest
         return Err(conflict(format_args!(
             "the target {name} is being pruned; wait, or run `cairn migrate prune {bucket} --stop`"
         )));
+    }
+    if name == TAKEOVER_TARGET
+        && !force
+        && let Some(warning) = status.uncopied_from_minio().await?.first()
+    {
+        return Err(conflict(warning));
     }
     apply(&client, name, TargetChange::Remove).await.map(|()| Empty {})
 }

@@ -1,7 +1,7 @@
 //! Enables the external backup, or takes its location over. Nothing is committed until the location has been tested.
 //!
 //! ```text
-//! parse -> not inside a drive, not this cluster -> write the label and read it back -> other nodes see the same label -> commit
+//! parse -> not inside a drive, not this cluster -> has the data -> write the label -> other nodes see the same label -> commit
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use cairn_admin_api::api::backup::{BackupTarget, EnableExternalRequest, EnabledE
 use cairn_admin_api::format::bytes;
 use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
-use cairn_backup::{BackupError, LABEL_NAME, Repository, pack_name};
+use cairn_backup::{BackupError, Catalog, LABEL_NAME, Repository, pack_name};
 use cairn_core::LogIndex;
 use cairn_metadata::View;
 use cairn_offsite::RelocationCheck;
@@ -28,8 +28,8 @@ use futures::future::join_all;
 
 use super::service::BackupService;
 use super::{BackupAccess, ExternalSettings};
-use crate::api_error::{AdminError, Result, conflict, invalid, refuse_in_drill};
-use crate::config::key_files::require_outside_drives;
+use crate::api_error::{AdminError, Result, conflict, invalid, refuse_in_drill, unavailable};
+use crate::config::takeover::require_outside_data;
 use crate::peers::forward;
 use crate::peers::rpc::BACKUP_LABEL;
 use crate::status::nodes::id_of;
@@ -52,18 +52,42 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest) -> Result<EnabledExternal> {
     let mut relocation =
-        service.relocation.try_lock().map_err(|_| conflict("another request is changing the backup"))?;
+        service.relocation.try_lock().map_err(|_| unavailable("another request is changing the backup"))?;
+    let may_start_over = request.start_over;
     let change = Change::prepare(&service, request).await?;
-    let unchecked_nodes = change.test_location(&service).await?;
-    let checked = service.nodes.client.read().await?.into_rows_only();
-    change.require_data(&service, &checked, &mut relocation).await?;
+    let catalog = change.examine_location(&service).await?;
     let Change { before, repository, is_same_place, read_only, .. } = &change;
+    let starts_over = *is_same_place && !read_only && before.progress.last.is_some() && catalog.is_blank();
+    if starts_over && !may_start_over {
+        return Err(conflict(BackupError::Emptied));
+    }
+    let checked = service.nodes.client.read().await?.into_rows_only();
+    if !starts_over {
+        change.require_data(&service, &checked, &mut relocation).await?;
+    }
     if !is_same_place && !read_only && before.destination.is_some() {
         require_intact_metadata(repository).await?;
     }
     let generation = RecoveryRow::get(&checked, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
     let needs_takeover = !is_same_place && !repository.ownership().await.map_err(conflict)?.admits(before, generation);
-    change.commit(&service, &checked).await?;
+    let committed = async {
+        let unchecked_nodes = change.label_location(&service).await?;
+        change.commit(&service, &checked).await.map(|()| unchecked_nodes)
+    };
+    let committed = committed.await;
+    // After any other error, the settings may have been committed.
+    if committed.as_ref().is_err_and(|error| error.0.code == ErrorCode::Conflict)
+        && !catalog.has_label()
+        && let Err(error) = repository.remove_label().await
+    {
+        tracing::warn!(%error, "cannot remove the label from a backup location that was refused");
+    }
+    let unchecked_nodes = committed?;
+    if starts_over {
+        let (_, row) = service.open(BackupTarget::External).await?;
+        let timeline = LogIndex(cairn_backup::current_timeline(&checked, &row)?.0 + 1);
+        service.change(BackupChange::TakeOver { configured: row.configured, timeline }).await?;
+    }
     Ok(EnabledExternal {
         read_only: change.read_only,
         needs_takeover,
@@ -96,6 +120,7 @@ impl Change {
         let view = service.nodes.client.read().await?.into_rows_only();
         let before = BackupRow::of(&view, rows::BackupTarget::External)?;
         let mut options = options(&view, before.options(), &request)?;
+        options.copies_data |= before.destination.is_none() && request.data.is_none();
         let EnableExternalRequest { url, key, window_seconds, s3, .. } = request;
         if window_seconds > WINDOW_SECONDS_MAX {
             return Err(invalid("the restore window must be at most a year"));
@@ -126,19 +151,17 @@ impl Change {
         Ok(Self { view, before, settings, options, location, repository, destination, is_same_place, read_only })
     }
 
-    /// Checks that the location is suitable, and labels it. Returns the nodes that could not check it, because they are down.
-    async fn test_location(&self, service: &BackupService) -> Result<Vec<String>> {
+    /// Checks that the location is suitable, without changing it.
+    async fn examine_location(&self, service: &BackupService) -> Result<Catalog> {
         let Self { view, before, settings, location, repository, .. } = self;
         let access = &service.access;
         match location {
             Location::Directory(path) => within_timeout(path, require_outside(access, path)).await?,
             Location::S3(bucket) => require_other_cluster(service, bucket).await?,
         }
+        let catalog = repository.catalog().await.map_err(conflict)?;
         // A restore with --as-of ignores later files, which may be forged. A copy or another spelling of the URL has them too.
-        if before.options().as_of.is_some()
-            && !self.is_same_place
-            && repository.catalog().await.map_err(conflict)?.file_count() > 1
-        {
+        if before.options().as_of.is_some() && !self.is_same_place && catalog.file_count() > 1 {
             return Err(conflict(
                 "after a restore with --as-of, a new location must have no files of the old backup, other than packs/",
             ));
@@ -151,8 +174,17 @@ impl Change {
                 "the data of remote storage classes is encrypted with another key: name the backup's present key file",
             ));
         }
-        let tested =
-            if self.read_only { repository.probe().await } else { repository.initialize(&*access.entropy).await };
+        Ok(catalog)
+    }
+
+    /// Returns the nodes that could not check the label, because they are down.
+    async fn label_location(&self, service: &BackupService) -> Result<Vec<String>> {
+        let Self { location, repository, .. } = self;
+        let tested = if self.read_only {
+            repository.probe().await
+        } else {
+            repository.initialize(&*service.access.entropy).await
+        };
         tested.map_err(conflict)?;
         match location {
             Location::Directory(path) => require_shared(service, path).await,
@@ -166,7 +198,10 @@ impl Change {
         // After a refusal the operator may replace any file, so a check is kept only while it is incomplete.
         let mut check = std::mem::take(relocation);
         let needs_all = self.is_same_place || service.drives_may_lack_data().await?;
-        let missing = cairn_offsite::missing_packs(&self.repository, view).await.map_err(conflict)?;
+        let missing = cairn_offsite::missing_packs(&self.repository, view).await;
+        let missing = missing.map_err(|error| conflict(format_args!(
+            "the packs cannot be listed ({error}). Copy the files in packs/ there first, and keep the key. The backup cannot start empty, because {reason}"
+        )))?;
         if let Some(missing) = missing.iter().find(|pack| is_required(pack, needs_all, self.is_same_place)) {
             return Err(conflict(format_args!(
                 "this location lacks {}. Copy the files in packs/ there first, and keep the key. The backup cannot start empty, because {reason}",
@@ -322,7 +357,7 @@ async fn require_other_cluster(service: &BackupService, bucket: &S3Location) -> 
 
 async fn require_outside(access: &BackupAccess, dir: &Path) -> Result<(), StoreError> {
     let path = dir.to_owned();
-    let inside = access.context.run_blocking(dir, move || Ok(require_outside_drives(&path, &[]).err())).await?;
+    let inside = access.context.run_blocking(dir, move || Ok(require_outside_data(&path).err())).await?;
     inside.map_or(Ok(()), |inside| {
         let (dir, drive) = (dir.display(), inside.drive.display());
         Err(StoreError::Unavailable(format!("{dir} is inside the drive {drive}; choose a directory on another disk")))

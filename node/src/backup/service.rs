@@ -1,9 +1,11 @@
 //! What the requests that change or verify a backup share, and the rule for disabling one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::backup::{self as api, BackupRequest};
+use cairn_admin_api::api::verdict::FindingKind;
 use cairn_admin_api::format::backup::name;
 use cairn_backup::Repository;
 use cairn_offsite::RelocationCheck;
@@ -11,12 +13,16 @@ use cairn_state_machine::Operation;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
+use tokio::time::Instant;
 
 use super::BackupAccess;
 use super::verify::Verifications;
 use crate::api_error::{Result, commit, conflict};
 use crate::status::StatusService;
 use crate::status::nodes::NodeDirectory;
+
+const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
+const SCAN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub struct BackupService {
     pub status: Arc<StatusService>,
@@ -56,8 +62,17 @@ impl BackupService {
         Ok(self.drives_may_lack_data().await?.then_some("it may have the only copy of some data: wait until `cairn status` shows that the drives have it all, and see `cairn unreadable`"))
     }
 
+    /// Only a finished scan shows that the drives have everything, so this waits for one.
     pub async fn drives_may_lack_data(&self) -> Result<bool> {
-        Ok(self.status.cluster().await?.verdict().data.drives < Some(0))
+        let deadline = Instant::now() + SCAN_TIMEOUT;
+        loop {
+            let verdict = self.status.cluster().await?.verdict();
+            let is_unchecked = verdict.findings.iter().any(|finding| finding.kind == FindingKind::Unchecked);
+            if !is_unchecked || Instant::now() >= deadline {
+                return Ok(is_unchecked || verdict.data.drives < Some(0));
+            }
+            tokio::time::sleep(SCAN_POLL_INTERVAL).await;
+        }
     }
 
     pub async fn change(&self, change: BackupChange) -> Result<Empty> {

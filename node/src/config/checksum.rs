@@ -7,7 +7,9 @@
 //! leading tabs in the trailing whitespace, or puts a character after the document that the parser refuses.
 
 use std::io;
+use std::path::Path;
 
+use cairn_journal::FileSystem;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -35,6 +37,25 @@ pub(crate) fn decode<T: DeserializeOwned>(text: &[u8]) -> io::Result<T> {
     }
     serde_json::from_slice(text)
         .map_err(|error| invalid(&format!("malformed at line {}, column {}", error.line(), error.column())))
+}
+
+pub(crate) fn read<T: DeserializeOwned>(files: &dyn FileSystem, path: &Path, bytes_max: u64) -> io::Result<T> {
+    let file = files.open_read_only(path)?;
+    let mut text = vec![0; file.len()?.min(bytes_max) as usize];
+    file.read_exact_at(&mut text, 0)?;
+    decode(&text)
+}
+
+/// Replaces a file atomically with the result of [`encode`]. A power failure may bring the previous one back.
+pub(crate) fn replace(files: &dyn FileSystem, path: &Path, text: Vec<u8>) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    files
+        .remove(&temporary)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
+    let file = files.create(&temporary)?;
+    file.write_all_vectored_at(&[text.into()], 0)?;
+    file.sync_data()?;
+    files.rename(&temporary, path)
 }
 
 /// Each text that differs from `text` in one bit.

@@ -81,6 +81,13 @@ fn state_in(dir: &Path) -> PathBuf {
     dir.join(CAIRN_DIRECTORY).join("state")
 }
 
+/// Refuses a path in a drive, or anywhere in a directory that was taken over: that is the same disk, and its other files get deleted.
+pub fn require_outside_data(path: &Path) -> Result<(), super::key_files::InsideDrive> {
+    let real = super::key_files::resolve(path);
+    let taken_over = real.ancestors().filter(|dir| drive_in(dir).is_dir()).map(Path::to_owned);
+    super::key_files::require_outside_drives(path, &Vec::from_iter(taken_over))
+}
+
 /// The inverse of [`drive_in`].
 pub(crate) fn outer(drive: &Path) -> Option<&Path> {
     drive.ancestors().nth(2).filter(|dir| drive_in(dir) == drive)

@@ -228,7 +228,10 @@ impl LocalDrives {
             .map(|(drive, since)| (*drive, since.elapsed().as_millis() as u64))
             .collect();
         let fault_texts = faults.iter().map(|(drive, fault)| (*drive, legacy_text::write_drive_fault(fault))).collect();
-        StorageReport { disks, fault_texts, log, failed_for_ms, faults, errors: self.faults.errors() }
+        let scrubs = self.opened().into_iter().map(|drive| (drive.drive(), drive.stats().scrub));
+        let scrubs =
+            scrubs.filter_map(|(drive, scrub)| scrub.map(|scrub| (drive, (scrub.pass, scrub.finished)))).collect();
+        StorageReport { scrubs, disks, fault_texts, log, failed_for_ms, faults, errors: self.faults.errors() }
     }
 
     pub fn witness_problem(&self) -> Option<WitnessProblem> {

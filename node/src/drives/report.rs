@@ -42,6 +42,10 @@ pub struct StorageReport {
     #[n(5)]
     #[cbor(default)]
     pub errors: BTreeMap<DriveId, DriveErrors>,
+    /// The number of the latest scrub of each drive, and whether it has finished.
+    #[n(6)]
+    #[cbor(default)]
+    pub scrubs: BTreeMap<DriveId, (u64, bool)>,
 }
 
 impl StorageReport {

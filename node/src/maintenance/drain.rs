@@ -13,13 +13,11 @@ use cairn_metadata::View;
 use cairn_repair::has_only_lost_extents;
 use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::batch::RELEASE_0_3_VERSION;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row as _};
 
-use crate::api_error::{Result, commit, conflict, invalid, not_found};
+use crate::api_error::{Result, commit, conflict, invalid, not_found, require_release_0_3};
 use crate::config::key_files::resolve;
 use crate::config::takeover;
 use crate::drives::names::Names;
@@ -46,9 +44,7 @@ pub async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<Drain
 /// Removes a drive although it has chunks, if none of them belongs to anything that can be read now.
 pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<DrainPlan> {
     let view = drainer.nodes.client.read().await?;
-    if ClusterRow::version(&view)? < RELEASE_0_3_VERSION {
-        return Err(conflict("abandoning a drive is available after `cairn upgrade finalize`"));
-    }
+    require_release_0_3(&view, "abandoning a drive")?;
     let names = Names::read(&view)?;
     let (drive, row) = names.find_drive(&request.drive, None)?;
     let status = drainer.status.cluster().await?;

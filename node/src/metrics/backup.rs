@@ -36,7 +36,7 @@ pub fn register(registry: &mut Registry, backups: &[BackupStatus]) {
     gauge("backup_data_age_seconds", "Age of the newest point that has all object data", |backup| {
         backup.data?.age_seconds
     });
-    gauge("backup_data_seconds_behind", "How long the upload for the next such point has been running", |backup| {
+    gauge("backup_data_seconds_behind", "Running time since the oldest change that no such point has", |backup| {
         Some(backup.data?.behind_seconds)
     });
     gauge("backup_data_backlog_bytes", "Object data that awaits its upload", |backup| Some(backup.data?.backlog_bytes));

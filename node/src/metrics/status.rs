@@ -3,7 +3,7 @@
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::api::verdict::{SafetyLevel, Verdict};
+use cairn_admin_api::api::verdict::{Protection, SafetyLevel, Verdict};
 use prometheus_client::registry::Registry;
 
 use crate::metrics::degraded;
@@ -22,6 +22,8 @@ pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     crate::metrics::capacity::register(registry, status);
     nodes(registry, &status.nodes);
     repair(registry, status);
+    let failing = status.alerts.iter().filter(|alert| alert.error.is_some()).count();
+    gauge(registry, "alerts_failing", "Alerts whose receiver this node could not reach", failing as u64);
 }
 
 fn verdict(registry: &mut Registry, verdict: &Verdict) {
@@ -31,6 +33,10 @@ fn verdict(registry: &mut Registry, verdict: &Verdict) {
     gauge(registry, "fully_redundant", help, u64::from(verdict.level.is_healthy()));
     let help = "Number of reasons why the cluster is not fully redundant";
     gauge(registry, "redundancy_problems", help, verdict.problems().len() as u64);
+    let has_lapsed = |protection| u64::from(verdict.lapses.iter().any(|lapse| lapse.protection == protection));
+    let lapses =
+        Protection::ALL.map(|protection| (vec![("protection", protection.to_string())], has_lapsed(protection)));
+    gauges(registry, "protection_lapsed", "Whether a protection has passed its threshold", lapses);
     let Verdict { data, metadata, .. } = verdict;
     for (name, help, margin) in [
         ("data_survives_drives", "Further drives that may be lost without losing data", data.spare_drives()),

@@ -80,6 +80,9 @@ pub const ADD_DRIVE: Method = Method(44);
 /// Resets the error counts of one of the node's own drives.
 pub const CLEAR_DRIVE: Method = Method(47);
 
+/// Returns which alerts the receiving node knows to have been sent.
+pub const ALERT_STATE: Method = Method(72);
+
 /// Has the receiving node rebuild or copy chunks onto its own drives.
 pub const MOVE_CHUNKS: Method = Method(45);
 
@@ -152,7 +155,9 @@ impl Service for ControlService {
                 MASTER_KEYS | DRIVE_OPERATION | ADD_DRIVE | CLEAR_DRIVE | UNREADABLE | TRACE | METRICS_HISTORY => {
                     self.admin.get()?.handle(request).await
                 }
-                BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK | JOBS => self.admin.get()?.handle(request).await,
+                ALERT_STATE | BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK | JOBS => {
+                    self.admin.get()?.handle(request).await
+                }
                 FORMATION => Ok(Reply::head(self.membership.clone())),
                 PROBE_LINKS => links::handle(&self.pool, &request.head).await,
                 NODE_INFO => self.node_info.handle(),

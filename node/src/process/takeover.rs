@@ -3,7 +3,6 @@
 //! Every step can be repeated, and is until a row records the end. No client is served before that, so none can have changed anything.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use cairn_admin_api::api::migration::StartMigrationRequest;
@@ -12,19 +11,15 @@ use cairn_admin_api::format::counted;
 use cairn_admin_api::{Empty, endpoints};
 use cairn_apply::{BucketCopy, MinioImport, admin, omitted_quota};
 use cairn_core::{BucketName, WallTime};
-use cairn_migration::{Files, OpenDrives};
+use cairn_migration::OpenDrives;
 use cairn_minio_drives::Drives;
 use cairn_state_machine::rows::takeover::{TakeoverRow, UsageDigests};
-use cairn_state_machine::rows::target::TargetRow;
 use cairn_state_machine::{Operation, Outcome, Row};
 
 use crate::config::import::{has_minio_auto_encryption, is_minio_root_disabled, master_key, minio_root_user};
 use crate::imports::{Imports, TAKEOVER_ADDRESS, TAKEOVER_TARGET};
 use crate::start::NodeRuntime;
 use crate::terminal;
-
-/// A disk that hangs must not delay a later start for longer.
-const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const DEFAULT_ENCRYPTION: &str = "<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>\
     <SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>";
@@ -116,32 +111,6 @@ pub(super) async fn complete(runtime: &NodeRuntime) -> anyhow::Result<()> {
         let takeover = async { Plan::read(imports, status.clock.wall())?.apply(runtime).await };
         takeover.await.context("cannot take over MinIO's drives")?;
     }
-    if TargetRow::get(&runtime.client().read_stale(), &TAKEOVER_TARGET.to_owned())?.is_none()
-        || imports.warnings.get().is_some()
-    {
-        return Ok(());
-    }
-    let files = Files::new(imports.clone());
-    let compared =
-        tokio::time::timeout(COMPARE_TIMEOUT, files.run(TAKEOVER_ADDRESS, |drives| warnings(drives, recorded))).await;
-    match compared.map_err(anyhow::Error::from).and_then(|result| Ok(result?)) {
-        Ok(warnings) => imports.warnings.get_or_init(|| warnings).iter().for_each(terminal::notice),
-        Err(error) => terminal::notice(format_args!(
-            "cannot read MinIO's files: {error}. If they are no longer needed, run `cairn target rm minio`"
-        )),
-    }
+    status.uncopied_from_minio().await?.iter().for_each(terminal::notice);
     Ok(())
-}
-
-fn warnings(drives: &Drives, recorded: Option<TakeoverRow>) -> Result<Vec<String>, cairn_minio_drives::Error> {
-    let digests = UsageDigests(drives.usage_digests()?);
-    let has_run = recorded.is_some_and(|recorded| digests.is_used_since(&recorded.digests));
-    let later_writes = has_run.then(|| {
-        "MinIO has run on these drives since the takeover, and its changes since then may not be served".to_owned()
-    });
-    let invalid = drives.buckets()?.into_iter().filter(|name| BucketName::new(name).is_err());
-    let invalid =
-        invalid.map(|name| format!("MinIO's bucket {name:?} was not taken over, because its name is not valid here"));
-    let advice = "To copy a bucket under a new name, see `cairn migrate start --help`. To end this warning, run `cairn target rm minio`";
-    Ok(later_writes.into_iter().chain(invalid).map(|warning| format!("{warning}. {advice}")).collect())
 }

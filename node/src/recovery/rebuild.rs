@@ -334,6 +334,12 @@ async fn from_data_point(
         anyhow::ensure!(choice.force, Refusal::DataMissing(missing));
         findings.warnings.push(format!("The backup lacks {missing}."));
     }
+    if !data.excluded.is_empty() {
+        findings.warnings.push(format!(
+            "The data of these buckets was EXCLUDED from the backup: {}. `cairn unreadable` will list their objects; delete those, or upload them again.",
+            data.excluded.join(", ")
+        ));
+    }
     let is_later = |point: &DataPoint| point.timeline == data_point.timeline && point.index > data_point.index;
     if !data_point.is_complete {
         findings.warnings.push(

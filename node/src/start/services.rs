@@ -21,6 +21,7 @@ use cairn_repair::{
 use cairn_state_machine::rows::session::SessionKind;
 
 use crate::admin::{Admin, AdminDeps};
+use crate::alerts::Monitor;
 use crate::backup::BackupAccess;
 use crate::drives::locked::LockedDrives;
 use crate::drives::replacement::DriveAdder;
@@ -96,6 +97,7 @@ impl NodeRuntime {
             repair,
             backup,
             events,
+            alerts: admin.monitor.start(),
             client: core.client,
             gateway,
             admin,
@@ -249,10 +251,17 @@ impl<'a> Shared<'a> {
             faults: self.faults.clone(),
             damage: self.damage.clone(),
             earlier: Default::default(),
+            backup_interval: env.backup.interval,
+            delays: Default::default(),
+            alerts: Default::default(),
             margins: MarginTracker::start(core.client.clone()),
         };
+        let status = Arc::new(status);
+        let monitor =
+            Monitor::new(env, self.locked.cluster(), self.locked.node(), status.clone(), self.targets.clone());
         Arc::new(Admin::new(AdminDeps {
-            status: Arc::new(status),
+            status,
+            monitor: Arc::new(monitor),
             targets: self.targets.clone(),
             backups,
             entropy: env.entropy.clone(),

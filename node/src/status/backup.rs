@@ -5,10 +5,11 @@ use std::ops::ControlFlow;
 use cairn_admin_api::api::backup::{
     self as api, BackupFailure, BackupLock, BackupPoint, BackupProgress, BackupStatus, Backups, DataBackupStatus,
 };
-use cairn_backup::hold_limit;
+use cairn_backup::DRIVES_HOLD_LIMIT;
 use cairn_core::WallTime;
+use cairn_jobs::{JobState, Jobs, catalog};
 use cairn_metadata::MetadataNode;
-use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, LogPoint};
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, BucketBackup, LogPoint};
 use cairn_state_machine::rows::bucket::BucketLedgerRow;
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
@@ -28,7 +29,9 @@ pub fn read(rows: &impl RowSource, node: &MetadataNode, now: WallTime) -> Result
         let failure = progress.failure.map(|failure| BackupFailure {
             since_ms: failure.since.0,
             reason: failure.reason,
-            hold_until_ms: hold.map(|_| failure.since.0 + hold_limit(target).as_secs() * 1000),
+            hold_until_ms: hold
+                .filter(|_| target == BackupTarget::Drives)
+                .map(|_| failure.since.0 + DRIVES_HOLD_LIMIT.as_secs() * 1000),
         });
         backups.push(BackupStatus {
             target: match target {
@@ -54,9 +57,23 @@ pub fn read(rows: &impl RowSource, node: &MetadataNode, now: WallTime) -> Result
             rival_index: progress.rival.map(|index| index.0),
             shortened_to_index: progress.shortened_to.map(|index| index.0),
             upload: progress.upload.map(|(done_bytes, total_bytes)| BackupProgress { done_bytes, total_bytes }),
+            ..BackupStatus::default()
         });
     }
     Ok(Backups { last_change_index: last_change.0, backups })
+}
+
+/// Adds what takes a walk of all buckets, and what only the repair leader knows.
+pub fn add_details(backups: &mut [BackupStatus], rows: &impl RowSource, jobs: &Jobs) -> Result<(), RowError> {
+    for backup in backups.iter_mut().filter(|backup| backup.target == api::BackupTarget::External) {
+        backup.excluded_buckets = BucketBackup::Excluded.buckets(rows)?.into_values().collect();
+        if backup.data.is_some_and(|data| data.enabled) {
+            backup.nested_backups = BucketBackup::HoldsBackup.buckets(rows)?.into_values().collect();
+            let uploader = jobs.statuses().into_iter().find(|job| job.name == catalog::DATA_BACKUP.name);
+            backup.upload_error = uploader.filter(|job| job.state == JobState::Failing).and_then(|job| job.reason);
+        }
+    }
+    Ok(())
 }
 
 fn data(rows: &impl RowSource, backup: &BackupRow, now: WallTime) -> Result<Option<DataBackupStatus>, RowError> {
@@ -80,7 +97,8 @@ fn data(rows: &impl RowSource, backup: &BackupRow, now: WallTime) -> Result<Opti
         enabled: ledger.is_enabled,
         complete_point: complete_point.map(point),
         age_seconds: complete_point.map(|point| seconds_since(point.time)),
-        behind_seconds: ledger.behind_since.map_or(0, seconds_since),
+        behind_seconds: 0,
+        deleted_bytes: totals.file_bytes.saturating_sub(totals.live_bytes - totals.lost_bytes),
         backlog_bytes: ledger.queued_bytes + unswept_bytes,
         sweeping: ledger.sweep.is_some(),
         kept_bytes: ledger.kept_bytes,

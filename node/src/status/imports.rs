@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_core::{ChunkName, DriveId, StripeId};
+use cairn_core::{BucketName, ChunkName, DriveId, StripeId};
 use cairn_erasure::FaultReporter as _;
 use cairn_events::TargetError;
 use cairn_migration::Storage;
@@ -14,17 +14,32 @@ use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::stripe::StripeRow;
-use cairn_state_machine::rows::takeover::PruneRow;
+use cairn_state_machine::rows::takeover::{PruneRow, TakeoverRow, UsageDigests};
 use cairn_state_machine::rows::target::TargetRow;
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, TryFutureExt};
 
 use super::StatusService;
 use crate::api_error::{Result, conflict};
+use crate::config::takeover;
 use crate::drives::remembered;
-use crate::imports::{TAKEOVER_ADDRESS, TAKEOVER_TARGET};
+use crate::imports::{Imports, TAKEOVER_ADDRESS, TAKEOVER_TARGET};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A disk that hangs must not delay a start or a status for longer.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn compare_takeover(imports: &Imports, recorded: &TakeoverRow) -> Result<Vec<String>, cairn_minio_drives::Error> {
+    let Some(drives) = imports.open_taken_over()? else { return Ok(Vec::new()) };
+    let later_writes = UsageDigests(drives.usage_digests()?).is_used_since(&recorded.digests).then(|| {
+        "MinIO has run on these drives since the takeover, and its changes since then may not be served".to_owned()
+    });
+    let invalid = drives.buckets()?.into_iter().filter(|name| BucketName::new(name).is_err());
+    let invalid =
+        invalid.map(|name| format!("MinIO's bucket {name:?} was not taken over, because its name is not valid here"));
+    Ok(later_writes.into_iter().chain(invalid).collect())
+}
 
 impl Storage for StatusService {
     fn spare_bytes(&self) -> BoxFuture<'_, Result<u64, TargetError>> {
@@ -48,15 +63,30 @@ impl Storage for StatusService {
 }
 
 impl StatusService {
-    /// Removing the target ends those about MinIO's files.
-    pub(super) fn takeover_warnings(&self, status: &ClusterStatus) -> Result<Vec<String>> {
-        let mut warnings = self.imports.warnings.get().cloned().unwrap_or_default();
-        let target = || TargetRow::get(&self.client.read_stale(), &TAKEOVER_TARGET.to_owned());
-        let has_target = || target().map(|row| row.is_some_and(|row| row.address == TAKEOVER_ADDRESS));
-        if !warnings.is_empty() && !has_target()? {
-            warnings.clear();
-        }
-        if status.data.stripes_lost > 0 && has_target()? {
+    fn has_takeover_target(&self) -> Result<bool> {
+        let target = TargetRow::get(&self.client.read_stale(), &TAKEOVER_TARGET.to_owned())?;
+        Ok(target.is_some_and(|row| row.address == TAKEOVER_ADDRESS))
+    }
+
+    /// What MinIO's files may have that this server lacks. They are examined each time, because MinIO can be started again.
+    pub async fn uncopied_from_minio(&self) -> Result<Vec<String>> {
+        let recorded = TakeoverRow::get(&self.client.read_stale(), &())?;
+        let (Some(recorded), true) = (recorded, self.has_takeover_target()?) else { return Ok(Vec::new()) };
+        let imports = self.imports.clone();
+        let comparing = async {
+            let turn = imports.comparing.clone().lock_owned().await;
+            anyhow::Ok(tokio::task::spawn_blocking(move || (compare_takeover(&imports, &recorded), turn)).await?.0?)
+        };
+        let found =
+            tokio::time::timeout(COMPARE_TIMEOUT, comparing).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let found = found.unwrap_or_else(|error| vec![format!("cannot read MinIO's files: {error}")]);
+        let advice = "To copy a bucket under a new name, see `cairn migrate start --help`. To end this warning, run `cairn target rm minio --force`";
+        Ok(found.into_iter().map(|warning| format!("{warning}. {advice}")).collect())
+    }
+
+    pub(super) async fn takeover_warnings(&self, status: &ClusterStatus) -> Result<Vec<String>> {
+        let mut warnings = self.uncopied_from_minio().await?;
+        if status.data.stripes_lost > 0 && self.has_takeover_target()? {
             warnings.push("MinIO's files may have intact copies of the lost objects. To copy a bucket again under a new name, see `cairn migrate start --help`".to_owned());
         }
         warnings.extend(self.imports.keys_advice());
@@ -101,7 +131,11 @@ impl StatusService {
                 "nothing is pruned during a recovery, or while the cluster may not write to its external backup",
             ));
         }
-        if self.imports.has_keys_only_on_drive() && external.progress.last.is_none() {
+        // Release 0.2.0 accepted a backup beside MinIO's files.
+        let is_on_drive = |url: &str| url.starts_with('/') && takeover::require_outside_data(url.as_ref()).is_err();
+        if self.imports.has_keys_only_on_drive()
+            && (external.progress.last.is_none() || external.destination.is_some_and(|to| is_on_drive(&to.url)))
+        {
             return Err(conflict(
                 "nothing is pruned while a data drive has the only copy of the server's keys. Restart the server with --state and a \
                  directory on another disk or volume, which moves them, or see `cairn backup enable --help`",

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_admin_api::Empty;
+use cairn_admin_api::api::backup::Backups;
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::status::{ClusterStatus, DegradedObjects, ObjectCount};
@@ -14,6 +15,7 @@ use cairn_placement::Layout;
 use cairn_repair::execute::profile_change;
 use cairn_repair::margins::{Conditions, Damage};
 use cairn_repair::status::HealingReport;
+use cairn_state_machine::rows::alert::AlertSettingsRow;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::topology::DriveRow;
@@ -23,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::probe::Probes;
 use super::report::refusal;
 use super::verdict::{self, Observations};
-use super::{RPC_TIMEOUT, StatusService, classes, durability, standard};
+use super::{RPC_TIMEOUT, StatusService, backup, classes, durability, standard};
 use crate::api_error::Result;
 use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
@@ -86,6 +88,18 @@ impl StatusService {
         }
     }
 
+    /// The state of the backups, as the repair leader sees it.
+    pub async fn backups(&self) -> Result<Backups> {
+        let view = self.client.read().await?.into_rows_only();
+        let mut backups = backup::read(&view, &self.node, self.clock.wall())?;
+        match forward::remote_repair_leader(&self.repair_status, self.cluster_view.as_ref()) {
+            None => backup::add_details(&mut backups.backups, &view, &self.jobs)?,
+            leader => backups.backups = Box::pin(self.report_from(leader)).await?.0.status.backups,
+        }
+        self.check_copies(&view, &mut backups.backups)?;
+        Ok(backups)
+    }
+
     /// The status with its verdict. `leader` is the repair leader, if it is another node.
     pub async fn assessed(&self, leader: Option<(&ClusterView, NodeId)>) -> Result<(ClusterStatus, Probes)> {
         self.local_drives.check_if_delayed().await;
@@ -117,7 +131,6 @@ impl StatusService {
         if has_scanned_blocks && !status.drives.iter().any(|drive| drive.has_failed()) {
             margins.iter_mut().flatten().for_each(|(_, margin)| margin.drives = margin.drives.max(0));
         }
-        let assigned = durability::assigned_geometries(&view)?;
         let shared_disks = durability::drives_per_shared_disk(&status, &conditions.disks);
         let parity_obstacle = match verdict::first_parity(&status) {
             Some(geometry) if standard_tolerance(&status) == Some(0) => {
@@ -129,7 +142,11 @@ impl StatusService {
         if !returning_drives.is_empty() {
             count_lost_as_unreachable(&mut status.degraded);
         }
+        status.alerts.clone_from(&self.alerts.lock());
+        let mut lapses = self.check_copies(&view, &mut status.backups)?;
+        lapses.extend(self.check_upkeep(&AlertSettingsRow::read(&view)?, &status, &reports, &probes));
         let verdict = verdict::assess(&Observations {
+            lapses,
             status: &status,
             margins,
             profiles: query::profiles(&view)?.into_iter().map(|(id, row)| (id, (row.class, row.geometry))).collect(),
@@ -150,13 +167,24 @@ impl StatusService {
             names,
         });
         status.set_verdict(verdict);
+        self.add_durability(&mut status, &view, &shared_disks, healing)?;
+        Ok((status, probes))
+    }
+
+    fn add_durability(
+        &self,
+        status: &mut ClusterStatus,
+        rows: &impl RowSource,
+        shared_disks: &[usize],
+        healing: Option<HealingReport>,
+    ) -> Result<()> {
+        let assigned = durability::assigned_geometries(rows)?;
         let healing = healing.or(self.repair_status.progress().healing);
-        status.durability =
-            healing.and_then(|healing| durability::estimate(&status, &assigned, &shared_disks, healing));
+        status.durability = healing.and_then(|healing| durability::estimate(status, &assigned, shared_disks, healing));
         if let Some(durability) = &mut status.durability {
             durability.plain_copies = self.client.allows_plain_copies();
         }
-        Ok((status, probes))
+        Ok(())
     }
 
     /// The report of each node that responds, by its id. Marks the nodes as suspect that seem alive but were not probed.

@@ -19,6 +19,7 @@ use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::{self, BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::config::{BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::extent::CompressionLedgerRow;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::inline::InlineLedgerRow;
@@ -192,6 +193,16 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
     }
 }
 
+/// Whether any bucket has Object Lock, lifecycle rules or history, whose periods end by the log's time.
+pub(super) fn has_periods(rows: &impl RowSource) -> Result<bool, RowError> {
+    for (id, bucket) in BucketRow::all(rows)? {
+        if bucket.lock.is_some() || BucketConfigRow::get(rows, &(id, ConfigKind::Lifecycle))?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(HistoryRow::all(rows)?.iter().any(|(_, history)| history.settings.is_some()))
+}
+
 fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
     let ledgers = BucketLedgerRow::all(rows)?;
     let bytes_in_metadata = InlineLedgerRow::get(rows, &())?.map_or(0, |ledger| ledger.bytes);
@@ -207,7 +218,10 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
         total.objects += ledger.objects;
         total.versions += ledger.versions;
         total.bytes = total.bytes.saturating_add(ledger.bytes);
-        let Some(quota) = BucketRow::get(rows, &id)?.and_then(|row| row.quota) else { continue };
+        let Some(row) = BucketRow::get(rows, &id)? else { continue };
+        let has_history = HistoryRow::get(rows, &id)?.is_some_and(|history| history.settings.is_some());
+        total.buckets_with_undo += u64::from(has_history || row.versioning == bucket::Versioning::Enabled);
+        let Some(quota) = row.quota else { continue };
         let usage = bucket::Usage::of(&ledger, &BucketUploadsRow::get(rows, &id)?.unwrap_or_default());
         let is_near = |used: u64, limit: Option<u64>| limit.is_some_and(|limit| used >= limit - limit / 10);
         total.quotas += 1;

@@ -15,7 +15,7 @@ use cairn_admin_api::api::node::{DIVERGED_REMEDY, Node};
 use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
-use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
+use cairn_admin_api::api::verdict::{FindingKind, Lapse, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
 use cairn_admin_api::format::advice::ADD_DRIVE;
 use cairn_admin_api::format::{advice, counted, counted_phrase};
 use cairn_core::fault::FaultKind;
@@ -62,6 +62,7 @@ pub(super) struct Observations<'a> {
     /// The ids of pairs of running nodes, of which one cannot reach the other.
     pub broken_links: Vec<[String; 2]>,
     pub names: Names,
+    pub lapses: Vec<Lapse>,
 }
 
 #[derive(Default)]
@@ -132,7 +133,8 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     }
     Verdict {
         level,
-        needs_attention: !level.is_healthy() || status.capacity.is_full(),
+        needs_attention: !level.is_healthy() || status.capacity.is_full() || !seen.lapses.is_empty(),
+        lapses: seen.lapses.clone(),
         findings,
         data,
         metadata,

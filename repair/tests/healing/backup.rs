@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_backup::store::{BackupStore, DirectoryStore, DriveStore, ScannedDrives, StoreContext};
-use cairn_backup::{BackupConfig, BackupDaemon, BackupDeps, BackupKey, Repository, hold_limit};
+use cairn_backup::{BackupConfig, BackupDaemon, BackupDeps, BackupKey, DRIVES_HOLD_LIMIT, Repository};
 use cairn_core::clock::{ManualClock, SimulatedClock};
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::KIB;
@@ -349,7 +349,7 @@ fn hold_of_a_failing_backup_is_released_and_taken_again() {
         shipped(cluster, BackupTarget::Drives).await;
         cluster.set_fault(&[1, 2, 3, 4, 5, 6], Some(DriveFault::ReadOnly));
         cluster.delete(&cluster.objects.keys().next().unwrap().clone()).await;
-        sleep(hold_limit(BackupTarget::Drives) - Duration::from_secs(60)).await;
+        sleep(DRIVES_HOLD_LIMIT - Duration::from_secs(60)).await;
         assert!(matches!(
             progress(cluster, BackupTarget::Drives),
             BackupProgress { hold: Some(_), failure: Some(_), .. }

@@ -249,6 +249,26 @@ fn kept_extents_are_freed_beyond_the_limit_or_when_space_is_low() {
 }
 
 #[test]
+fn data_that_no_point_has_stays_on_the_drives_for_the_window() {
+    run(async |cluster| {
+        let window = 3 * COLLECTION_TIME;
+        let backup = Backup::enable(cluster, window, true).await;
+        complete_point(cluster).await;
+        sleep(window).await;
+        backup.external.files.move_tree(&Path::new(DIR).join("packs"), Path::new("/packs"));
+        backup.external.files.shared().create(&Path::new(DIR).join("packs")).unwrap();
+        put(cluster, "waiting").await;
+        sleep(2 * MINUTE).await;
+        let before = stored_bytes(cluster);
+        put(cluster, "brief").await;
+        cluster.delete("brief").await;
+        sleep(window - MINUTE).await;
+        assert!(stored_bytes(cluster) > before);
+        until_stored_at_most(cluster, before).await;
+    });
+}
+
+#[test]
 fn no_pack_remains_after_the_window() {
     for copies_data in [true, false] {
         run(async |cluster| {
@@ -257,7 +277,8 @@ fn no_pack_remains_after_the_window() {
             let window = COLLECTION_TIME + 2 * MINUTE;
             let backup = Backup::enable(cluster, window, copies_data).await;
             offload(cluster, "remote").await;
-            sleep(2 * MINUTE).await;
+            // Restore points then cover the whole window.
+            sleep(window + 2 * MINUTE).await;
             let pack = pack_of(cluster, "remote");
             cluster.delete("local").await;
             cluster.delete("remote").await;

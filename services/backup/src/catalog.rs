@@ -104,6 +104,15 @@ impl Catalog {
         Ownership::of(self.files.keys())
     }
 
+    pub fn has_label(&self) -> bool {
+        self.files.contains_key(&FileName::Label)
+    }
+
+    /// Whether no cluster appears to have written a backup here.
+    pub fn is_blank(&self) -> bool {
+        !self.files.keys().any(|name| matches!(name, FileName::Base(_) | FileName::Claim(_)))
+    }
+
     /// Leaves only the history that an operator has chosen.
     pub fn choose(&self, timeline: LogIndex) -> Result<Self, BackupError> {
         if self.newest_base(timeline).is_none() {

@@ -38,13 +38,20 @@ pub enum BackupError {
     /// The text is the evidence.
     #[error(
         "another copy of this cluster has written to the backup location ({0}): a clone, \
-         a recovered copy, or this cluster before its disks were reverted. THIS CLUSTER IS NOT \
+         a recovered copy, or this cluster before its disks or the location were reverted. THIS CLUSTER IS NOT \
          BACKED UP THERE, because that would mix two histories. Replication is paused too. If this is production, stop the other copy and run `cairn backup \
          take-over`; otherwise remove its replication rules, and then run `cairn backup disable`"
     )]
     Displaced(String),
     #[error("the backup location has no file `{}`; check that it is mounted on this node", crate::LABEL_NAME)]
     NoLabel,
+    #[error(
+        "the backup location has none of the files that were written there; check that it is mounted on this node. If they are \
+         permanently lost, repeat the command that enabled the backup, with --start-over"
+    )]
+    Emptied,
+    #[error("the backup location has lost files, or was rolled back; what the drives still have is uploaded again")]
+    FilesLost,
     #[error(
         "the backup has entries that this cluster does not have, so its metadata was rolled back. The backup continues in a new \
          timeline; if this error persists, disable it and enable it again"

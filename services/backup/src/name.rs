@@ -30,6 +30,11 @@ pub(crate) fn parse_pack_name(name: &str, bytes: u64) -> Option<PackFile> {
     (pack_name(&file) == name).then_some(file)
 }
 
+/// Whether an object with this key is a pack of some backup.
+pub fn is_pack_key(key: &str) -> bool {
+    key.rfind(PACK_DIRECTORY).is_some_and(|start| parse_pack_name(&key[start..], 0).is_some())
+}
+
 /// Identifies a history: 0, the log index of the latest recovery or rollback, or the number that a change of owner chose.
 pub(crate) type Timeline = LogIndex;
 

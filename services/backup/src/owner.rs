@@ -58,6 +58,12 @@ impl Ownership {
             .all(|claim| claim.timeline < owner.timeline.max(generation) || owner.tokens.contains(&claim.token))
     }
 
+    /// Whether the newest claim of an earlier listing is gone without a successor. A claim is deleted only after two later ones.
+    pub(crate) fn has_lost_claim_of(&self, earlier: &Self) -> bool {
+        let is_replaced = |old: &ClaimName| self.claims_of(old.timeline).any(|new| new.sequence > old.sequence + 1);
+        earlier.claims.last().is_some_and(|claim| !self.claims.contains(claim) && !is_replaced(claim))
+    }
+
     pub(crate) fn next_claim(&self, timeline: Timeline, token: u64, hold: LogIndex) -> ClaimName {
         let sequence = self.claims_of(timeline).last().map_or(0, |last| last.sequence + 1);
         ClaimName { timeline, sequence, token, hold: hold.max(self.hold(timeline).unwrap_or_default()) }

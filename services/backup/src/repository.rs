@@ -102,6 +102,11 @@ impl Repository {
         self.write(FileName::Label, &[], entropy).await
     }
 
+    /// Undoes [`Self::initialize`], also one that has failed.
+    pub async fn remove_label(&self) -> Result<(), BackupError> {
+        if self.files(crate::LABEL_NAME).await?.is_empty() { Ok(()) } else { self.delete(&[FileName::Label]).await }
+    }
+
     /// Checks that the location can be read, with this key.
     pub async fn probe(&self) -> Result<(), BackupError> {
         self.read(FileName::Label).await.map(drop)

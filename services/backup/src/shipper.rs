@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The **hold** keeps garbage collection from deleting chunks that a restore may need. It moves only after the files that make
-//! those chunks unnecessary have been read back. A failing backup never affects writes: its hold is released after
-//! [`hold_limit`], or at once if drives are low on space.
+//! those chunks unnecessary have been read back. A failing backup never affects writes: its hold is released if drives
+//! are low on space.
 
 mod round;
 
@@ -49,13 +49,8 @@ const LOW_SPACE_ROUND_MAX: Duration = Duration::from_secs(10);
 /// How long a node that is shutting down spends on shipping its last entries.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long garbage collection waits for a backup that keeps failing.
-pub const fn hold_limit(target: BackupTarget) -> Duration {
-    Duration::from_secs(match target {
-        BackupTarget::Drives => 3600,
-        BackupTarget::External => 24 * 3600,
-    })
-}
+/// How long garbage collection waits for a failing backup on the drives. The external one has a restore window to keep.
+pub const DRIVES_HOLD_LIMIT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, Copy)]
 pub struct BackupConfig {
@@ -302,22 +297,28 @@ impl Shipper {
                     self.follow_standard_geometry().await?;
                 }
             }
-            Err(error) => {
-                if matches!(error, BackupError::Displaced(_)) {
-                    tracing::error!(%error, "the external backup has stopped");
-                } else if assignment.row.progress.failure.is_none() {
-                    tracing::warn!(backup = self.target.name(), %error, "the metadata backup failed; it will be retried");
-                }
-                let progress = self.behind(&assignment.row.progress, error.failure_kind(), error.to_string());
-                self.report(&mut assignment.row, progress).await?;
-                if assignment.row.progress.is_displaced() {
-                    // The other copy may need this file now.
-                    self.unverified = None;
-                    // If the disks were reverted, this keeps the chunks of the lost history in the quarantine.
-                    self.propose(Operation::SuspectRollback).await?;
-                    self.mark_rival(&assignment).await?;
-                }
-            }
+            Err(error) => self.report_failure(&mut assignment, error).await?,
+        }
+        Ok(())
+    }
+
+    async fn report_failure(&mut self, assignment: &mut Assignment, error: BackupError) -> Result<(), BackupError> {
+        if matches!(error, BackupError::Displaced(_)) {
+            tracing::error!(%error, "the external backup has stopped");
+        } else if assignment.row.progress.failure.is_none() {
+            tracing::warn!(backup = self.target.name(), %error, "the metadata backup failed; it will be retried");
+        }
+        let mut progress = self.behind(&assignment.row.progress, error.failure_kind(), error.to_string());
+        if matches!(error, BackupError::Emptied | BackupError::NoLabel | BackupError::Displaced(_)) {
+            progress.points.iter_mut().for_each(|points| points.newest_complete = None);
+        }
+        self.report(&mut assignment.row, progress).await?;
+        if assignment.row.progress.is_displaced() {
+            // The other copy may need this file now.
+            self.unverified = None;
+            // If the disks were reverted, this keeps the chunks of the lost history in the quarantine.
+            self.propose(Operation::SuspectRollback).await?;
+            self.mark_rival(assignment).await?;
         }
         Ok(())
     }
@@ -392,7 +393,8 @@ impl Shipper {
     fn behind(&self, before: &BackupProgress, kind: BackupFailureKind, reason: String) -> BackupProgress {
         let now = self.client().confirmed_time();
         let since = before.failure.as_ref().map_or(self.client().estimated_time(), |failure| failure.since);
-        let releases = self.client().is_reclaim_urgent() || since <= earlier(now, hold_limit(self.target));
+        let is_overdue = self.target == BackupTarget::Drives && since <= earlier(now, DRIVES_HOLD_LIMIT);
+        let releases = is_overdue || self.client().is_reclaim_urgent();
         if releases && before.hold.is_some() {
             tracing::warn!(
                 backup = self.target.name(),

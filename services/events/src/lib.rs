@@ -6,6 +6,7 @@
 //! ```
 //! [`Targets`] opens the external servers. Each worker keeps its progress in a row, so a crash repeats work but loses none.
 
+mod alert;
 pub mod backoff;
 mod consumers;
 mod error;

@@ -2,7 +2,7 @@
 
 mod kafka;
 mod nats;
-mod webhook;
+pub(crate) mod webhook;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -34,13 +34,13 @@ const DOWNLOAD_BYTES: u64 = 96 * MIB;
 
 /// Encrypts the settings of targets with a key that is derived from the cluster secret, and opens targets.
 pub struct Targets {
-    key: Zeroizing<[u8; 32]>,
+    pub(crate) key: Zeroizing<[u8; 32]>,
     clock: Arc<dyn Clock>,
-    entropy: Arc<dyn Entropy>,
+    pub(crate) entropy: Arc<dyn Entropy>,
     /// Loaded on first use, because that reads many files.
     system_trust: OnceLock<ClientConfig>,
     shared: Mutex<BTreeMap<String, Weak<Target>>>,
-    webhooks: Option<Arc<dyn WebhookSink>>,
+    pub(crate) webhooks: Option<Arc<dyn WebhookSink>>,
     s3_transport: Option<Arc<dyn S3Transport>>,
 }
 
@@ -204,7 +204,7 @@ impl Targets {
         }
     }
 
-    fn tls(&self, settings: &TargetSettings) -> Result<ClientConfig, TargetError> {
+    pub(crate) fn tls(&self, settings: &TargetSettings) -> Result<ClientConfig, TargetError> {
         let is_tls =
             settings.url.split(':').next().is_some_and(|it| it.eq_ignore_ascii_case("https") || it.ends_with("+tls"));
         match (&settings.ca_pem, self.system_trust.get()) {

@@ -144,14 +144,16 @@ fn due_versions(rows: &impl RowSource, policy: &Policy, versions: &[Version]) ->
     let by_id = |wanted: ProfileId| profiles.iter().find(|(id, _)| *id == wanted).map(|(_, profile)| profile);
     // Object Lock may have been enabled, or a geometry changed, since the rules were accepted.
     let mut targets = BTreeMap::new();
-    for (id, profile) in &profiles {
+    let bucket = BucketRow::get(rows, &policy.bucket)?;
+    let forbids_remote = bucket.as_ref().is_some_and(|row| row.allows_remote == Some(false));
+    for (id, profile) in profiles.iter().filter(|(_, profile)| !(forbids_remote && profile.is_remote())) {
         if !policy.has_object_lock || profile.suits_object_lock(rows)? {
             targets.insert(profile.class.as_str(), *id);
         }
     }
     let has_no_profile = |class: &&str| profiles.iter().all(|(_, profile)| profile.class != *class);
     let mut due = DueVersions::default();
-    let has_offloaded = BucketRow::get(rows, &policy.bucket)?.is_some_and(|row| row.has_offloaded.is_some());
+    let has_offloaded = bucket.is_some_and(|row| row.has_offloaded.is_some());
     for version in versions {
         let Version { key, row, newer, .. } = version;
         let Some((attributes, content)) = row.object() else { continue };

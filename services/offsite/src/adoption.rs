@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_backup::{BackupError, DataPoint, PackToc, Repository, pack_name};
 use cairn_state_machine::operation::PackChange;
-use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, BucketBackup};
 use cairn_state_machine::rows::extent::ExtentRow;
 use cairn_state_machine::rows::pack::{CopyLedgerRow, ExtentCopy, PackFile};
 use cairn_state_machine::{Operation, Row, RowError, RowSource};
@@ -24,6 +24,8 @@ pub struct PointData {
     /// The part that stays there, because it is in a remote storage class.
     pub remote_bytes: u64,
     pub missing_files: Vec<String>,
+    /// The buckets whose data was not backed up.
+    pub excluded: Vec<String>,
 }
 
 impl PointData {
@@ -39,6 +41,7 @@ impl PointData {
             bytes: totals.live_bytes + queued_bytes,
             missing_bytes: totals.lost_bytes + queued_bytes,
             remote_bytes: totals.remote_bytes,
+            excluded: BucketBackup::Excluded.buckets(rows)?.into_values().collect(),
             ..Self::default()
         };
         for pack in missing_packs(repository, rows).await?.into_iter().filter(|pack| !pack.is_lost) {
@@ -48,8 +51,9 @@ impl PointData {
         }
         let mut found = BTreeSet::new();
         // Without its file, the queued data counts as missing.
-        let files = unless_damaged(repository.read_point(point).await)?.unwrap_or_default();
-        let mut tables = read_tables(repository, files);
+        let files = unless_damaged(repository.read_point(point).await)?;
+        let has_list = files.is_some();
+        let mut tables = read_tables(repository, files.unwrap_or_default());
         while let Some((file, toc)) = tables.try_next().await? {
             let Some(toc) = toc else {
                 data.missing_files.push(pack_name(&file));
@@ -63,6 +67,11 @@ impl PointData {
                 }
             }
             data.proposals.push(operations(&backup, addition(file, &toc, None, false)));
+        }
+        // All packs of a complete point were found, so the rest of its queue belongs to excluded buckets.
+        if point.is_complete && has_list && data.missing_files.is_empty() && !data.excluded.is_empty() {
+            data.bytes -= data.missing_bytes - totals.lost_bytes;
+            data.missing_bytes = totals.lost_bytes;
         }
         Ok(data)
     }

@@ -9,11 +9,13 @@
 //! - `copies`: the open location together with its rows; `listing` compares the two, and `verify` reads the packs
 //! - `transfer`: moves extents from stripes into packs, and back
 //! - `uploader`, `healer`, `maintenance`, `lock`: the jobs of the repair leader
+//! - `exclusion`: which extents are not uploaded, because their buckets are excluded
 //! - `relocation`: reads the packs at a new location before the backup moves there
 //! - `adoption`: lets restored rows use the packs that were written after them
 
 mod adoption;
 mod copies;
+mod exclusion;
 mod healer;
 mod listing;
 mod lock;

@@ -86,7 +86,15 @@ pub async fn missing_packs(
 impl Copies {
     /// Records which packs are lost, and which have returned. With `adds_unknown`, the others get rows, so that they are deleted.
     pub(crate) async fn compare_listing(&self, adds_unknown: bool) -> Result<(), BackupError> {
-        let mut after = None;
+        self.compare_after(None, adds_unknown).await
+    }
+
+    /// The same for the packs after this one.
+    pub(crate) async fn compare_after(
+        &self,
+        mut after: Option<WriteId>,
+        adds_unknown: bool,
+    ) -> Result<(), BackupError> {
         loop {
             let view = self.view().await?.into_rows_only();
             let horizon = horizon(&view)?;

@@ -11,12 +11,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairn_backup::BackupError;
-use cairn_core::{ExtentId, LogIndex};
+use cairn_core::{ExtentId, LogIndex, WriteId};
 use cairn_jobs::{Context, Job, JobError, Step};
 use cairn_state_machine::operation::{PACK_CHANGE_EXTENTS_MAX, PackChange};
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::extent::ExtentRow;
-use cairn_state_machine::rows::pack::{CopyLedgerRow, CopyQueueRow, ExtentCopy};
+use cairn_state_machine::rows::pack::{CopyLedgerRow, CopyQueueRow, ExtentCopy, PackRow};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Row, RowError, RowSource};
 use tokio::time::Instant;
@@ -38,8 +38,10 @@ type QueueKey = (LogIndex, ExtentId);
 
 pub(crate) struct Uploader {
     offsite: Arc<Offsite>,
-    /// The settings under which the listing was compared with the rows.
-    compared: Option<LogIndex>,
+    /// The settings and the last loss under which the whole listing was compared with the rows.
+    compared: Option<(LogIndex, Option<LogIndex>)>,
+    /// The packs after this one are compared before the next cut.
+    recent_after: Option<WriteId>,
     next_cut: Instant,
     /// Nothing is queued up to here. It saves stepping over the deleted rows.
     uploaded: Option<QueueKey>,
@@ -65,7 +67,7 @@ impl Job for Uploader {
         if must_drain(&offsite, &ledger) {
             return Ok(self.drain(&ledger).await?);
         }
-        let copies = if ledger.is_enabled { offsite.open()? } else { None };
+        let copies = if ledger.is_enabled || ledger.totals.remote_bytes > 0 { offsite.open()? } else { None };
         // The shipper reports a location that fails.
         let Some(copies) = copies.filter(|copies| copies.has_shipped(LogIndex(0))) else { return Ok(Step::Idle) };
         tokio::select! {
@@ -100,7 +102,15 @@ async fn interruption(offsite: &Offsite, copies: &Copies) -> Result<(), RowError
 
 impl Uploader {
     pub fn new(offsite: Arc<Offsite>) -> Self {
-        Self { offsite, compared: None, next_cut: Instant::now(), uploaded: None, drained: None, sweep: None }
+        Self {
+            offsite,
+            compared: None,
+            recent_after: None,
+            next_cut: Instant::now(),
+            uploaded: None,
+            drained: None,
+            sweep: None,
+        }
     }
 
     /// Frees the extents that an abandoned cut has kept, or empties the queue of a disabled backup.
@@ -115,17 +125,23 @@ impl Uploader {
         let page = queue_page(&client.read_stale(), self.drained, LogIndex(u64::MAX))?;
         let extents: Vec<_> =
             page.iter().filter(|(_, row)| row.is_kept || !ledger.is_enabled).map(|((_, id), _)| *id).collect();
-        changes.extend(deferral(&extents));
+        changes.extend(in_batches(PackChange::Defer, &extents));
         copies::commit(client, &backup, changes).await?;
         self.drained = page.last().map(|(key, _)| *key);
         Ok(Step::More)
     }
 
     async fn advance(&mut self, copies: &Copies) -> Result<Step, BackupError> {
-        // After a recovery or a change of the location, the rows may name packs that are not there.
-        if self.compared != Some(copies.backup.configured) {
-            copies.compare_listing(false).await?;
-            self.compared = Some(copies.backup.configured);
+        // After a recovery, a loss or a change of the location, the rows may name packs that are not there.
+        let CopyLedgerRow { last_loss, is_enabled, .. } = self.offsite.ledger()?;
+        if self.compared != Some((copies.backup.configured, last_loss)) {
+            self.recent_after = None;
+            self.compare_recent(copies).await?;
+            self.compared = Some((copies.backup.configured, last_loss));
+            return Ok(Step::More);
+        }
+        if !is_enabled {
+            return Ok(Step::Idle);
         }
         let swept = self.sweep_page(copies).await?;
         let ledger = self.offsite.ledger()?;
@@ -134,12 +150,36 @@ impl Uploader {
                 self.upload_page(copies, cut.point.index).await?
             }
             None if self.is_cut_due(copies, &ledger) => {
+                self.compare_recent(copies).await?;
+                if self.offsite.ledger()?.last_loss != last_loss {
+                    return Ok(Step::More);
+                }
                 copies.commit(vec![PackChange::Cut { kept_bytes_max: self.kept_bytes_max()? }]).await?;
                 self.next_cut = Instant::now() + self.offsite.interval * INTERVALS_PER_CUT;
             }
             _ => return Ok(swept),
         }
         Ok(Step::More)
+    }
+
+    /// Compares the packs since the last call. The last live one of those is compared again, which reveals the loss of all.
+    async fn compare_recent(&mut self, copies: &Copies) -> Result<(), BackupError> {
+        let mut next = self.recent_after;
+        let mut previous = self.recent_after;
+        PackRow::scan_from(
+            &copies.client.read_stale(),
+            &PackRow::successor(self.recent_after.as_ref()),
+            |id, pack| {
+                if pack.live_bytes > 0 && pack.timeline.is_some() {
+                    next = previous;
+                }
+                previous = Some(id);
+                ControlFlow::Continue(())
+            },
+        )?;
+        copies.compare_after(self.recent_after, false).await?;
+        self.recent_after = next;
+        Ok(())
     }
 
     /// A cut is itself the last change until something else happens. The packs of a round do count, so one more point follows, whose rows
@@ -184,8 +224,9 @@ impl Uploader {
             }
         }
         drop(view);
+        copies.commit(in_batches(PackChange::Skip, &self.offsite.take_excluded(&mut extents).await?)).await?;
         let unreadable = self.offsite.upload(copies, extents).await?;
-        copies.commit(deferral(&unreadable)).await?;
+        copies.commit(in_batches(PackChange::Defer, &unreadable)).await?;
         self.uploaded = last;
         Ok(())
     }
@@ -208,7 +249,9 @@ impl Uploader {
             Ok(if bytes < self.offsite.step_bytes(copies) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
         drop(view);
+        self.offsite.take_excluded(&mut extents).await?;
         sweep.has_unreadable |= !self.offsite.upload(copies, extents).await?.is_empty();
+        sweep.has_unreadable |= last.is_none() && !self.offsite.upload_shared(copies).await?;
         sweep.after = last;
         if last.is_none() && sweep.has_unreadable {
             let interval = self.offsite.interval;
@@ -223,8 +266,8 @@ impl Uploader {
     }
 }
 
-fn deferral(extents: &[ExtentId]) -> Vec<PackChange> {
-    extents.chunks(PACK_CHANGE_EXTENTS_MAX).map(|ids| PackChange::Defer(ids.to_vec())).collect()
+fn in_batches(change: fn(Vec<ExtentId>) -> PackChange, extents: &[ExtentId]) -> Vec<PackChange> {
+    extents.chunks(PACK_CHANGE_EXTENTS_MAX).map(|ids| change(ids.to_vec())).collect()
 }
 
 fn queue_page(

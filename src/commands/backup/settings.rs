@@ -4,8 +4,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use cairn_admin_api::api::backup::{BackupRequest, BackupTarget, EnableExternalRequest, EnabledExternal};
-use cairn_admin_api::client::ClientError;
+use cairn_admin_api::api::backup::{
+    BackupRequest, BackupTarget, BucketBackupRequest, EnableExternalRequest, EnabledExternal,
+};
+use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::format::{backup, bytes, duration};
 use cairn_admin_api::{Empty, ErrorCode, endpoints};
 use cairn_backup::BackupKey;
@@ -13,7 +15,7 @@ use cairn_backup::store::Location;
 use cairn_core::Entropy as _;
 use cairn_core::entropy::SystemEntropy;
 use cairn_loadgen::quantity::{parse_duration, parse_size};
-use cairn_node::config::key_files;
+use cairn_node::config::{key_files, takeover};
 use clap::Args;
 
 use super::location::LocationArgs;
@@ -37,16 +39,16 @@ pub struct EnableArgs {
     #[arg(required_unless_present = "drives", requires = "key_file")]
     url: Option<String>,
     /// Enable the backup on the cluster's own drives again, which is on by default
-    #[arg(long, conflicts_with_all = ["url", "window", "data", "no_data", "rate", "lock", "LocationArgs"])]
+    #[arg(long, conflicts_with_all = ["url", "window", "data", "no_data", "rate", "lock", "start_over", "LocationArgs"])]
     drives: bool,
-    /// How far back a restore can go. Deleted and overwritten data keeps its space for this long: on the drives, or with --data at the
-    /// location [default: unchanged, at first 24h]
+    /// How far back a restore can go. Deleted and overwritten data keeps its space for this long: on the drives, and once restore
+    /// points cover the whole window, only at the location [default: unchanged, at first 24h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     window: Option<Duration>,
-    /// Also back up the object data, so that a restore needs nothing from this site
+    /// Back up the object data, so that a restore needs nothing from this site [default: unchanged, at first on]
     #[arg(long)]
     data: bool,
-    /// Stop backing up the object data
+    /// Back up only the metadata, so that a restore needs the drives
     #[arg(long, conflicts_with = "data")]
     no_data: bool,
     /// Upload at most this much object data per second, or with 0 any amount [default: unchanged, at first 0]
@@ -58,7 +60,10 @@ pub struct EnableArgs {
     lock: Option<Duration>,
     #[command(flatten)]
     location: LocationArgs,
-    /// Replace a backup at another location without asking
+    /// Begin a new backup if the present location has lost all its files. First check that it is mounted
+    #[arg(long)]
+    start_over: bool,
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -77,8 +82,28 @@ pub struct DisableArgs {
     connection: ConnectionArgs,
 }
 
+#[derive(Debug, Args)]
+pub struct BucketArgs {
+    /// Bucket name
+    bucket: String,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub async fn set_bucket(BucketArgs { bucket, yes, connection }: BucketArgs, excluded: bool) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    output::confirm(yes || !excluded, &format!("Exclude {bucket}, so that its objects are lost with the drives?"))?;
+    let text =
+        format!("the external backup {} the objects of {bucket}\n", if excluded { "excludes" } else { "includes" });
+    let response = client.call(endpoints::SET_BUCKET_BACKUP, &BucketBackupRequest { bucket, excluded }).await?;
+    output::print(connection.json, &response, text)
+}
+
 pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
-    let EnableArgs { url, window, data, no_data, rate, lock, location, yes, connection, .. } = args;
+    let EnableArgs { url, window, data, no_data, rate, lock, start_over, location, yes, connection, .. } = args;
     let client = connection.client()?;
     let Some(url) = url else {
         let response = client.call(endpoints::ENABLE_DRIVE_BACKUP, &Empty {}).await?;
@@ -97,10 +122,16 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
         );
         output::confirm(yes, "Stop backing up the object data?")?;
     }
-    // Only a new location gets a new key. An existing backup keeps its key, so there a missing file is a mistyped name.
-    if status.backups.iter().all(|it| it.location.as_ref() != Some(&new)) {
-        create_key_if_missing(location.key_path()?)?;
+    if start_over {
+        output::notice(
+            "if the location is empty, its restore points and the objects in remote storage classes are given up",
+        );
+        output::confirm(yes, "Start over?")?;
     }
+    // Only a new location gets a new key. An existing backup keeps its key, so there a missing file is a mistyped name.
+    let key_path = location.key_path()?;
+    let has_new_key =
+        status.backups.iter().all(|it| it.location.as_ref() != Some(&new)) && create_key_if_missing(key_path)?;
     let window_seconds =
         window.map(|window| window.as_secs()).or(status.backups.iter().find_map(|it| it.window_seconds));
     let request = EnableExternalRequest {
@@ -109,6 +140,7 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
         window_seconds: window_seconds.unwrap_or(WINDOW_SECONDS_DEFAULT),
         s3,
         data: (data || no_data).then_some(data),
+        start_over,
         bytes_per_second: rate,
         lock_seconds: lock.map(|lock| lock.as_secs()),
     };
@@ -116,11 +148,28 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
     let enabled = loop {
         match client.call(endpoints::ENABLE_EXTERNAL_BACKUP, &request).await {
             Err(ClientError::Api(error)) if error.code == ErrorCode::StillChecking => progress.message(&error.message),
-            result => break result?,
+            result => break result,
         }
     };
     drop(progress);
+    // After any other error, the server may be using the key.
+    let is_refused = matches!(&enabled, Err(ClientError::Api(error)) if matches!(error.code, ErrorCode::Conflict | ErrorCode::InvalidRequest));
+    if has_new_key && is_refused && is_unused(&client, &new).await {
+        std::fs::remove_file(key_path).with_context(|| format!("cannot remove {}", key_path.display()))?;
+    } else if has_new_key {
+        output::notice(format_args!(
+            "created the key {}. Store a copy off this machine: without it, the backup cannot be restored",
+            key_path.display()
+        ));
+    }
+    let enabled = enabled?;
     output::print(connection.json, &enabled, describe(&enabled).into())
+}
+
+/// A request that was refused may have been the repetition of one that succeeded.
+async fn is_unused(client: &Client, location: &str) -> bool {
+    let status = client.call(endpoints::GET_BACKUPS, &Empty {}).await;
+    status.is_ok_and(|status| status.backups.iter().all(|it| it.location.as_deref() != Some(location)))
 }
 
 fn describe(enabled: &EnabledExternal) -> Text {
@@ -141,7 +190,7 @@ fn describe(enabled: &EnabledExternal) -> Text {
     if enabled.data {
         text.line(format!("the metadata and the object data are now backed up to {}", enabled.location));
         text.list([format!(
-            "a restore can go back {window}, and needs only the backup key, the credentials and any master keys"
+            "the restore window is {window}; once the first upload has finished, a restore needs only the backup key, the credentials and any master keys"
         )]);
     } else {
         text.line(format!("the metadata is now backed up to {}", enabled.location));
@@ -162,21 +211,17 @@ fn describe(enabled: &EnabledExternal) -> Text {
     text
 }
 
-/// The key is durable before the server writes anything with it, and is kept if the server then refuses the location.
-fn create_key_if_missing(path: &Path) -> anyhow::Result<()> {
-    key_files::require_outside_drives(path, &[])?;
+/// The key is durable before the server writes anything with it. Returns whether it is new.
+fn create_key_if_missing(path: &Path) -> anyhow::Result<bool> {
+    takeover::require_outside_data(path)?;
     if !path.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
-        return Ok(());
+        return Ok(false);
     }
     let mut key = [0; 32];
     SystemEntropy.fill(&mut key);
     let written = key_files::write_temporary(path, (BackupKey::from_bytes(key).to_hex() + "\n").as_bytes());
     written.and_then(|()| key_files::sync_parent(path)).with_context(|| format!("cannot create {}", path.display()))?;
-    output::notice(format_args!(
-        "created the key {}. Store a copy off this machine: without it, the backup cannot be restored",
-        path.display()
-    ));
-    Ok(())
+    Ok(true)
 }
 
 pub async fn take_over(yes: bool, connection: &ConnectionArgs) -> anyhow::Result<()> {

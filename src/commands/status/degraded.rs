@@ -16,7 +16,7 @@ pub fn render(degraded: &DegradedObjects, has_weak_stripes: bool, now_ms: u64) -
         return text.into();
     }
     let total = &degraded.total;
-    let mut counts = vec![format!("{} no chunk", counted_phrase(total.healthy.objects, "lacks", "lack"))];
+    let mut counts = vec![format!("{} complete", counted_phrase(total.healthy.objects, "is", "are"))];
     counts.extend(total.by_margin.iter().rev().map(|(margin, count)| match margin {
         0 => format!("{} no redundancy left", counted_phrase(count.objects, "has", "have")),
         1 => format!("{} 1 more loss", counted_phrase(count.objects, "survives", "survive")),
@@ -63,7 +63,7 @@ mod tests {
         let by_margin = [(1, count(30)), (0, count(6))].into();
         let total = RedundancyCounts { healthy: count(90), by_margin, lost: count(3), unreachable: count(0) };
         let counted = DegradedObjects { counted_at_index: Some(4), total, ..counting };
-        let expected = "Objects   90 lack no chunk, 30 survive 1 more loss, 6 have no redundancy left; degraded for 2 hours\n          3 versions are lost: `cairn unreadable` lists them\n";
+        let expected = "Objects   90 are complete, 30 survive 1 more loss, 6 have no redundancy left; degraded for 2 hours\n          3 versions are lost: `cairn unreadable` lists them\n";
         assert_eq!(render(&counted, false, 10_000_000), expected);
         let weak = render(&counted, true, 10_000_000);
         assert!(!weak.contains("90") && weak.contains("3 versions are lost"), "{weak}");

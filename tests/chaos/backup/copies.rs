@@ -24,7 +24,8 @@ impl Site {
         let home = tempfile::tempdir().unwrap();
         let mut site = Self { testbed: Testbed::new(CAIRN, home.path()), home };
         let server = site.launch("real").start();
-        let enable = format!("cairn backup enable {} --key-file ../key --window {window}", site.backup().display());
+        let enable =
+            format!("cairn backup enable {} --key-file ../key --no-data --window {window}", site.backup().display());
         site.testbed.run_ok("real", &enable);
         server.s3().make_bucket("films").await.ok();
         put(&server, "shared").await;

@@ -25,7 +25,7 @@ const SMALL_MEMORY: &str = "memory = \"512MiB\"";
 /// A short grace period selects the intervals of `cairn dev`, for compaction and lifecycle rules too.
 const SHORT_INTERVALS: &str = "timeouts.grace_seconds = 5";
 
-const REMOTE_RULES: &str = "<LifecycleConfiguration><Rule><Filter><Prefix>cold</Prefix></Filter><Status>Enabled</Status>\
+pub(super) const REMOTE_RULES: &str = "<LifecycleConfiguration><Rule><Filter><Prefix>cold</Prefix></Filter><Status>Enabled</Status>\
     <Transition><Date>2020-01-01T00:00:00Z</Date><StorageClass>CLOUD</StorageClass></Transition></Rule></LifecycleConfiguration>";
 
 fn target_of_long_test(options: &str) -> Option<Target> {
@@ -355,8 +355,9 @@ async fn remote_class_is_read_from_the_location_and_deletion_leaves_no_pack() {
     s3.make_bucket("photos").await.ok();
     s3.put("photos", "cold", body(1)).await.ok();
     s3.put("photos", "warm", body(2)).await.ok();
-    site.back_up("--window 2s");
-    site.cairn("profile add CLOUD --remote");
+    site.back_up("--no-data --window 2s");
+    site.cairn("profile add CLOUD --remote --yes");
+    site.cairn("profile allow-remote photos --yes");
     s3.request("PUT", "/photos", "lifecycle=", &[], REMOTE_RULES.into()).await.ok();
     site.wait_until("the object is remote", |status| data(status).remote_bytes == body(1).len() as u64);
     expect(site.run("backup disable --yes"), 1, "the only copy");
@@ -387,8 +388,9 @@ async fn recovery_is_not_ready_while_remote_data_is_unreadable() {
     let mut site = Site::server(&target, SHORT_INTERVALS);
     site.s3().make_bucket("photos").await.ok();
     site.s3().put("photos", "cold", body(1)).await.ok();
-    site.back_up("");
-    site.cairn("profile add CLOUD --remote");
+    site.back_up("--no-data");
+    site.cairn("profile add CLOUD --remote --yes");
+    site.cairn("profile allow-remote photos --yes");
     site.s3().request("PUT", "/photos", "lifecycle=", &[], REMOTE_RULES.into()).await.ok();
     site.wait_until("the object is remote", |status| data(status).remote_bytes > 0);
     site.catch_up();

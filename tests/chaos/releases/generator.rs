@@ -241,7 +241,7 @@ async fn write_server(home: &Path) -> Expected {
     let server = launch(home).args(&["--memory", "512MiB", "--backup-interval-seconds", "1"]).start();
     let mut writer = Writer { server: &server, expected: Expected::default() };
     writer.version_11(home).await;
-    cli(&server, &format!("backup enable {0}/backup --key-file {0}/backup.key", home.display())).await;
+    cli(&server, &format!("backup enable {0}/backup --no-data --key-file {0}/backup.key", home.display())).await;
     writer.objects().await;
     writer.versions_and_locks().await;
     writer.history().await;

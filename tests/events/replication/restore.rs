@@ -32,7 +32,7 @@ async fn restore_the_source(is_replica_versioned: bool) {
     let replica = Site::start(is_replica_versioned).await;
     let proxy = Proxy::start(replica.server.endpoint()).await;
     let home = site.home.path().display();
-    site.cli(&format!("backup enable {home}/backup --key-file {home}/backup.key"), 0).await;
+    site.cli(&format!("backup enable {home}/backup --no-data --key-file {home}/backup.key"), 0).await;
     for key in ["deleted", "overwritten", "discarded", "recreated"] {
         site.bucket.put(key, "old", &[]).await;
     }

@@ -13,7 +13,7 @@ use super::server::{FIXTURE, with_server};
 use super::{SEPARATOR, sample_file, split};
 
 /// These requests would connect to a server or open a directory that the input names.
-const EXCLUDED: [&str; 4] = ["=AssumeRoleWith", "v1/targets", "v1/backup/external", "v1/drives"];
+const EXCLUDED: [&str; 5] = ["=AssumeRoleWith", "v1/alerts", "v1/targets", "v1/backup/external", "v1/drives"];
 
 pub fn run(input: &[u8]) -> bool {
     send_all(input).is_some_and(|responses| responses.iter().all(|response| (200..400).contains(&response.status)))

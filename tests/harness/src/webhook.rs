@@ -39,7 +39,10 @@ fn serve_connection(mut stream: &TcpStream, respond: &dyn Fn(Request) -> Reply) 
         let head = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
         let header = |line: String| line.split_once(": ").map(|(name, value)| (name.to_lowercase(), value.to_owned()));
         let headers: BTreeMap<_, _> = head.filter_map(header).collect();
-        let Some(length) = headers.get("content-length").and_then(|it| it.parse().ok()) else { return Ok(()) };
+        if !headers.contains_key("host") {
+            return Ok(());
+        }
+        let length = headers.get("content-length").and_then(|it| it.parse().ok()).unwrap_or(0);
         let mut body = vec![0; length];
         reader.read_exact(&mut body)?;
         match respond(Request { headers, body: String::from_utf8(body).expect("the body is JSON") }) {

@@ -86,7 +86,7 @@ async fn strike_and_recover(world: &World, disaster: Disaster) {
             first,
             "POST",
             "backup/external",
-            json!({"url": BACKUP_DIR, "key": hex::encode(KEY), "window_seconds": 0}),
+            json!({"url": BACKUP_DIR, "key": hex::encode(KEY), "window_seconds": 0, "data": false}),
         )
         .await;
     }

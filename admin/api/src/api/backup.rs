@@ -45,7 +45,7 @@ pub struct BackupRequest {
 }
 
 /// Enables the external backup, or replaces its settings.
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EnableExternalRequest {
     /// An absolute path on the nodes, `file:///PATH` or `s3://BUCKET/PREFIX`.
@@ -56,7 +56,7 @@ pub struct EnableExternalRequest {
     pub window_seconds: u64,
     /// Required for an `s3://` location.
     pub s3: Option<S3Access>,
-    /// Whether object data is backed up too. By default, that is not changed.
+    /// Whether object data is backed up too. By default it is in a new backup, and an existing one keeps its setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<bool>,
     /// The most object data that is uploaded in a second, or 0 for no limit. By default, that is not changed.
@@ -65,9 +65,22 @@ pub struct EnableExternalRequest {
     /// How long each file stays under Object Lock after it was last needed, or 0 for no lock. By default, that is not changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock_seconds: Option<u64>,
+    /// Whether to begin a new backup if the present location has lost all its files.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub start_over: bool,
 }
 
 cairn_core::opaque_debug!(EnableExternalRequest, window_seconds);
+
+/// Decides whether the external backup copies the object data of a bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BucketBackupRequest {
+    /// The bucket's name.
+    pub bucket: String,
+    /// Whether its data is left out.
+    pub excluded: bool,
+}
 
 /// The external backup is enabled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -138,6 +151,17 @@ pub struct BackupStatus {
     pub data: Option<DataBackupStatus>,
     /// Null unless its files are under Object Lock.
     pub lock: Option<BackupLock>,
+    /// Whether it has been behind or failing for longer than its threshold.
+    #[serde(default)]
+    pub lapsed: bool,
+    /// Why the latest upload of object data failed.
+    pub upload_error: Option<String>,
+    /// The buckets whose object data is left out.
+    #[serde(default)]
+    pub excluded_buckets: Vec<String>,
+    /// The buckets that hold the backup of another cluster, and that no operator has excluded or included.
+    #[serde(default)]
+    pub nested_backups: Vec<String>,
 }
 
 /// The object data in the external backup.
@@ -149,7 +173,7 @@ pub struct DataBackupStatus {
     pub complete_point: Option<BackupPoint>,
     /// The age of that point. It grows while the cluster is idle.
     pub age_seconds: Option<u64>,
-    /// For how long the upload for the next complete point has been running.
+    /// The running time since the oldest change that no complete point has, or since the backup began to fail.
     pub behind_seconds: u64,
     /// The data that awaits its upload. An estimate while `sweeping`.
     pub backlog_bytes: u64,
@@ -161,6 +185,9 @@ pub struct DataBackupStatus {
     pub packs: u64,
     /// Their size, including deleted data.
     pub stored_bytes: u64,
+    /// The part of that size which no object needs, and which stays for restore points or beside live data.
+    #[serde(default)]
+    pub deleted_bytes: u64,
     /// The data in remote storage classes, which has no other copy.
     pub remote_bytes: u64,
     /// The data whose file is missing or damaged.
@@ -207,7 +234,7 @@ pub struct BackupFailure {
     pub since_ms: u64,
     /// The latest error.
     pub reason: String,
-    /// When garbage collection will stop waiting for the backup; earlier if drives run low on space. Null if it does not wait.
+    /// When garbage collection will stop waiting for the backup; earlier if drives run low on space. Null if it does not wait, or has no time limit.
     pub hold_until_ms: Option<u64>,
 }
 

@@ -257,6 +257,9 @@ pub struct MigrationReport {
     pub migration: Migration,
     /// The first 200 keys that failed or differ.
     pub findings: Vec<MigrationFinding>,
+    /// After a takeover, what MinIO's files may have that was not copied.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// A key that failed or differs.

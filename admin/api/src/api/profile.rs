@@ -186,3 +186,13 @@ pub struct GeometryEffect {
     /// The size of the further objects that fit, after garbage collection.
     pub usable_bytes: u64,
 }
+
+/// Decides whether a bucket may use remote storage classes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AllowRemoteRequest {
+    /// The bucket's name.
+    pub bucket: String,
+    /// If false, no more data is moved. What is remote already stays so.
+    pub allowed: bool,
+}

@@ -28,6 +28,9 @@ pub struct ClusterStatus {
     pub verdict: Option<Verdict>,
     /// Whether the verdict's level is `safe` or `unprotected`: nothing has failed or awaits repair.
     pub fully_redundant: bool,
+    /// The alerts, as the responding node sees them.
+    #[serde(default)]
+    pub alerts: Vec<super::alert::Alert>,
     /// Why the cluster is not fully redundant; empty if it is.
     pub reasons: Vec<String>,
     /// Matters that need attention but do not affect redundancy, such as expiring certificates.
@@ -163,6 +166,9 @@ pub struct Usage {
     pub bytes: u64,
     /// The size of small objects that are stored inline until they are moved into a stripe.
     pub bytes_in_metadata: u64,
+    /// The number of buckets with versioning or history.
+    #[serde(default)]
+    pub buckets_with_undo: u64,
     /// The number of buckets with a quota.
     pub quotas: u64,
     /// The number of buckets that have used at least 90% of their quota.

@@ -86,6 +86,17 @@ pub struct TargetRequest {
     pub name: String,
 }
 
+/// Removes a target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveTargetRequest {
+    /// The target's name.
+    pub name: String,
+    /// Whether to remove that of a takeover although MinIO's files may have objects that were not copied.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub force: bool,
+}
+
 /// A target, without its credentials.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Target {

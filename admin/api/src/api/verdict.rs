@@ -10,7 +10,7 @@ use super::status::ClusterStatus;
 pub struct Verdict {
     /// The worst level of any finding.
     pub level: SafetyLevel,
-    /// Whether the level is worse than `unprotected`, or the storage is full. `cairn status` then exits with 3.
+    /// Whether the level is worse than `unprotected`, a protection has lapsed, or the storage is full. `cairn status` then exits with 3.
     pub needs_attention: bool,
     /// What was found, worst first.
     pub findings: Vec<SafetyFinding>,
@@ -20,6 +20,44 @@ pub struct Verdict {
     pub metadata: SafetyMargin,
     /// The ids of the drives that count as failed.
     pub failed_drives: Vec<String>,
+    /// The protections that are configured, but do not work. The level describes only the redundancy.
+    #[serde(default)]
+    pub lapses: Vec<Lapse>,
+}
+
+/// A protection other than redundancy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Protection {
+    /// The external backup, and the one on the drives.
+    Backup,
+    /// The replicas of buckets.
+    Replication,
+    /// The periodic verification of all chunks.
+    Scrub,
+    /// The TLS certificates.
+    Certificate,
+    /// One that a later release has added.
+    #[serde(other)]
+    Other,
+}
+
+display_as_json!(Protection);
+
+impl Protection {
+    /// Those of this release.
+    pub const ALL: [Self; 4] = [Self::Backup, Self::Replication, Self::Scrub, Self::Certificate];
+}
+
+/// A protection that has passed its threshold. The texts contain no secret, no object key and no error of another server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Lapse {
+    /// What it is about.
+    pub protection: Protection,
+    /// What was seen.
+    pub message: String,
+    /// What to do.
+    pub remedy: String,
 }
 
 /// How safe the data is, from best to worst.

@@ -47,7 +47,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
     add(
         data.stripes_lost + data.stripes_unreachable > 0,
-        "`cairn unreadable` lists the objects that cannot be read. They become readable when their drives return; otherwise upload them again from a replica or another copy. A backup has their data only with `--data`.",
+        "`cairn unreadable` lists the objects that cannot be read. They become readable when their drives return; otherwise upload them again from a replica or another copy.",
     );
     add(
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0 && !offers_a_drive,
@@ -72,6 +72,14 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
             "Wait for repair to finish checking and rebuilding: `cairn repair status` shows its progress.".to_owned(),
         );
     }
+    remedies.extend(for_lapses(status));
+    remedies
+}
+
+/// The remedies for the protections that have lapsed.
+pub fn for_lapses(status: &ClusterStatus) -> Vec<String> {
+    let mut remedies: Vec<String> = status.verdict().lapses.into_iter().map(|lapse| lapse.remedy).collect();
+    remedies.dedup();
     remedies
 }
 

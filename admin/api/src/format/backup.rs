@@ -5,15 +5,28 @@ use cairn_core::WallTime;
 use crate::api::backup::{BackupLock, BackupStatus, BackupTarget, DataBackupStatus};
 use crate::format::{bytes, counted, duration, timestamp};
 
-/// An upload that takes longer to reach a restore point is reported.
-const BEHIND_SECONDS_MAX: u64 = 3600;
-
 /// The name of a backup in a sentence.
 pub fn name(target: BackupTarget) -> &'static str {
     match target {
         BackupTarget::Drives => "backup on the drives",
         BackupTarget::External => "external backup",
     }
+}
+
+/// Whether it is an external backup that does not receive the object data.
+pub fn lacks_objects(backup: &BackupStatus) -> bool {
+    backup.location.is_some() && !backup.data.is_some_and(|data| data.enabled)
+}
+
+/// What the operator has left out of the external backup.
+pub fn omission(backup: &BackupStatus) -> Option<String> {
+    if lacks_objects(backup) {
+        return Some(
+            "the objects are not backed up, so a restore needs the drives; enable it again with --data to copy them"
+                .to_owned(),
+        );
+    }
+    (!backup.excluded_buckets.is_empty()).then(|| format!("excluded buckets: {}", backup.excluded_buckets.join(", ")))
 }
 
 /// A few words, such as `up to date, last backup 5 min ago`.
@@ -26,10 +39,12 @@ pub fn summary(backup: &BackupStatus) -> String {
         BackupStatus { upload: Some(upload), .. } => {
             format!("uploading ({} of {})", bytes(upload.done_bytes), bytes(upload.total_bytes))
         }
-        BackupStatus { failure: Some(_), .. } => "failing".to_owned(),
+        BackupStatus { failure: Some(_), .. } | BackupStatus { upload_error: Some(_), .. } => "failing".to_owned(),
+        BackupStatus { lapsed: true, .. } => "behind".to_owned(),
         BackupStatus { pending: true, .. } => "changes are pending".to_owned(),
         _ => "up to date".to_owned(),
     };
+    let state = if lacks_objects(backup) { format!("METADATA ONLY, {state}") } else { state };
     match backup.age_seconds {
         Some(age) => format!("{state}, last backup {} ago", duration::elapsed(age)),
         None => format!("{state}, no backup yet"),
@@ -47,6 +62,10 @@ pub fn data_summary(data: &DataBackupStatus) -> String {
         parts.push(format!("{}{} to upload", if data.sweeping { "about " } else { "" }, bytes(data.backlog_bytes)));
     }
     parts.push(format!("{} at the location", bytes(data.stored_bytes)));
+    // Tables of contents and authentication tags account for a few percent.
+    if data.deleted_bytes > data.stored_bytes / 10 {
+        parts.push(format!("{} of that is deleted data, kept for restore points", bytes(data.deleted_bytes)));
+    }
     parts.join("; ")
 }
 
@@ -71,14 +90,8 @@ fn data_advice(backup: &BackupStatus) -> Option<String> {
             "Files of the external backup with {lost} of object data are missing or damaged. {outlook} `cairn unreadable` lists the objects that may be lost"
         ));
     }
-    (data.behind_seconds > BEHIND_SECONDS_MAX).then(|| {
-        format!(
-            "The backup of object data has not reached a complete restore point for {}, and has {} to upload. `cairn jobs` shows \
-             whether data-backup is failing; otherwise the link or --rate limits it",
-            duration::elapsed(data.behind_seconds),
-            bytes(data.backlog_bytes)
-        )
-    })
+    let error = backup.upload_error.as_ref().filter(|_| backup.failure.is_none())?;
+    Some(format!("The upload of object data is failing: {error}"))
 }
 
 fn migration_advice(backup: &BackupStatus) -> Option<String> {
@@ -131,14 +144,30 @@ pub fn advice(backup: &BackupStatus) -> Option<String> {
     });
     let shortened = backup.shortened_to_index.map(|index| {
         format!(
-            "The restore window of the {name} is shortened: deleted data was freed early, because space was low or the backup \
-             was failing, so a restore to before index {index} is refused. If space is low, add drives or choose a shorter --window"
+            "The restore window of the {name} is shortened: deleted data was freed early, because space was low, \
+             so a restore to before index {index} is refused. If space is low, add drives or choose a shorter --window"
         )
     });
-    [state, consequence, paused, rival, shortened, data_advice(backup), migration_advice(backup), lock_advice(backup)]
-        .into_iter()
-        .flatten()
-        .reduce(|text, more| format!("{text}. {more}"))
+    let nested = backup.nested_backups.first().map(|bucket| {
+        format!(
+            "Bucket {bucket} holds the backup of another Cairn. If the two sites back each other up, both fill up: run \
+             `cairn backup exclude {bucket}`. To keep copying it, run `cairn backup include {bucket}`"
+        )
+    });
+    [
+        state,
+        consequence,
+        paused,
+        rival,
+        shortened,
+        nested,
+        data_advice(backup),
+        migration_advice(backup),
+        lock_advice(backup),
+    ]
+    .into_iter()
+    .flatten()
+    .reduce(|text, more| format!("{text}. {more}"))
 }
 
 /// Whether an operator must act. A shortened window grows again by itself.
@@ -146,6 +175,8 @@ pub fn needs_action(backup: &BackupStatus) -> bool {
     backup.failure.is_some()
         || backup.hold_released
         || backup.paused
+        || backup.lapsed
+        || !backup.nested_backups.is_empty()
         || backup.rival_index.is_some()
         || data_advice(backup).or(migration_advice(backup)).or(lock_advice(backup)).is_some()
 }

@@ -49,6 +49,11 @@ pub fn causes(status: &ClusterStatus) -> Vec<Cause<'_>> {
             causes.push(cause(subject, finding));
         }
     }
+    causes.extend(status.verdict().lapses.into_iter().map(|lapse| Cause {
+        subject: None,
+        message: lapse.message,
+        since_ms: None,
+    }));
     causes
 }
 

@@ -69,10 +69,14 @@ pub fn summary(durability: &Durability) -> String {
     let cap = if durability.nines == NINES_MAX { "at least " } else { "" };
     let limit = if durability.metadata_nines < durability.data_nines { ", limited by the metadata" } else { "" };
     match durability.nines {
-        0 => format!("less than 90% durability per year (risk of any loss: more than 1 in 10){limit}"),
+        0 => format!("less than 90% durability per year (risk of any loss: more than 10% a year){limit}"),
         nines => {
             let count = counted(nines, "nine");
-            format!("{cap}{count} of durability per year (risk of any loss: at most 1 in 10^{nines}){limit}")
+            let risk = match nines {
+                1..=3 => format!("up to {}% a year", ["10", "1", "0.1"][nines as usize - 1]),
+                _ => format!("at most 1 in 10^{nines}"),
+            };
+            format!("{cap}{count} of durability per year (risk of any loss: {risk}){limit}")
         }
     }
 }

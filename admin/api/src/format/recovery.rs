@@ -19,11 +19,11 @@ pub fn warning(status: &ClusterStatus) -> Option<String> {
 
 /// The report, as labels and values. An empty label continues the previous one.
 pub fn report(recovery: &Recovery) -> Vec<(&'static str, String)> {
-    let Recovery { source, recovered_index, recovered_at, began, generation, unknown, .. } = recovery;
+    let Recovery { source, recovered_index, recovered_at, began, unknown, .. } = recovery;
     let mut fields = vec![
         ("Source", source.clone()),
         ("Point", format!("{recovered_at}, log index {recovered_index}")),
-        ("Began", format!("{began}, generation {generation}")),
+        ("Began", began.clone()),
     ];
     if let Some(finished) = &recovery.finished {
         fields.push(("Finished", finished.clone()));

@@ -3,11 +3,31 @@
 use cairn_core::Geometry;
 
 use crate::api::status::ClusterStatus;
-use crate::api::verdict::{FindingKind, SafetyLevel, Verdict};
+use crate::api::verdict::{FindingKind, Protection, SafetyLevel, Verdict};
 use crate::format::counted;
 
 /// The first line of `cairn status`.
 pub fn headline(verdict: &Verdict) -> String {
+    match lapses(verdict) {
+        Some(lapses) if verdict.level.is_healthy() => format!("NEEDS ATTENTION: {lapses}"),
+        Some(lapses) => format!("{}; {lapses}", redundancy_headline(verdict)),
+        None => redundancy_headline(verdict),
+    }
+}
+
+fn lapses(verdict: &Verdict) -> Option<String> {
+    let mut phrases = Vec::from_iter(verdict.lapses.iter().map(|lapse| match lapse.protection {
+        Protection::Backup => "a backup is behind",
+        Protection::Replication => "a replica is behind",
+        Protection::Scrub => "a scrub is overdue",
+        Protection::Certificate => "a certificate must be renewed",
+        Protection::Other => &lapse.message,
+    }));
+    phrases.dedup();
+    (!phrases.is_empty()).then(|| phrases.join(", "))
+}
+
+fn redundancy_headline(verdict: &Verdict) -> String {
     let headline = match verdict.level {
         SafetyLevel::Safe => "SAFE: fully redundant",
         SafetyLevel::Unprotected => return format!("HEALTHY, but {}", limitation(verdict)),
@@ -67,6 +87,10 @@ pub fn sentence(status: &ClusterStatus) -> String {
         (SafetyLevel::MayBeUnreadable, _) => "More drives have failed than your data tolerates: some of it may be lost",
         (SafetyLevel::Diverged, _) => "A node has diverged: its metadata differs from that of the others",
         (SafetyLevel::Lost, _) => "Some of your data is lost",
+    };
+    let sentence = match lapses(&verdict) {
+        Some(lapses) if verdict.level.is_healthy() => &format!("Needs attention: {lapses}"),
+        _ => sentence,
     };
     match &status.capacity {
         capacity if capacity.refuses_data() => format!("{sentence}. Storage is full, and new data is refused"),

@@ -1,4 +1,4 @@
-//! The state of the backups. They are configured with the CLI, because the key file stays with the operator.
+//! The state of the backups.
 
 use cairn_admin_api::api::backup::{BackupStatus, BackupTarget};
 use cairn_admin_api::format::{backup, duration};
@@ -12,7 +12,7 @@ pub fn card(backups: &[BackupStatus]) -> Markup {
             tr {
                 td {
                     @match (backup.target, &backup.location) {
-                        (BackupTarget::Drives, _) => "On the drives",
+                        (BackupTarget::Drives, _) => "On the drives (metadata only)",
                         (BackupTarget::External, Some(location)) => (text(location)),
                         (BackupTarget::External, None) => "External",
                     }
@@ -27,12 +27,13 @@ pub fn card(backups: &[BackupStatus]) -> Markup {
         @for data in backups.iter().filter(|backup| !backup.paused).filter_map(|backup| backup.data.as_ref()) {
             p { strong { "Object data: " } (backup::data_summary(data)) "." }
         }
+        @for omission in backups.iter().filter_map(backup::omission) { p { strong { "Note: " } (omission) "." } }
         @for lock in backups.iter().filter_map(|backup| backup.lock.as_ref()) {
             p { strong { "Object Lock: " } (backup::lock_summary(lock)) "." }
         }
         @for advice in backups.iter().filter_map(backup::advice) { (ui::notice(Tone::Warning, ui::message(&advice))) }
         @if backups.iter().all(|backup| backup.location.is_none()) {
-            (Command::new("cairn backup enable /mnt/backup/cairn --key-file backup.key --data"))
+            (Command::new("cairn backup enable /mnt/backup/cairn --key-file backup.key"))
         }
     };
     ui::card("Backups", html! {}, body)
@@ -47,7 +48,10 @@ fn state(backup: &BackupStatus) -> Markup {
         BackupStatus { upload: Some(upload), .. } => {
             ui::badge(Tone::Info, format!("Uploading, {}%", upload.done_bytes * 100 / upload.total_bytes.max(1)))
         }
-        BackupStatus { failure: Some(_), .. } => ui::badge(Tone::Warning, "Failing"),
+        BackupStatus { failure: Some(_), .. } | BackupStatus { upload_error: Some(_), .. } => {
+            ui::badge(Tone::Warning, "Failing")
+        }
+        BackupStatus { lapsed: true, .. } => ui::badge(Tone::Warning, "Behind"),
         BackupStatus { last: None, .. } => ui::badge(Tone::Info, "Starting"),
         _ => ui::badge(Tone::Good, "Running"),
     }

@@ -44,7 +44,7 @@ pub async fn plan_abandon(cx: &Context<'_>) -> Result<Reply> {
     let effect = html! {
         p { "This removes the drive for good, with its parts of the objects that " code { "cairn unreadable" } " lists. It is refused if one of them can be read again." }
     };
-    plan_dialog("Abandon the drive", Ok(form.dangerous().confirm("abandon").fields(effect)))
+    plan_dialog("Abandon the drive", Ok(form.confirm("abandon").fields(effect)))
 }
 
 pub async fn abandon(cx: &Context<'_>) -> Result<Reply> {

@@ -20,6 +20,7 @@ pub fn banner(status: &ClusterStatus) -> Markup {
     let (problems, remedies) = problems_and_remedies(status, &verdict);
     let (tone, symbol) = match verdict.level {
         level if level >= SafetyLevel::AtRisk || status.capacity.refuses_data() => (Tone::Danger, icon("shield-x")),
+        _ if !verdict.lapses.is_empty() => (Tone::Danger, icon("shield-alert")),
         SafetyLevel::Safe if !verdict.needs_attention && verdict.findings.is_empty() && problems.is_empty() => {
             (Tone::Good, icon("shield-check"))
         }

@@ -38,7 +38,7 @@ pub fn table(migrations: &[Migration]) -> Markup {
 
 pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     let request = MigrationRequest { bucket: cx.required("bucket")?.to_owned() };
-    let MigrationReport { migration: it, findings } = cx.admin(endpoints::MIGRATION_REPORT, &request).await?;
+    let MigrationReport { migration: it, findings, .. } = cx.admin(endpoints::MIGRATION_REPORT, &request).await?;
     let findings = Vec::from_iter(findings.iter().chain(it.pruning.iter().flat_map(|pruning| &pruning.kept)));
     let findings = findings.iter().map(|it| (it.key.as_str(), it.reason.as_ref().unwrap_or(&it.kind).clone()));
     let body = html! {

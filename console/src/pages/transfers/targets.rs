@@ -1,6 +1,6 @@
 //! The list of targets, and the dialogs that add, test and remove one.
 
-use cairn_admin_api::api::target::{Target, TargetKind, TargetRequest};
+use cairn_admin_api::api::target::{RemoveTargetRequest, Target, TargetKind, TargetRequest};
 use cairn_admin_api::endpoints;
 use maud::{Markup, html};
 
@@ -59,7 +59,7 @@ pub async fn test(cx: &Context<'_>) -> Result<Reply> {
 }
 
 pub async fn remove(cx: &Context<'_>) -> Result<Reply> {
-    let request = TargetRequest { name: cx.required("name")?.to_owned() };
+    let request = RemoveTargetRequest { name: cx.required("name")?.to_owned(), force: false };
     cx.admin(endpoints::REMOVE_TARGET, &request).await?;
     Ok(Reply::done(format!("Removed the target {}.", request.name)))
 }

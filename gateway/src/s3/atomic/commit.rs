@@ -122,6 +122,9 @@ async fn add(
         Action::Copy => {
             let (source, attributes) = copy::prepare_shared(context, decision, object_headers, headers).await?;
             sources.check(&source, attributes.profile).await?;
+            if source.bucket != bucket && pending_move::is_excluded(context, &source)? {
+                return Err(copy::needs_rewrite("backup setting"));
+            }
             if pending_move::weakens_source(context, &source, attributes.profile)?
                 && !pending_move::weakens_new_object(context, bucket, &member.key, &attributes)?
             {

@@ -130,6 +130,7 @@ impl Copy {
         let kind = upload.checksum.map_or(DEFAULT_KIND, |checksum| checksum.kind);
         let plain = cipher.is_none() && source_cipher.is_none();
         let shares = plain
+            && !pending_move::is_excluded(context, &found)?
             && !pending_move::weakens_source(context, &found, upload.profile)?
             && !rewrite::is_fragmented(&found.view, &found.content, range.clone())?
             && rewrite::matches_profile(&found.view, &found.content, range.clone(), upload.profile)?

@@ -241,6 +241,7 @@ impl Copy {
         let (profile, weight) = (attributes.profile, weight_of(&attributes));
         let to = Destination { bucket, key: key.clone(), profile, part: None, cipher, weight, guard, acl };
         let stored = if same_encryption
+            && (source.found.bucket == bucket || !super::pending_move::is_excluded(context, &source.found)?)
             && !super::pending_move::weakens_source(context, &source.found, profile)?
             && rewrite::matches_profile(&source.found.view, &source.found.content, all, attributes.profile)?
         {

@@ -1,4 +1,4 @@
-//! Keeps a copy from sharing data that is about to move to a weaker profile.
+//! Keeps a copy from sharing data that is about to move to a weaker profile, or that the external backup excludes.
 //!
 //! A move leaves shared data alone, but it checks that before it reads the data. A copy that is committed meanwhile would get less
 //! redundancy than its own profile.
@@ -6,6 +6,8 @@
 use cairn_core::{BucketId, ObjectKey, WallTime};
 use cairn_metadata::query;
 use cairn_objects::ObjectVersion;
+use cairn_state_machine::rows::backup::BucketBackup;
+use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::lifecycle::{FilterInput, LifecycleVersion, due_classes};
@@ -24,6 +26,12 @@ struct Candidate<'a> {
     attributes: &'a Attributes,
     created: WallTime,
     is_current: bool,
+}
+
+/// Whether the external backup excludes the bucket of the source.
+pub fn is_excluded(context: &Context, source: &ObjectVersion) -> Result<bool, RowError> {
+    let bucket = BucketRow::get(&context.client.read_stale(), &source.bucket)?;
+    Ok(bucket.is_some_and(|row| row.backup == Some(BucketBackup::Excluded)))
 }
 
 /// Whether a profile change or a transition may soon leave the source with less redundancy than `profile`.

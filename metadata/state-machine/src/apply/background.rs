@@ -1,10 +1,11 @@
-//! Stores the pauses and cursors of background jobs. Their total size is bounded, so they are admitted while drives are full.
+//! Stores the pauses and cursors of background jobs, and the settings of alerts. Their total size is bounded, so they are admitted while drives are full.
 
 use crate::apply::context::Context;
 use crate::apply::session::check_lease;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::outcome::Outcome;
-use crate::row::Table;
+use crate::outcome::{Outcome, Rejection};
+use crate::row::{Row as _, Table};
+use crate::rows::alert::{ALERT_SETTINGS_BYTES_MAX, ALERTS_MAX, AlertSettingsRow};
 use crate::rows::background::{JOB_CURSOR_BYTES_MAX, JOB_NAME_BYTES_MAX, JOBS_MAX, JobCursorRow, PausedJobsRow};
 use crate::rows::session::Lease;
 
@@ -47,4 +48,18 @@ pub(crate) fn save_cursor(
         _ => return Err(malformed("the job's cursor is too long")),
     }
     Ok(Outcome::Done)
+}
+
+pub(crate) fn set_alerts(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    row: &AlertSettingsRow,
+) -> Result<Outcome, Stop> {
+    if row.alerts.len() > ALERTS_MAX || row.weight() > ALERT_SETTINGS_BYTES_MAX {
+        return Err(malformed("there can be at most 16 alerts, with 64 KiB of settings in all"));
+    }
+    if rows.get::<AlertSettingsRow>(&())?.map(|before| before.changed).unwrap_or_default() != row.changed {
+        return Err(Rejection::Conflict.into());
+    }
+    rows.put(&(), AlertSettingsRow { changed: context.index, ..row.clone() }).map(|()| Outcome::Done)
 }

@@ -1,16 +1,19 @@
 //! The settings and progress of backups, and the files of the backup on the drives. See [`crate::rows::backup`].
 
-use cairn_core::LogIndex;
+use cairn_core::{BucketId, LogIndex};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{extent, pack};
+use crate::apply::{bucket, extent, pack};
+use crate::batch::RELEASE_0_3_VERSION;
 use crate::operation::BackupChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::backup::{
     BACKUP_SECRETS_BYTES_MAX, BACKUP_TEXT_BYTES_MAX, BackupDestination, BackupFileRow, BackupProgress, BackupRow,
-    BackupTarget, OWNER_TOKENS_MAX,
+    BackupTarget, BucketBackup, OWNER_TOKENS_MAX,
 };
+use crate::rows::bucket::BucketRow;
+use crate::rows::history::DeletedBucketRow;
 use crate::rows::profile::ProfileId;
 use crate::rows::session::{Lease, LeaseRow};
 
@@ -38,6 +41,11 @@ pub(crate) fn change(
         BackupChange::RemoveFile(name) => remove_file(rows, context, name)?,
         BackupChange::Claim { configured, token, follows } => claim(rows, context, *configured, *token, follows)?,
         BackupChange::TakeOver { configured, timeline } => take_over(rows, context, *configured, *timeline)?,
+        BackupChange::SetBucket(id, state) => set_bucket(rows, context, *id, *state)?,
+        BackupChange::AllowRemote(id, allowed) => {
+            let before = bucket::usable(rows, *id)?;
+            rows.put(id, BucketRow { allows_remote: Some(*allowed), ..(*before).clone() })?;
+        }
         BackupChange::Pack { configured, change } => {
             let backup = rows.get::<BackupRow>(&BackupTarget::External)?.filter(|row| row.configured == *configured);
             pack::change(rows, context, backup.as_deref().ok_or(Rejection::Conflict)?, change)?;
@@ -65,6 +73,41 @@ fn configure(
     let progress = if enabled && is_same_place { before.progress } else { BackupProgress::default() };
     let destination = destination.cloned();
     rows.put(&target, BackupRow { configured: context.index, enabled, destination, progress, owner: before.owner })
+}
+
+fn set_bucket(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    id: BucketId,
+    state: BucketBackup,
+) -> Result<(), Stop> {
+    let before = bucket::usable(rows, id)?;
+    if state == BucketBackup::HoldsBackup && before.backup.is_some() {
+        return Ok(());
+    }
+    let backup = row(rows, BackupTarget::External)?;
+    if backup.enabled && (before.backup == Some(BucketBackup::Excluded)) != (state == BucketBackup::Excluded) {
+        // As a change of the settings, this rejects whatever the uploader has decided by the earlier exclusions.
+        rows.put(&BackupTarget::External, BackupRow { configured: context.index, ..backup })?;
+        pack::start_sweep(rows, context)?;
+    }
+    rows.put(&id, BucketRow { backup: Some(state), ..(*before).clone() })
+}
+
+/// Rejects a copy that would share the data of an excluded bucket, which is in no pack. The next attempt rewrites the data.
+pub(crate) fn require_included(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    source: BucketId,
+) -> Result<(), Stop> {
+    if context.machine_version < RELEASE_0_3_VERSION {
+        return Ok(());
+    }
+    let state = match rows.get::<BucketRow>(&source)? {
+        Some(row) => row.backup,
+        None => rows.get::<DeletedBucketRow>(&source)?.and_then(|deleted| deleted.row.backup),
+    };
+    if state == Some(BucketBackup::Excluded) { Err(Rejection::Conflict.into()) } else { Ok(()) }
 }
 
 fn report(

@@ -6,7 +6,7 @@ use cairn_core::{BucketId, LogIndex, ObjectKey, SessionId, VersionId};
 use crate::apply::context::Context;
 use crate::apply::inline::Owner;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{extent, history, manifest, object, slice};
+use crate::apply::{backup, extent, history, manifest, object, slice};
 use crate::arithmetic::total;
 use crate::operation::{ByteRange, NewContent, NewPlace};
 use crate::outcome::Rejection;
@@ -33,6 +33,11 @@ pub(crate) fn acquire(
     upload: Option<UploadId>,
     session: SessionId,
 ) -> Result<(Content, u64), Stop> {
+    if let NewContent::Shared { bucket, .. } = content
+        && *bucket != owner.bucket
+    {
+        backup::require_included(rows, context, *bucket)?;
+    }
     match content {
         NewContent::Extents(extents) => {
             if extents.len() > VERSION_RANGES_MAX {

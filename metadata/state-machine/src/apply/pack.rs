@@ -52,7 +52,12 @@ pub(crate) fn change(
             rows.remove::<PackRow>(id)?;
             ledger.totals.decrease(PackTotals::of(&pack))?;
         }
-        PackChange::Defer(extents) => return bounded(extents)?.iter().try_for_each(|id| defer(rows, context, *id)),
+        PackChange::Defer(extents) => {
+            return bounded(extents)?.iter().try_for_each(|id| dequeue(rows, context, *id, Departure::Dropped));
+        }
+        PackChange::Skip(extents) => {
+            return bounded(extents)?.iter().try_for_each(|id| dequeue(rows, context, *id, Departure::Excluded));
+        }
         PackChange::Add { file, timeline } => return add(rows, context, *file, *timeline),
         PackChange::Copy { pack, extents, was_read_back } => {
             return copy(rows, context, *pack, bounded(extents)?, *was_read_back);
@@ -60,6 +65,7 @@ pub(crate) fn change(
         PackChange::Offload(pack, extents, id, key, version) => {
             let bucket = rows.get::<BucketRow>(id)?.ok_or(Rejection::Conflict)?;
             require(!backup.progress.is_displaced() && (bucket.lock.is_none() || backup.is_locked()))?;
+            require(bucket.allows_remote != Some(false))?;
             if bucket.has_offloaded.is_none() {
                 rows.put(id, BucketRow { has_offloaded: Some(true), ..(*bucket).clone() })?;
             }
@@ -102,6 +108,13 @@ pub(crate) fn configure(
         ledger.behind_since = is_enabled.then_some(context.time);
     }
     if ledger == before { Ok(()) } else { put_ledger(rows, ledger) }
+}
+
+/// No point is complete until all extents have been examined again.
+pub(crate) fn start_sweep(rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
+    let mut ledger = ledger(rows)?;
+    ledger.cut.iter_mut().for_each(|cut| cut.is_complete = false);
+    if ledger.is_enabled { put_ledger(rows, CopyLedgerRow { sweep: Some(context.index), ..ledger }) } else { Ok(()) }
 }
 
 /// Rejects a check of a location that did not see all the packs with remote data.
@@ -159,7 +172,7 @@ pub(crate) fn keep_or_release(
             None => {}
         }
     }
-    detach(rows, context, id, extent, None).map(|_| false)
+    detach(rows, context, id, extent, Departure::Dropped).map(|_| false)
 }
 
 /// Called when a remote extent enters a stripe again.
@@ -168,13 +181,21 @@ pub(crate) fn fetched(rows: &mut Transaction<'_>, context: &Context<'_>, extent:
     change_pack(rows, context, position.pack, |pack| pack.remote_bytes.decrease(extent.length.into()))
 }
 
-/// Takes an extent out of the queue or its pack. `successor` is the pack that has it now. Returns whether it was kept.
+/// Why an extent leaves the queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Departure {
+    Copied(WriteId),
+    Excluded,
+    Dropped,
+}
+
+/// Takes an extent out of the queue or its pack. Returns whether it was kept.
 fn detach(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: ExtentId,
     extent: &ExtentRow,
-    successor: Option<WriteId>,
+    departure: Departure,
 ) -> Result<bool, Stop> {
     let length = u64::from(extent.length);
     let index = match extent.copy {
@@ -195,22 +216,24 @@ fn detach(
     ledger.kept_bytes.decrease(if is_kept { length } else { 0 })?;
     if let Some(cut) = cut_of(&mut ledger, index) {
         cut.pending_bytes.decrease(length)?;
-        match successor {
-            Some(pack) => {
+        match departure {
+            Departure::Copied(pack) => {
                 cut.packs = Some(cut.packs.map_or((pack, pack), |(low, high)| (low.min(pack), high.max(pack))))
             }
-            None => cut.is_complete = false,
+            Departure::Excluded => {}
+            Departure::Dropped => cut.is_complete = false,
         }
     }
     put_ledger(rows, ledger).map(|()| is_kept)
 }
 
-fn defer(rows: &mut Transaction<'_>, context: &Context<'_>, id: ExtentId) -> Result<(), Stop> {
+/// An extent that is neither deleted nor excluded is queued again.
+fn dequeue(rows: &mut Transaction<'_>, context: &Context<'_>, id: ExtentId, departure: Departure) -> Result<(), Stop> {
     let Some(row) = rows.get::<ExtentRow>(&id)?.filter(|row| matches!(row.copy, Some(ExtentCopy::Queued(_)))) else {
         return Ok(());
     };
-    let is_kept = detach(rows, context, id, &row, None)?;
-    let copy = if is_kept { None } else { enqueue(rows, context, id, row.length)? };
+    let is_kept = detach(rows, context, id, &row, departure)?;
+    let copy = if is_kept || departure == Departure::Excluded { None } else { enqueue(rows, context, id, row.length)? };
     rows.put(&id, ExtentRow { copy, ..(*row).clone() })?;
     if is_kept { extent::release_reference(rows, context, id) } else { Ok(()) }
 }
@@ -264,7 +287,7 @@ fn copy(
             (None, ExtentPlace::Stripe { stripe, .. }) => stripe::change_copied(rows, *stripe, Arithmetic::plus)?,
             (None, _) => continue,
         }
-        let is_kept = detach(rows, context, id, &row, Some(pack))?;
+        let is_kept = detach(rows, context, id, &row, Departure::Copied(pack))?;
         change_pack(rows, context, pack, |pack| {
             pack.live_bytes.increase(row.length.into())?;
             pack.remote_bytes.increase(row.remote_bytes())

@@ -21,6 +21,7 @@ use crate::operation::{OPERATION_BYTES_MAX, OPERATION_ROWS_MAX};
 use crate::outcome::Rejection;
 use crate::row::{Row, prefix_end};
 use crate::rows::access_key::AccessKeyRow;
+use crate::rows::alert::AlertSettingsRow;
 use crate::rows::background::{JobCursorRow, PausedJobsRow};
 use crate::rows::backup::{BackupFileRow, BackupRow};
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
@@ -211,6 +212,7 @@ tables! {
     takeover: TakeoverRow,
     removed_imports: RemovedImportRow,
     profile_ledgers: ProfileLedgerRow,
+    alert_settings: AlertSettingsRow,
     paused_jobs: PausedJobsRow,
     job_cursors: JobCursorRow,
 }

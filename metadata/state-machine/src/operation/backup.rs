@@ -1,11 +1,11 @@
 //! The operations of metadata backup and disaster recovery.
 
-use cairn_core::{LogIndex, NodeId, WallTime};
+use cairn_core::{BucketId, LogIndex, NodeId, WallTime};
 use minicbor::{Decode, Encode};
 
 use super::{NewExtent, Operation, PackChange};
 use crate::batch::{Batch, Proposal};
-use crate::rows::backup::{BackupDestination, BackupProgress, BackupTarget, LogPoint};
+use crate::rows::backup::{BackupDestination, BackupProgress, BackupTarget, BucketBackup, LogPoint};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum BackupChange {
@@ -60,6 +60,12 @@ pub enum BackupChange {
     /// Like `SetExternal`, but rejected if data has become remote after the index at which the new settings were checked.
     #[n(8)]
     ReplaceExternal(#[n(0)] BackupDestination, #[n(1)] LogIndex),
+    /// `HoldsBackup` does not replace an operator's choice.
+    #[n(9)]
+    SetBucket(#[n(0)] BucketId, #[n(1)] BucketBackup),
+    /// Allows or forbids the transitions of a bucket to remote storage classes.
+    #[n(10)]
+    AllowRemote(#[n(0)] BucketId, #[n(1)] bool),
 }
 
 /// Starts a new generation. It is applied offline, to metadata that was rebuilt from a backup or another node.
@@ -93,6 +99,8 @@ impl BackupChange {
                 ("ReportBackup", format!("target={} last={last} hold={hold}", target.name()))
             }
             Self::PutFile(name, extent) => ("PutBackupFile", format!("name={name} bytes={}", extent.length)),
+            Self::SetBucket(bucket, state) => ("SetBucketBackup", format!("bucket={bucket} state={state:?}")),
+            Self::AllowRemote(bucket, allowed) => ("AllowRemoteClasses", format!("bucket={bucket} allowed={allowed}")),
             Self::Pack { change, .. } => change.describe(),
             Self::RemoveFile(name) => ("RemoveBackupFile", format!("name={name}")),
             Self::Claim { token, .. } => ("ClaimBackup", format!("token={token:016x}")),

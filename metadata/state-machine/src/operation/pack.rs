@@ -56,9 +56,12 @@ pub enum PackChange {
     EndSweep(#[n(0)] LogIndex),
     #[n(9)]
     SetLockedUntil(#[n(0)] WallTime),
-    /// Damaged files of the metadata were deleted. The shipper lists the location again, and replaces them.
+    /// The location lacks files. The shipper lists it again and replaces them, and the uploader compares the packs.
     #[n(10)]
     MetadataLost,
+    /// Takes extents of excluded buckets out of the queue. Their cut stays complete.
+    #[n(11)]
+    Skip(#[n(0)] Vec<ExtentId>),
 }
 
 impl PackChange {
@@ -73,6 +76,7 @@ impl PackChange {
             Self::MetadataLost => ("ReportLostBackupFiles", String::new()),
             Self::Abandon => ("AbandonCut", String::new()),
             Self::Defer(extents) => ("DeferCopies", format!("extents={}", extents.len())),
+            Self::Skip(extents) => ("SkipCopies", format!("extents={}", extents.len())),
             Self::Add { file, .. } => ("AddPack", format!("pack={} bytes={}", file.id, file.bytes)),
             Self::Copy { pack, extents, .. } => ("AddCopies", format!("pack={pack} extents={}", extents.len())),
             Self::Offload(pack, extents, ..) => ("OffloadExtents", format!("pack={pack} extents={}", extents.len())),

@@ -1,6 +1,6 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
-use super::{BackupChange, MigrationChange, Operation, ProfileChange};
+use super::{BackupChange, MigrationChange, Operation, PackChange, ProfileChange};
 use crate::batch::{RELEASE_0_2_VERSION, RELEASE_0_3_VERSION};
 use crate::rows::migration::Finding;
 
@@ -24,7 +24,14 @@ impl Operation {
                 RELEASE_0_3_VERSION
             }
             Self::BeginRecovery(start) if start.drill.is_some() => RELEASE_0_3_VERSION,
-            Self::Profile(ProfileChange::RenameClass { .. }) | Self::AbandonDrive(..) => RELEASE_0_3_VERSION,
+            Self::Profile(ProfileChange::RenameClass { .. })
+            | Self::AbandonDrive(..)
+            | Self::SetAlerts(_)
+            | Self::Backup(
+                BackupChange::SetBucket(..)
+                | BackupChange::AllowRemote(..)
+                | BackupChange::Pack { change: PackChange::Skip(_), .. },
+            ) => RELEASE_0_3_VERSION,
             Self::PutBucketConfig { config, .. } => config.min_version(),
             Self::RemoveBucketConfig { kind, .. } => kind.min_version(),
             Self::Bootstrap { .. }

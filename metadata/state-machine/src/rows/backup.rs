@@ -1,5 +1,7 @@
 //! Metadata backups: their settings and progress, and the files of the backup that is stored on the cluster's own drives.
 
+use std::collections::BTreeMap;
+
 use cairn_core::{BucketId, ExtentId, LogIndex, WallTime, legacy_text};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
@@ -7,6 +9,8 @@ use minicbor::{Decode, Encode};
 use crate::batch::RELEASE_0_3_VERSION;
 use crate::key::Key;
 use crate::row::{Row, Table, cbor_row};
+use crate::rows::bucket::BucketRow;
+use crate::rows::history::DeletedBucketRow;
 use crate::rows::object::ExtentRange;
 use crate::source::{RowError, RowSource};
 
@@ -91,6 +95,29 @@ pub struct BackupOptions {
     /// Set by a restore after an attack: the location is read as it was at this time, and not written.
     #[n(3)]
     pub as_of: Option<WallTime>,
+}
+
+/// Whether the external backup copies the object data of a bucket (ADR 0148). A fork inherits this.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum BucketBackup {
+    /// An operator has chosen to include it.
+    #[n(0)]
+    Included,
+    #[n(1)]
+    Excluded,
+    /// It is included, but was found to hold the backup of another cluster, and no operator has decided yet.
+    #[n(2)]
+    HoldsBackup,
+}
+
+impl BucketBackup {
+    /// The buckets that are in this state. An exclusion also applies to a deleted bucket whose history is kept.
+    pub fn buckets(self, rows: &impl RowSource) -> Result<BTreeMap<BucketId, String>, RowError> {
+        let deleted = DeletedBucketRow::all(rows)?.into_iter().map(|(id, deleted)| (id, deleted.row));
+        let all = BucketRow::all(rows)?.into_iter().chain(deleted.filter(|_| self == Self::Excluded));
+        Ok(all.filter(|(_, row)| row.backup == Some(self)).map(|(id, row)| (id, row.name.to_string())).collect())
+    }
 }
 
 /// The restore points with object data that the location has.

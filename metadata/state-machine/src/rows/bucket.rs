@@ -161,6 +161,12 @@ pub struct BucketRow {
     /// gets a lower one, which the site with the faster clock would reject (invariant 27).
     #[n(13)]
     pub stamp_floor: Option<Stamp>,
+    /// If it is not set, the external backup includes the bucket's data.
+    #[n(14)]
+    pub backup: Option<crate::rows::backup::BucketBackup>,
+    /// Whether an administrator has allowed or forbidden transitions to remote storage classes.
+    #[n(15)]
+    pub allows_remote: Option<bool>,
 }
 
 impl BucketRow {
@@ -180,7 +186,8 @@ impl Row for BucketRow {
 
     fn weight(&self) -> usize {
         let optional = self.id_prefix.map_or(0, |_| 10) + self.stamp_floor.map_or(0, |_| 32);
-        152 + self.name.as_str().len() + self.owner.len() + optional
+        let flags = self.backup.map_or(0, |_| 2) + self.allows_remote.map_or(0, |_| 2);
+        152 + self.name.as_str().len() + self.owner.len() + optional + flags
     }
 
     cbor_row!();

@@ -90,6 +90,8 @@ pub(crate) fn consistent_rows() -> MapRows {
         rate_limit: None,
         has_offloaded: None,
         stamp_floor: None,
+        backup: None,
+        allows_remote: None,
         filling: None,
         migration: None,
         id_prefix: None,

@@ -276,11 +276,15 @@ fn every_row(on: &mut impl Examples) {
         rate_limit: None,
         has_offloaded: None,
         stamp_floor: None,
+        backup: None,
+        allows_remote: None,
         filling: None,
         migration: None,
         id_prefix: None,
     };
-    on.row("bucket", &BucketId(9 << 16), bucket);
+    on.row("bucket", &BucketId(9 << 16), bucket.clone());
+    let backup = Some(cairn_state_machine::rows::backup::BucketBackup::Excluded);
+    on.row("bucket_excluded", &BucketId(9 << 16), BucketRow { backup, allows_remote: Some(true), ..bucket });
     on.row("bucket_ledger", &BucketId(9 << 16), BucketLedgerRow { objects: 1, versions: 2, bytes: 1 << 40 });
     let ledger = DriveLedgerRow { chunks: 1, bytes: 6400, garbage_chunks: 2, garbage_bytes: 12_800, abandoned: None };
     on.row("drive_ledger", &DriveId(1), ledger);
@@ -378,6 +382,8 @@ fn every_row(on: &mut impl Examples) {
         rate_limit: None,
         has_offloaded: None,
         stamp_floor: None,
+        backup: None,
+        allows_remote: None,
         filling: None,
         migration: None,
         id_prefix: None,

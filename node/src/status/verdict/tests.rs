@@ -23,6 +23,7 @@ fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&
     }
     change_status(&mut status);
     let mut seen = Observations {
+        lapses: Vec::new(),
         status: &status,
         margins: stripes("4+2", 2, 1),
         profiles: [(ProfileId::STANDARD, ("STANDARD".to_owned(), "4+2".parse().unwrap()))].into(),

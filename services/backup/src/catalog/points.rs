@@ -73,7 +73,7 @@ impl Catalog {
             Some((first, last)) => format!("`--to` can restore {} to {}", describe(first), describe(last)),
             None if !points.is_empty() => "its points are incomplete, because the first upload had not finished or some data was unreadable. `--force` restores what it has".to_owned(),
             None if self.point_files().next().is_some() => format!("files of the metadata are missing or damaged; {}", self.describe()),
-            None => "it was enabled without `--data`, or only just now. A restore from it needs the cluster's own drives; without them, `--force` restores only the metadata and the data of remote storage classes".to_owned(),
+            None => "it has only metadata, or was enabled only just now. A restore from it needs the cluster's own drives; without them, `--force` restores only the metadata and the data of remote storage classes".to_owned(),
         };
         Err(BackupError::Incomplete {
             problem: "the backup has no such restore point with all object data".to_owned(),

@@ -87,6 +87,22 @@ impl Repository {
         Ok(packs)
     }
 
+    /// Whether the location has all of these packs, which are in the order of their ids.
+    pub(crate) async fn has_packs(&self, files: &[PackFile]) -> Result<bool, BackupError> {
+        let mut listed: Vec<ListedPack> = Vec::new();
+        for file in files {
+            if listed.binary_search_by_key(file, |pack| pack.file).is_err() {
+                // The listings of some servers lag, so only a read decides.
+                match self.read_toc(file).await {
+                    Err(error) if error.is_damage() => return Ok(false),
+                    read => drop(read?),
+                }
+                listed = self.list_packs(Some(file.id)).await?;
+            }
+        }
+        Ok(true)
+    }
+
     pub async fn delete_packs(&self, files: &[PackFile]) -> Result<(), BackupError> {
         let names: Vec<String> = files.iter().map(pack_name).collect();
         Ok(within(CALL_TIMEOUT, self.store.delete(&names)).await?)

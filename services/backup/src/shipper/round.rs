@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_core::{LogIndex, NodeId, WallTime};
 use cairn_metadata::export::{MetadataSource, SourceError};
 use cairn_state_machine::Operation;
-use cairn_state_machine::operation::BackupChange;
+use cairn_state_machine::operation::{BackupChange, PackChange};
 use cairn_state_machine::rows::backup::{BackupFailureKind, BackupProgress, BackupTarget, OWNER_TOKENS_MAX};
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
@@ -52,6 +52,19 @@ pub(super) struct Listing {
     last_loss: Option<LogIndex>,
 }
 
+impl Listing {
+    /// Whether the location still has the newest files. A rollback removes those first. After any error, a new listing decides.
+    async fn is_confirmed(&self, repository: &Repository, timeline: Timeline) -> bool {
+        let base = self.catalog.newest_base(timeline).map(FileName::Base);
+        let segment = self.catalog.segments(timeline).last().map(FileName::Segment);
+        let point = self.catalog.point_files().last().map(FileName::Point);
+        join_all(segment.or(base).into_iter().chain(point).map(|name| repository.age(name)))
+            .await
+            .iter()
+            .all(Result::is_ok)
+    }
+}
+
 pub(super) struct Round<'a> {
     shipper: &'a mut Shipper,
     assignment: &'a mut Assignment,
@@ -92,10 +105,15 @@ impl<'a> Round<'a> {
         };
         round.check_owner().await?;
         match known {
-            Some(known) => (round.catalog, round.listed) = (known.catalog, known.listed),
-            None => {
+            Some(known)
+                if !round.is_external() || known.is_confirmed(&round.repository, round.assignment.timeline).await =>
+            {
+                (round.catalog, round.listed) = (known.catalog, known.listed);
+            }
+            _ => {
                 round.list().await?;
                 round.check_end().await?;
+                round.compare_with_progress().await?;
             }
         }
         Ok(round)
@@ -110,10 +128,13 @@ impl<'a> Round<'a> {
         if !self.is_external() {
             return Ok(());
         }
-        self.ownership = self.repository.ownership().await?;
+        let ownership = self.repository.ownership().await?;
+        let has_lost_claim = ownership.has_lost_claim_of(&self.ownership);
+        self.ownership = ownership;
         let current = self.shipper.current_assignment().await?;
         let current = current.ok_or_else(|| BackupError::metadata("this node is no longer the repair leader"))?;
         match self.ownership.admits(&current.row, current.generation) {
+            true if has_lost_claim => Err(BackupError::FilesLost),
             true => Ok(()),
             false => Err(BackupError::Displaced("its owner token is not known here".to_owned())),
         }
@@ -148,7 +169,10 @@ impl<'a> Round<'a> {
     async fn list(&mut self) -> Result<(), BackupError> {
         let mut catalog = self.repository.catalog_without(&self.shipper.lost).await?;
         self.shipper.unverified.iter().for_each(|name| catalog.remove(name));
-        if self.is_external() && !catalog.files.contains_key(&FileName::Label) {
+        if self.is_external() && catalog.is_blank() && self.assignment.row.progress.last.is_some() {
+            return Err(BackupError::Emptied);
+        }
+        if self.is_external() && !catalog.has_label() {
             return Err(BackupError::NoLabel);
         }
         if let Some(newest) = catalog.newest_timeline().filter(|newest| *newest > self.assignment.timeline) {
@@ -165,6 +189,29 @@ impl<'a> Round<'a> {
         }
         (self.catalog, self.listed) = (catalog, Instant::now());
         Ok(())
+    }
+
+    /// Records a loss if the location lacks what was last reported to be there. It may then lack packs too.
+    async fn compare_with_progress(&mut self) -> Result<(), BackupError> {
+        let Assignment { row, copies, timeline, .. } = &*self.assignment;
+        if row.progress.points.is_none_or(|points| points.timeline != *timeline) {
+            return Ok(());
+        }
+        let found = self.catalog.newest_base(*timeline).map(|base| self.catalog.last_point(&base).index);
+        let reported = row.progress.last.map(|last| last.index);
+        if found < reported && copies.last_loss <= reported && (copies.is_enabled || copies.totals.packs > 0) {
+            return self.record_loss().await;
+        }
+        Ok(())
+    }
+
+    /// Ends the round. No earlier point counts as complete any more, and the uploader compares all packs before the next cut.
+    async fn record_loss(&mut self) -> Result<(), BackupError> {
+        let configured = self.assignment.row.configured;
+        self.shipper
+            .propose(Operation::Backup(BackupChange::Pack { configured, change: PackChange::MetadataLost }))
+            .await?;
+        Err(BackupError::FilesLost)
     }
 
     /// The drives verify what they return, so only an external location can misreport an intact file.
@@ -220,6 +267,10 @@ impl<'a> Round<'a> {
 
     pub(super) async fn run(mut self) -> Result<Listing, BackupError> {
         let (shipped, (window, start)) = (self.ship().await, self.window());
+        // The catalog is outdated, so it must not decide what is deleted.
+        if let Err(error @ BackupError::FilesLost) = shipped {
+            return Err(error);
+        }
         let expired = self.expire_points().await;
         let mut obsolete = self.catalog.obsolete(start, window, self.spared_timelines(), &self.pinned_bases());
         // Files are deleted after a failure too, because the store may be full. An interrupted upload keeps its pieces.
@@ -486,8 +537,7 @@ impl<'a> Round<'a> {
     fn up_to_date(&self) -> BackupProgress {
         let Assignment { row, timeline, .. } = &*self.assignment;
         let last = self.catalog.newest_base(*timeline).map(|base| self.catalog.last_point(&base));
-        let local_window_start = if self.has_complete_point() { WallTime(u64::MAX) } else { self.window().1 };
-        let window_start = self.catalog.index_at(*timeline, local_window_start);
+        let window_start = self.catalog.index_at(*timeline, self.window().1).max(self.covered_by_points());
         let was_released = row.progress.last.is_some() && row.progress.hold.is_none();
         let is_shortened = self.shipper.client().is_reclaim_urgent() || was_released;
         let shortened_to = last.filter(|_| is_shortened).map(|last| last.index).or(row.progress.shortened_to);

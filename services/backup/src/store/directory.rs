@@ -18,7 +18,7 @@ use cairn_journal::{FileSystem, WriterMode};
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::{BackupStore, ExternalStore, FILE_BYTES_MAX, FILES_MAX, ListedPack, StoreError};
+use super::{BackupStore, ExternalStore, FILE_BYTES_MAX, FILES_MAX, FULL_ADVICE, ListedPack, StoreError};
 use crate::name::{FileName, LABEL_NAME, PACK_DIRECTORY, parse_pack_name};
 
 /// A call on a hung filesystem keeps its thread, so these two bound the threads of a process.
@@ -170,8 +170,7 @@ impl DirectoryStore {
         }
         if space.available_bytes < reserve + contents.len() as u64 {
             let (free, reserve) = (space.available_bytes / MIB, reserve / MIB);
-            let cause =
-                format!("its filesystem has {free} MiB free, and a backup leaves {reserve} MiB; free some space");
+            let cause = format!("its filesystem has {free} MiB free, and a backup leaves {reserve} MiB. {FULL_ADVICE}");
             return Err(unavailable(&self.path, "write a file", cause));
         }
         let (now, random) = (self.context.clock.wall().0, self.context.entropy.next_u64());

@@ -18,8 +18,8 @@ use http::{Method, Response};
 use tokio::time::Instant;
 
 use super::{
-    BackupStore, ExternalStore, FILE_BYTES_MAX, FILES_MAX, ListedPack, LocationError, S3Location, StoreContext,
-    StoreError,
+    BackupStore, ExternalStore, FILE_BYTES_MAX, FILES_MAX, FULL_ADVICE, ListedPack, LocationError, S3Location,
+    StoreContext, StoreError,
 };
 use crate::name::{FileName, LABEL_NAME, PACK_DIRECTORY, parse_pack_name};
 
@@ -99,6 +99,9 @@ impl S3Store {
             ("AccessDenied", _) => self.unavailable(format_args!(
                 "{error}; the credentials must allow listing, reading, writing and deleting objects"
             )),
+            (code, _) if error.status == 507 || code.contains("Quota") => {
+                self.unavailable(format_args!("{error}. {FULL_ADVICE}"))
+            }
             ("", _) if error.status >= 400 => self.unavailable(format_args!("{error}; check the endpoint")),
             _ => self.unavailable(&error),
         })

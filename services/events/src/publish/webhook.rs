@@ -64,24 +64,33 @@ impl Webhook {
     async fn post(&self, id: &str, body: String) -> Result<(), TargetError> {
         let timestamp = self.clock.wall().as_millis() / 1000;
         let mac = self.mac.clone().chain_update(format!("{id}.{timestamp}.")).chain_update(&body);
-        let mut request = Request::post(&self.url)
+        let request = Request::post(&self.url)
             .header(CONTENT_TYPE, "application/json")
-            .header(USER_AGENT, concat!("cairn/", env!("CARGO_PKG_VERSION")))
             .header("webhook-id", id)
             .header("webhook-timestamp", timestamp)
             .header("webhook-signature", format!("v1,{}", BASE64_STANDARD.encode(mac.finalize().into_bytes())));
-        if let Some(token) = &self.token {
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        send(&self.http, request, self.token.as_deref(), body.into()).await
+    }
+}
+
+pub(crate) async fn send(
+    http: &HttpClient,
+    request: http::request::Builder,
+    token: Option<&str>,
+    body: Bytes,
+) -> Result<(), TargetError> {
+    let mut request = request.header(USER_AGENT, concat!("cairn/", env!("CARGO_PKG_VERSION")));
+    if let Some(token) = token {
+        request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+    }
+    let request = request.body(body).map_err(TargetError::invalid)?;
+    let response = http.send(request, TIMEOUT, RESPONSE_BYTES_MAX).await.map_err(TargetError::unavailable)?;
+    let reason = format!("the webhook responded with {}", response.status());
+    match response.status() {
+        status if status.is_success() => Ok(()),
+        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
+            Err(TargetError::Refused(reason))
         }
-        let request = request.body(Bytes::from(body)).map_err(TargetError::invalid)?;
-        let response = self.http.send(request, TIMEOUT, RESPONSE_BYTES_MAX).await.map_err(TargetError::unavailable)?;
-        let reason = format!("the webhook responded with {}", response.status());
-        match response.status() {
-            status if status.is_success() => Ok(()),
-            StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
-                Err(TargetError::Refused(reason))
-            }
-            _ => Err(TargetError::Unavailable(reason)),
-        }
+        _ => Err(TargetError::Unavailable(reason)),
     }
 }

@@ -135,7 +135,8 @@ impl Offsite {
             // Otherwise each retry would leave another file.
             return repository.delete_packs(&[file]).await.and(Err(error));
         }
-        copies.commit(addition(file, &toc, Some(timeline), reads_back)).await
+        copies.commit(addition(file, &toc, Some(timeline), reads_back)).await?;
+        self.mark_nested_backups(&toc.entries).await
     }
 
     /// Also returns the extents that still exist, but are remote or in unreadable stripes.

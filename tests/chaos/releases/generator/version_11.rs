@@ -94,8 +94,9 @@ impl Writer<'_> {
             <Status>Enabled</Status><Transition><Date>2020-01-01T00:00:00Z</Date><StorageClass>CLOUD</StorageClass></Transition>\
             </Rule></LifecycleConfiguration>";
         let body = contents(0, 70_000);
-        cli(self.server, "profile add CLOUD --remote").await;
+        cli(self.server, "profile add CLOUD --remote --yes").await;
         self.send("PUT", "/remote", &[], Bytes::new()).await;
+        cli(self.server, "profile allow-remote remote --yes").await;
         self.send("PUT", "/remote/cold", &[], body.clone()).await;
         self.send("PUT", "/remote?lifecycle=", &[], RULES.into()).await;
         self.wait_for_remote_bytes(body.len());

@@ -59,6 +59,9 @@ impl ModelClient<'_> {
             false => (self.generator.pick(&KINDS), bucket_name(self.bucket)),
         };
         if self.generator.has(kind) && self.generator.one_in(2) {
+            if kind == Kind::RemoteClass {
+                self.allow_remote(&bucket).await;
+            }
             let call = self.setting(kind, &bucket);
             let response = self.call(&call).await;
             coverage::operation(&format!("Set{kind:?}"), describe(response.as_ref()));
@@ -77,11 +80,17 @@ impl ModelClient<'_> {
         }
     }
 
+    async fn allow_remote(&mut self, bucket: &str) {
+        self.call(&admin("POST", "profiles/remote/bucket", &json!({"bucket": bucket, "allowed": true}))).await;
+    }
+
     /// Selects the remote class and pauses. Otherwise few objects and rules would last until a transition.
     pub(super) async fn offload(&mut self) {
         if self.generator.has(Kind::Tables) {
+            self.allow_remote(WAREHOUSE).await;
             self.call(&Self::lifecycle(WAREHOUSE, Some(CLOUD))).await;
         }
+        self.allow_remote(&bucket_name(self.bucket)).await;
         if let Some((200, ..)) = self.call(&Self::lifecycle(&bucket_name(self.bucket), Some(CLOUD))).await {
             sleep(OFFLOAD_TIME).await;
             self.observe_rows().await;

@@ -50,7 +50,7 @@ async fn clone_and_restore(world: &World) {
         first,
         "POST",
         "backup/external",
-        json!({"url": BACKUP_DIR, "key": hex::encode(KEY), "window_seconds": window}),
+        json!({"url": BACKUP_DIR, "key": hex::encode(KEY), "window_seconds": window, "data": false}),
     )
     .await;
     write(world, "shared").await;

@@ -125,8 +125,13 @@ async fn change_leader(world: &World) {
         Arc::new(DirectoryStore::new(context, PathBuf::from(BACKUP_DIR)))
     };
     let mut uploads = Uploads { store: open_store(&files), files: BTreeMap::new() };
-    admin(old, "POST", "backup/external", json!({"url": BACKUP_DIR, "key": hex::encode(KEY), "window_seconds": 0}))
-        .await;
+    admin(
+        old,
+        "POST",
+        "backup/external",
+        json!({"url": BACKUP_DIR, "key": hex::encode(KEY), "window_seconds": 0, "data": false}),
+    )
+    .await;
     uploads.write_until(old, "base-", 1).await;
     let size = uploads.bytes();
 

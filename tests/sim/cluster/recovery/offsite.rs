@@ -3,6 +3,8 @@
 //! Every complete point is restored onto an empty machine, from the location as it was when the point was first and last offered.
 //! Dropped packs are set aside. Without them a restore may report a loss. With them it must be exact, or Cairn has deleted too much.
 
+pub mod rollback;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -57,6 +59,7 @@ struct Target {
     points: RefCell<BTreeMap<DataPoint, [Snapshot; 2]>>,
     packs_seen: RefCell<BTreeSet<String>>,
     has_dropped_metadata: Cell<bool>,
+    is_rolled_back: bool,
 }
 
 /// Production or its clone.
@@ -159,7 +162,7 @@ impl Site<'_> {
             self.model.push((before..LogIndex(u64::MAX), objects));
 
             let deleted = &self.live_packs(LogIndex(u64::MAX)).await - &self.target.undeleted_packs();
-            assert!(deleted.is_empty(), "rows refer to deleted packs: {deleted:?}");
+            assert!(deleted.is_empty() || self.target.is_rolled_back, "rows refer to deleted packs: {deleted:?}");
             sleep(Duration::from_millis(world.draw(|rng| rng.random_range(0..1500)))).await;
         }
         // A dead pack is deleted only after checkpoints.
@@ -261,6 +264,7 @@ impl Target {
             points: RefCell::default(),
             packs_seen: RefCell::default(),
             has_dropped_metadata: Cell::new(false),
+            is_rolled_back: false,
         }
     }
 

@@ -4,6 +4,7 @@ use std::mem::discriminant;
 
 use cairn_core::units::KIB;
 use cairn_metadata::query;
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::rows::lifecycle::{Expiration, LifecycleRule, Transition, TransitionTime};
 use cairn_state_machine::rows::profile::INSTANT_ACCESS_CLASSES;
 use s3s::dto::{
@@ -98,7 +99,20 @@ pub(super) fn validate_classes(rules: &[LifecycleRule], decision: &Decision) -> 
             let (class, defined) = (names::xml_text(class.clone()), Vec::from_iter(defined).join(", "));
             return Err(s3_error!(InvalidStorageClass, "The storage class {class} is not one of {defined}.").into());
         };
-        if decision.target().row.lock.is_some() && !profile.suits_object_lock(decision.view())? {
+        // A bucket that has used a remote class in release 0.2.0 keeps that permission.
+        let bucket = &decision.target().row;
+        if profile.is_remote()
+            && bucket.allows_remote.or(bucket.has_offloaded) != Some(true)
+            && decision.machine_version()? >= RELEASE_0_3_VERSION
+        {
+            let remedy = format!("An administrator can allow that with `cairn profile allow-remote {}`", bucket.name);
+            return Err(s3_error!(
+                AccessDenied,
+                "{class} keeps the only copy of an object at the backup location. {remedy}."
+            )
+            .into());
+        }
+        if bucket.lock.is_some() && !profile.suits_object_lock(decision.view())? {
             let reason = if profile.is_remote() {
                 "is in a backup that is not locked"
             } else {

@@ -1,5 +1,6 @@
-//! The pauses and cursors of background jobs.
+//! The pauses and cursors of background jobs, and the settings of alerts.
 
+use cairn_state_machine::rows::alert::{ALERT_SETTINGS_BYTES_MAX, AlertSettingsRow};
 use cairn_state_machine::rows::background::{JOB_CURSOR_BYTES_MAX, JOBS_MAX, JobCursorRow, PausedJobsRow};
 use cairn_state_machine::rows::session::Lease;
 
@@ -9,7 +10,7 @@ fn save(job: &str, bytes: usize) -> Operation {
     Operation::SaveJobCursor(job.into(), vec![7; bytes].into())
 }
 
-/// Stores and removes both rows in a copy of any state.
+/// Changes these rows in a copy of any state.
 pub(super) fn exercise(harness: &Harness) -> Harness {
     let mut harness = harness.clone();
     assert_eq!(harness.one(REPAIR, Operation::TakeLease { lease: Lease::Repair, session: REPAIR }), Outcome::Done);
@@ -21,6 +22,15 @@ pub(super) fn exercise(harness: &Harness) -> Harness {
         assert_eq!(harness.one(GATEWAY, Operation::PauseJob("job".into(), is_set)), Outcome::Done);
         assert_eq!(harness.get::<PausedJobsRow>(&()).map(|row| row.names), is_set.then(|| vec!["job".to_owned()]));
     }
+    let set_alert = |bytes| {
+        Operation::SetAlerts(AlertSettingsRow {
+            alerts: [("a".into(), vec![7; bytes].into())].into(),
+            ..Default::default()
+        })
+    };
+    assert_ne!(harness.one(GATEWAY, set_alert(ALERT_SETTINGS_BYTES_MAX)), Outcome::Done);
+    assert_eq!(harness.one(GATEWAY, set_alert(ALERT_SETTINGS_BYTES_MAX - 100)), Outcome::Done);
+    assert_eq!(harness.one(GATEWAY, set_alert(1)), Outcome::Rejected(Rejection::Conflict));
     harness
 }
 

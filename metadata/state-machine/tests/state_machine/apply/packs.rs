@@ -3,7 +3,7 @@
 use cairn_state_machine::operation::{BackupChange, ByteRange, PACK_CHANGE_EXTENTS_MAX, PackChange, ProfileChange};
 use cairn_state_machine::rows::backup::{
     BackupDestination, BackupFailure, BackupFailureKind, BackupOptions, BackupProgress, BackupRow, BackupTarget,
-    KeptPoints,
+    BucketBackup, KeptPoints,
 };
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
@@ -99,6 +99,8 @@ pub(super) enum Action {
     Cut,
     Abandon,
     Defer,
+    Skip,
+    Exclude,
     Upload,
     Offload,
     SetLost,
@@ -109,8 +111,10 @@ pub(super) enum Action {
 /// An action, and random bits that choose its extents, its pack and its flag.
 pub(super) fn step() -> impl Strategy<Value = (Action, u32)> {
     use Action::*;
-    let actions =
-        vec![Configure, Cut, Cut, Abandon, Defer, Upload, Upload, Upload, Offload, Offload, SetLost, Remove, EndSweep];
+    let actions = vec![
+        Configure, Cut, Cut, Abandon, Defer, Skip, Exclude, Upload, Upload, Upload, Offload, Offload, SetLost, Remove,
+        EndSweep,
+    ];
     (prop::sample::select(actions), any::<u32>())
 }
 
@@ -136,6 +140,19 @@ pub(super) fn exercise(harness: &mut Harness, action: Action, bits: u32) {
         }
         (Action::Abandon, _) => (PackChange::Abandon, true),
         (Action::Defer, _) => (PackChange::Defer(extents), true),
+        (Action::Skip, _) => (PackChange::Skip(extents), true),
+        (Action::Exclude, _) => {
+            // The other steps expect copies between buckets to succeed, so the bucket is included again.
+            for (id, _) in all::<BucketRow>(&harness.rows) {
+                let changes = [
+                    BackupChange::SetBucket(id, BucketBackup::Excluded),
+                    BackupChange::SetBucket(id, BucketBackup::Included),
+                    BackupChange::AllowRemote(id, true),
+                ];
+                harness.propose(GATEWAY, changes.map(Operation::Backup).into());
+            }
+            return;
+        }
         (Action::EndSweep, _) => (PackChange::EndSweep(ledger.sweep.unwrap_or_default()), true),
         (Action::Upload, _) | (_, None) => {
             harness.add_pack(&extents, flag);
@@ -218,6 +235,21 @@ fn deferral_or_lost_pack_makes_a_cut_incomplete() {
 }
 
 #[test]
+fn skipped_extent_leaves_a_cut_complete_only_while_its_bucket_is_excluded() {
+    let (mut harness, bucket, extent) = queued();
+    let set = |state| Operation::Backup(BackupChange::SetBucket(bucket, state));
+    harness.one(GATEWAY, set(BucketBackup::Excluded));
+    harness.change_packs([PackChange::EndSweep(harness.index), UNLIMITED_CUT, PackChange::Skip(vec![extent])]);
+    harness.one(GATEWAY, set(BucketBackup::HoldsBackup));
+    assert!(harness.copy_ledger().cut.is_some_and(|cut| cut.is_complete && cut.pending_bytes == 0));
+
+    let late = BackupChange::Pack { configured: harness.configured(), change: PackChange::Skip(vec![extent]) };
+    harness.one(GATEWAY, set(BucketBackup::Included));
+    assert!(harness.copy_ledger().sweep.is_some() && !harness.copy_ledger().cut.unwrap().is_complete);
+    assert_eq!(harness.one(REPAIR, Operation::Backup(late)), CONFLICT);
+}
+
+#[test]
 fn copy_needs_a_pack_that_its_entry_adds() {
     let (mut harness, _, extent) = queued();
     let dead = harness.add_pack(&[], false);
@@ -281,6 +313,9 @@ fn offload_keeps_the_local_copy_unless_it_is_safe() {
         assert!(!is_offloaded_after(&|harness| harness.report_external(displaced.clone())));
     }
     assert!(!is_offloaded_after(&|harness| harness.set_copies_data(true)));
+    assert!(!is_offloaded_after(
+        &|harness| _ = harness.one(GATEWAY, Operation::Backup(BackupChange::AllowRemote(bucket, false)))
+    ));
     assert!(!is_offloaded_after(&|harness| assert_eq!(enable_object_lock(harness, bucket), Outcome::Done)));
 }
 

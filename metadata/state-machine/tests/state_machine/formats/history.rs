@@ -204,6 +204,8 @@ pub(super) fn bucket() -> BucketRow {
         rate_limit: None,
         has_offloaded: None,
         stamp_floor: None,
+        backup: None,
+        allows_remote: None,
         filling: None,
         migration: None,
         id_prefix: None,

@@ -2,8 +2,13 @@
 
 use cairn_core::{BucketId, BucketName, DriveId, LogIndex, NodeId, VersionId, WallTime};
 use cairn_state_machine::batch::RELEASE_0_3_VERSION;
-use cairn_state_machine::operation::{BackupChange, MigrationChange, Operation, ProfileChange, RecoveryStart};
-use cairn_state_machine::rows::backup::{BackupFailure, BackupFailureKind, BackupProgress, BackupTarget, LogPoint};
+use cairn_state_machine::operation::{
+    BackupChange, MigrationChange, Operation, PackChange, ProfileChange, RecoveryStart,
+};
+use cairn_state_machine::rows::alert::AlertSettingsRow;
+use cairn_state_machine::rows::backup::{
+    BackupFailure, BackupFailureKind, BackupProgress, BackupTarget, BucketBackup, LogPoint,
+};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
 use cairn_state_machine::rows::encryption::DefaultEncryption;
 use cairn_state_machine::rows::logging::{BucketLogging, LogKeyFormat};
@@ -11,7 +16,7 @@ use cairn_state_machine::rows::migration::{Finding, MigrationProgress, Migration
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::topology::DriveLedgerRow;
 
-use super::{Examples, key};
+use super::{Examples, extent, key};
 
 const BUCKET: BucketId = BucketId(9 << 16);
 
@@ -30,7 +35,16 @@ fn configs() -> [(&'static str, BucketConfig); 4] {
     ]
 }
 
+fn alerts() -> AlertSettingsRow {
+    AlertSettingsRow {
+        changed: LogIndex(9),
+        alerts: [("ntfy".into(), vec![1, 2].into())].into(),
+        thresholds: [("backup".into(), 60)].into(),
+    }
+}
+
 pub(super) fn rows(on: &mut impl Examples) {
+    on.row("alert_settings", &(), alerts());
     for (name, config) in configs() {
         on.row(name, &(BUCKET, config.kind()), BucketConfigRow { config });
     }
@@ -62,6 +76,13 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("rename_class", Operation::Profile(change)),
         ("backup_report_displaced", Operation::Backup(report)),
         ("begin_drill", Operation::BeginRecovery(drill)),
+        ("set_alerts", Operation::SetAlerts(alerts())),
+        ("backup_set_bucket", Operation::Backup(BackupChange::SetBucket(BUCKET, BucketBackup::HoldsBackup))),
+        ("backup_allow_remote", Operation::Backup(BackupChange::AllowRemote(BUCKET, true))),
+        (
+            "pack_skip",
+            Operation::Backup(BackupChange::Pack { configured: LogIndex(9), change: PackChange::Skip(vec![extent()]) }),
+        ),
         ("abandon_drive", Operation::AbandonDrive(DriveId(3), LogIndex(9))),
     ]
 }

@@ -7,7 +7,7 @@ use cairn_state_machine::rows::backup::{KeptPoints, LogPoint};
 use cairn_state_machine::rows::pack::{Cut, PackFile, PackRow};
 use cairn_state_machine::{Row, RowError, RowSource};
 
-use super::{DELETE_BATCH, Round};
+use super::{Assignment, DELETE_BATCH, Round};
 use crate::error::BackupError;
 use crate::name::{BaseName, DataPoint, FileName};
 
@@ -30,7 +30,13 @@ impl Round<'_> {
             && packs.len() <= POINT_PACKS_MAX
         {
             self.check_owner().await?;
-            let name = FileName::Point(DataPoint { timeline, index, time, is_complete: cut.is_complete });
+            // The uploader has compared the earlier packs before the cut, which proves nothing if a loss or new settings followed.
+            let Assignment { row, copies, .. } = &*self.assignment;
+            let is_complete = cut.is_complete && index > row.configured && Some(index) > copies.last_loss;
+            if is_complete && !self.repository.has_packs(&packs).await? {
+                return self.record_loss().await;
+            }
+            let name = FileName::Point(DataPoint { timeline, index, time, is_complete });
             self.write(name, &minicbor::to_vec(packs).expect("encoding to memory cannot fail")).await?;
         }
         self.published = index;
@@ -50,7 +56,19 @@ impl Round<'_> {
         })
     }
 
-    /// Whether the location has all object data of some point, so that the drives need not keep deleted data for the window.
+    /// The drives need not keep what was deleted up to this index: that of the newest complete point, once such points cover the
+    /// whole window. Until then, any garbage may hold data that was deleted before the first of them, because stripes are shared.
+    pub(super) fn covered_by_points(&self) -> LogIndex {
+        let Assignment { copies, timeline, .. } = &*self.assignment;
+        let mut points = self.catalog.points();
+        points.retain(|point| point.timeline == *timeline && point.is_complete && Some(point.index) > copies.last_loss);
+        match points.first().zip(points.last()) {
+            Some((oldest, newest)) if oldest.time <= self.window().1 => newest.index,
+            _ => LogIndex(0),
+        }
+    }
+
+    /// Whether the location has all object data of some point.
     pub(super) fn has_complete_point(&self) -> bool {
         let copies = &self.assignment.copies;
         copies.is_enabled && copies.complete_point(&self.assignment.row).is_some()

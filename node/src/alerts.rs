@@ -1,0 +1,328 @@
+//! Watches the verdict, and sends messages and heartbeats (ADR 0147).
+//!
+//! ```text
+//! each check: update the delays -> exchange what was sent with the other members -> decide -> send, if no lower node does -> save
+//! ```
+//!
+//! Nothing here writes to the log, so it works without a quorum and on full disks. A message is recorded after its delivery, so a
+//! crash repeats it.
+
+mod decide;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::alert::{Alert, AlertFormat};
+use cairn_admin_api::api::verdict::{FindingKind, SafetyLevel};
+use cairn_admin_api::format::{capacity, safety};
+use cairn_backup::store::StoreContext;
+use cairn_core::lock::Mutex;
+use cairn_core::{ClusterId, NodeId};
+use cairn_events::{TargetError, TargetSettings, Targets};
+use cairn_jobs::Runner;
+use cairn_journal::FileSystem;
+use cairn_state_machine::rows::alert::AlertSettingsRow;
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::{MissedTickBehavior, timeout};
+
+use self::decide::{Checks, Event, Problem, Sent};
+use crate::api_error::Result;
+use crate::config::checksum;
+use crate::environment::Environment;
+use crate::peers::forward;
+use crate::peers::rpc::ALERT_STATE;
+use crate::status::delays::Delays;
+use crate::status::{StatusService, backup, quorum};
+
+/// The interval of the backup applies if it is shorter.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Between two heartbeats, and between two attempts to deliver a message.
+const CHECKS_PER_CALL: u64 = 6;
+
+/// A crash forgets this much of a delay.
+const CHECKS_PER_SAVE: u64 = 30;
+
+/// Without alerts, the other nodes are asked this rarely, only to follow their scrubs.
+const CHECKS_PER_SURVEY: u64 = 360;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// Keeps a message below the limits of ntfy and chat servers.
+const DETAILS_MAX: usize = 6;
+
+/// Its JSON is what the row holds in encrypted form.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Receiver {
+    pub format: AlertFormat,
+    pub webhook: TargetSettings,
+}
+
+/// The reply to [`ALERT_STATE`], by the names of the alerts.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Deliveries {
+    sent: BTreeMap<String, Sent>,
+    /// Why this node's last attempt has failed. The next node then tries too.
+    errors: BTreeMap<String, String>,
+}
+
+/// The file in the state directory. Without it, delays start at zero and a message may be repeated.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Saved {
+    sent: BTreeMap<String, Sent>,
+    delays: Delays,
+}
+
+#[derive(Debug)]
+pub struct Monitor {
+    pub status: Arc<StatusService>,
+    pub targets: Arc<Targets>,
+    cluster: ClusterId,
+    deliveries: Mutex<Deliveries>,
+    files: Arc<dyn FileSystem>,
+    threads: StoreContext,
+    path: Option<PathBuf>,
+}
+
+impl Monitor {
+    pub fn new(
+        env: &Environment,
+        cluster: ClusterId,
+        node: NodeId,
+        status: Arc<StatusService>,
+        targets: Arc<Targets>,
+    ) -> Self {
+        // Several nodes can share a state directory.
+        let path = env.state_dir.as_ref().map(|dir| dir.join(format!("alerts-{node}.json")));
+        let Saved { sent, delays } = match path.as_ref().map(|path| checksum::read(&*env.files, path, FILE_BYTES_MAX)) {
+            Some(Ok(saved)) => saved,
+            Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
+                tracing::warn!(?path, %error, "ignoring the saved state of the alerts");
+                Saved::default()
+            }
+            _ => Saved::default(),
+        };
+        *status.delays.lock() = delays;
+        let deliveries = Mutex::new(Deliveries { sent, errors: BTreeMap::new() });
+        Self { status, targets, cluster, deliveries, files: env.files.clone(), threads: env.backup_context(), path }
+    }
+
+    pub fn start(self: &Arc<Self>) -> Runner {
+        let runner = Runner::default();
+        runner.spawn_helper("alerts", (self.clone(), runner.stop_token()), |(monitor, stop)| async move {
+            let mut saved = monitor.to_save();
+            stop.run_until_cancelled(monitor.run(&mut saved)).await;
+            monitor.save(&mut saved, true).await;
+        });
+        runner
+    }
+
+    pub fn deliveries(&self) -> Deliveries {
+        self.deliveries.lock().clone()
+    }
+
+    async fn run(&self, saved: &mut Saved) {
+        let mut checks = Checks::default();
+        let mut ticks = tokio::time::interval(CHECK_INTERVAL.min(self.status.backup_interval));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for number in 1_u64.. {
+            ticks.tick().await;
+            if let Err(error) = Box::pin(self.check(number, &mut checks)).await {
+                tracing::warn!(%error, "cannot check the protections");
+            }
+            self.save(saved, number.is_multiple_of(CHECKS_PER_SAVE)).await;
+        }
+    }
+
+    async fn check(&self, number: u64, checks: &mut Checks) -> Result<()> {
+        let status = &self.status;
+        let rows = status.client.read_stale().into_rows_only();
+        let settings = AlertSettingsRow::read(&rows)?;
+        if settings.alerts.is_empty() || RecoveryRow::is_drill(&rows)? {
+            *self.deliveries.lock() = Deliveries::default();
+            self.describe(&settings);
+            status.check_copies(&rows, &mut backup::read(&rows, &status.node, status.clock.wall())?.backups)?;
+            drop(rows);
+            return if number.is_multiple_of(CHECKS_PER_SURVEY) { status.cluster().await.map(drop) } else { Ok(()) };
+        }
+        drop(rows);
+        let (problems, text) = self.observe().await;
+        checks.record(problems);
+        let lower = self.exchange(&settings).await;
+        let is_call_due = number.is_multiple_of(CHECKS_PER_CALL);
+        let deliveries = settings.alerts.iter().map(|(name, encrypted)| {
+            let is_sender = lower.iter().all(|other| other.errors.contains_key(name));
+            self.deliver(name, encrypted, is_sender.then_some(&*checks), &text, is_call_due)
+        });
+        join_all(deliveries).await;
+        self.describe(&settings);
+        Ok(())
+    }
+
+    /// The problems, and their description. It leaves out errors, which may quote the key of an object.
+    async fn observe(&self) -> (BTreeSet<Problem>, String) {
+        if quorum::report_if_lost(&self.status).await.is_some() {
+            return (
+                [Problem::Unavailable].into(),
+                "NO QUORUM: this node cannot reach a majority of the voters".to_owned(),
+            );
+        }
+        let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, self.status.cluster()).await else {
+            return ([Problem::Unavailable].into(), "UNAVAILABLE: the metadata cannot be read".to_owned());
+        };
+        let verdict = status.verdict();
+        let levels =
+            SafetyLevel::ALL.into_iter().filter(|level| (SafetyLevel::Degraded..=verdict.level).contains(level));
+        let mut problems: BTreeSet<Problem> = levels.map(Problem::Level).collect();
+        problems.extend((verdict.level == SafetyLevel::Unknown).then_some(Problem::Unknown));
+        problems.extend(status.capacity.is_full().then_some(Problem::Full));
+        problems.extend(verdict.lapses.iter().map(|lapse| Problem::Lapse(lapse.protection)));
+        let failures =
+            verdict.findings.iter().filter(|it| matches!(it.kind, FindingKind::NodeDown | FindingKind::DriveFailed));
+        let details = failures.map(|finding| &finding.message).chain(verdict.lapses.iter().map(|lapse| &lapse.message));
+        let headline = capacity::headline(&status.capacity, &safety::headline(&verdict));
+        (problems, details.take(DETAILS_MAX).fold(headline, |text, detail| format!("{text}\n- {detail}")))
+    }
+
+    /// Learns what the other members have sent. Returns the replies of those with lower ids.
+    async fn exchange(&self, settings: &AlertSettingsRow) -> Vec<Deliveries> {
+        let mut lower = Vec::new();
+        if let Some(cluster) = &self.status.cluster_view {
+            let others = self
+                .status
+                .node
+                .status()
+                .members
+                .into_iter()
+                .map(|member| member.node)
+                .filter(|node| *node != cluster.local.node);
+            let ask = |node| async move {
+                Some((
+                    node,
+                    forward::call::<Deliveries>(&cluster.pool, node, ALERT_STATE, &Empty {}, CALL_TIMEOUT)
+                        .await
+                        .ok()?,
+                ))
+            };
+            for (node, reply) in join_all(others.map(ask)).await.into_iter().flatten() {
+                let mut own = self.deliveries.lock();
+                for (name, sent) in &reply.sent {
+                    if Some(sent) > own.sent.get(name) {
+                        own.sent.insert(name.clone(), sent.clone());
+                        own.errors.remove(name);
+                    }
+                }
+                lower.extend((node < cluster.local.node).then_some(reply));
+            }
+        }
+        let mut own = self.deliveries.lock();
+        own.sent.retain(|name, _| settings.alerts.contains_key(name));
+        own.errors.retain(|name, _| settings.alerts.contains_key(name));
+        lower
+    }
+
+    /// Sends what is due. `checks` is `None` if that is left to another node.
+    async fn deliver(&self, name: &str, encrypted: &[u8], checks: Option<&Checks>, text: &str, is_call_due: bool) {
+        let Some(checks) = checks else { return self.record(name, Ok(())) };
+        let receiver: Receiver = match self.targets.decrypt_alert(name, encrypted) {
+            Ok(receiver) => receiver,
+            Err(error) => return self.record(name, Err(error)),
+        };
+        if receiver.format == AlertFormat::Heartbeat {
+            if is_call_due && checks.is_well() {
+                self.record(name, self.targets.send_alert(&receiver.webhook, None).await);
+            }
+            return;
+        }
+        let Deliveries { mut sent, errors } = self.deliveries();
+        let before = sent.remove(name).unwrap_or_default();
+        let (event, after) = checks.decide(&before, self.status.clock.wall().0);
+        if let Some(event) = event {
+            if errors.contains_key(name) && !is_call_due {
+                return;
+            }
+            let result = self.send(&receiver, event, text).await;
+            self.record(name, result.clone());
+            if result.is_err() {
+                return;
+            }
+        }
+        if after != before {
+            self.deliveries.lock().sent.insert(name.to_owned(), after);
+        }
+    }
+
+    /// Notes the result of an attempt to reach a receiver.
+    pub fn record(&self, name: &str, result: Result<(), TargetError>) {
+        let errors = &mut self.deliveries.lock().errors;
+        let Err(error) = result else { return drop(errors.remove(name)) };
+        if errors.insert(name.to_owned(), error.to_string()).is_none() {
+            tracing::warn!(alert = name, %error, "cannot reach the receiver of an alert");
+        }
+    }
+
+    /// Lists the alerts, and publishes that list for the status.
+    pub fn describe(&self, settings: &AlertSettingsRow) -> Vec<Alert> {
+        let mut errors = self.deliveries().errors;
+        let alerts = Vec::from_iter(settings.alerts.iter().map(|(name, encrypted)| Alert {
+            name: name.clone(),
+            format: self.targets.decrypt_alert(name, encrypted).ok().map(|receiver: Receiver| receiver.format),
+            error: errors.remove(name),
+        }));
+        self.status.alerts.lock().clone_from(&alerts);
+        alerts
+    }
+
+    pub async fn test(&self, receiver: &Receiver) -> Result<(), TargetError> {
+        self.send(receiver, Event::Test, "This is a test. Alerts will arrive here.").await
+    }
+
+    async fn send(&self, receiver: &Receiver, event: Event, text: &str) -> Result<(), TargetError> {
+        let host = cairn_platform::network::host_name();
+        let text = match event {
+            Event::Problem => format!("Cairn on {host}: {text}\n`cairn status` says what to do."),
+            Event::Reminder => format!("Cairn on {host} has not recovered: {text}\n`cairn status` says what to do."),
+            Event::Recovery => format!("Cairn on {host} has recovered: {text}"),
+            Event::Test => format!("Cairn on {host}: {text}"),
+        };
+        let body = match receiver.format {
+            AlertFormat::Json => {
+                let document =
+                    json!({ "event": event, "cluster": self.cluster.to_string(), "host": host, "text": text });
+                Some(("application/json", document.to_string()))
+            }
+            AlertFormat::Slack => Some(("application/json", json!({ "text": text }).to_string())),
+            AlertFormat::Ntfy => Some(("text/plain; charset=utf-8", text)),
+            AlertFormat::Heartbeat => None,
+        };
+        self.targets.send_alert(&receiver.webhook, body).await
+    }
+
+    fn to_save(&self) -> Saved {
+        Saved { sent: self.deliveries().sent, delays: self.status.delays.lock().notable() }
+    }
+
+    /// Delays that have merely grown are saved only if `is_due`. A healthy server thus writes nothing.
+    async fn save(&self, saved: &mut Saved, is_due: bool) {
+        let current = self.to_save();
+        let is_urgent = current.sent != saved.sent || current.delays.count() != saved.delays.count();
+        let Some(path) = self.path.as_ref().filter(|_| current != *saved && (is_due || is_urgent)) else { return };
+        let (files, target, text) = (self.files.clone(), path.clone(), checksum::encode(&current));
+        let write = self
+            .threads
+            .run_blocking(path, move || Ok(text.and_then(|text| checksum::replace(&*files, &target, text))));
+        match timeout(CALL_TIMEOUT, write).await {
+            Ok(Ok(Ok(()))) => *saved = current,
+            failure => tracing::warn!(?path, ?failure, "cannot save the state of the alerts"),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Decides when a message is due. Pure. Durations are counted in checks, of which there are normally six in a minute.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_admin_api::api::verdict::{Protection, SafetyLevel};
+use serde::{Deserialize, Serialize};
+
+/// A problem is reported once it has been seen this often, so that the restart of a node is not.
+const CHECKS_TO_CONFIRM: u32 = 6;
+
+/// The same for an unknown verdict, which is normal until the first scan has finished.
+const CHECKS_TO_CONFIRM_UNKNOWN: u32 = 90;
+
+/// A problem has ended when it has been absent for this long. That doubles with each recent message, up to about eight hours.
+const CHECKS_TO_END: u32 = 3;
+const DOUBLINGS_MAX: u32 = 10;
+
+/// A problem that comes and goes adds up until it has been absent for this long.
+const CHECKS_TO_FORGET: u32 = 30;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Problem {
+    /// There is no verdict, usually for lack of a quorum.
+    Unavailable,
+    Unknown,
+    /// The level is this one or worse.
+    Level(SafetyLevel),
+    Full,
+    Lapse(Protection),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Event {
+    Problem,
+    Reminder,
+    Recovery,
+    Test,
+}
+
+/// What one receiver has been sent. The nodes exchange this, and keep the greatest.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Sent {
+    sequence: u64,
+    problems: BTreeSet<Problem>,
+    last_ms: u64,
+    /// The messages since the last pause of a day.
+    recent: u32,
+}
+
+/// What this node's checks have found.
+#[derive(Debug, Default)]
+pub struct Checks {
+    current: BTreeSet<Problem>,
+    /// The number of checks that had a verdict. Only those show that a problem is absent.
+    clock: u32,
+    /// How often each problem was seen, and the value of `clock` at the last time.
+    seen: BTreeMap<Problem, (u32, u32)>,
+}
+
+impl Checks {
+    pub fn record(&mut self, problems: BTreeSet<Problem>) {
+        self.clock += u32::from(!problems.contains(&Problem::Unknown) && !problems.contains(&Problem::Unavailable));
+        for problem in &problems {
+            let (count, last) = self.seen.entry(*problem).or_default();
+            *count = if self.clock - *last > CHECKS_TO_FORGET { 1 } else { *count + 1 };
+            *last = self.clock;
+        }
+        self.current = problems;
+    }
+
+    fn confirmed(&self) -> impl Iterator<Item = Problem> {
+        let needed = |problem| if problem == Problem::Unknown { CHECKS_TO_CONFIRM_UNKNOWN } else { CHECKS_TO_CONFIRM };
+        self.current.iter().copied().filter(move |problem| self.seen[problem].0 >= needed(*problem))
+    }
+
+    /// Whether a heartbeat may be sent.
+    pub fn is_well(&self) -> bool {
+        self.current.iter().all(|problem| *problem == Problem::Unknown) && self.confirmed().next().is_none()
+    }
+
+    /// The message that is due, and the state after its delivery. Problems that end while others remain are dropped without one.
+    pub fn decide(&self, sent: &Sent, now_ms: u64) -> (Option<Event>, Sent) {
+        let quiet = CHECKS_TO_END << sent.recent.min(DOUBLINGS_MAX);
+        let lasts = |problem: &Problem| self.clock - self.seen.get(problem).map_or(0, |(_, last)| *last) < quiet;
+        let problems: BTreeSet<Problem> = sent.problems.iter().copied().filter(lasts).chain(self.confirmed()).collect();
+        let is_new_day = now_ms.abs_diff(sent.last_ms) >= DAY_MS;
+        let sequence = sent.sequence + 1;
+        let event = if !problems.is_subset(&sent.problems) {
+            Event::Problem
+        } else if is_new_day && self.confirmed().next().is_some() {
+            Event::Reminder
+        } else if problems == sent.problems || (problems.is_empty() && !self.current.is_empty()) {
+            return (None, sent.clone());
+        } else if problems.is_empty() {
+            Event::Recovery
+        } else {
+            return (None, Sent { sequence, problems, ..*sent });
+        };
+        (
+            Some(event),
+            Sent { sequence, problems, last_ms: now_ms, recent: if is_new_day { 1 } else { sent.recent + 1 } },
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Event::{Recovery, Reminder};
+    use super::*;
+
+    const BAD: Problem = Problem::Level(SafetyLevel::Degraded);
+    const DAY: usize = 8640;
+
+    /// Each phase has a number of checks.
+    fn events(phases: &[(usize, &[Problem])]) -> Vec<Event> {
+        let mut checks = Checks::default();
+        let mut sent = Sent::default();
+        let checks = phases.iter().flat_map(|(count, problems)| std::iter::repeat_n(problems, *count));
+        let check = |(number, problems): (u64, &&[Problem])| {
+            checks.record(problems.iter().copied().collect());
+            let (event, next) = checks.decide(&sent, DAY_MS + number * 10_000);
+            sent = next;
+            event
+        };
+        (0..).zip(checks).filter_map(check).collect()
+    }
+
+    #[test]
+    fn messages_follow_the_verdict() {
+        let problem = Event::Problem;
+        assert_eq!(events(&[(80, &[Problem::Unknown]), (DAY, &[]), (5, &[BAD]), (DAY, &[]), (5, &[BAD])]), []);
+        assert_eq!(events(&[(90, &[Problem::Unknown])]), [problem]);
+        assert_eq!(events(&[(2 * DAY + 9, &[BAD]), (6, &[])]), [problem, Reminder, Reminder, Recovery]);
+        assert_eq!(events(&[(9, &[BAD]), (9, &[BAD, Problem::Full]), (99, &[BAD])]), [problem, problem]);
+        assert_eq!(events(&[(9, &[BAD]), (80, &[Problem::Unknown]), (1, &[]), (9, &[BAD])]), [problem]);
+    }
+
+    #[test]
+    fn flapping_fault_is_reported_without_a_flood() {
+        for period in [1, 5, 10, 60, 360] {
+            let count = events(&[(period, &[BAD][..]), (period, &[])].repeat(DAY / period / 2)).len();
+            assert!((1..=7).contains(&count), "{count} messages with a period of {period}");
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Finds the protections that are configured, but have passed their thresholds (ADR 0147).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_admin_api::api::backup::{BackupStatus, BackupTarget};
+use cairn_admin_api::api::certificate::CertificateExpiry;
+use cairn_admin_api::api::consumer::Consumer;
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::api::verdict::{Lapse, Protection};
+use cairn_admin_api::format::duration::elapsed;
+use cairn_admin_api::format::{backup, consumer};
+use cairn_core::DriveId;
+use cairn_metadata::query;
+use cairn_state_machine::rows::alert::AlertSettingsRow;
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::{RowError, RowSource};
+
+use super::delays::Sample;
+use super::probe::Probes;
+use super::{StatusService, transfers};
+use crate::drives::report::StorageReport;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Twice the time that a scrub is paced for. Automatic renewal replaces a certificate with more time left.
+const TWO_WEEKS: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// A restore point takes about eight intervals of the backup.
+const BACKUP_INTERVALS: u32 = 12;
+
+impl StatusService {
+    pub fn threshold(&self, settings: &AlertSettingsRow, protection: Protection) -> Duration {
+        match (settings.thresholds.get(&protection.to_string()), protection) {
+            (Some(seconds), _) => Duration::from_secs(*seconds),
+            (None, Protection::Backup) => HOUR.max(self.backup_interval * BACKUP_INTERVALS),
+            (None, Protection::Replication | Protection::Other) => HOUR,
+            (None, Protection::Scrub | Protection::Certificate) => TWO_WEEKS,
+        }
+    }
+
+    /// Updates the delays of the backups, also in `backups`, and of the replicas. It needs no other node.
+    pub fn check_copies(&self, rows: &impl RowSource, backups: &mut [BackupStatus]) -> Result<Vec<Lapse>, RowError> {
+        let mut lapses = Vec::new();
+        if RecoveryRow::is_drill(rows)? {
+            return Ok(lapses);
+        }
+        let settings = AlertSettingsRow::read(rows)?;
+        let replicas = query::consumers(rows, None)?.into_iter().filter(|(_, row)| row.is_replication());
+        let replicas = replicas
+            .map(|found| transfers::consumer(rows, found, 1, self.clock.wall()))
+            .collect::<Result<Vec<_>, _>>()?;
+        let latest = self.client.last_change().0;
+        let mut delays = self.delays.lock();
+        delays.advance(self.clock.elapsed());
+
+        let threshold = self.threshold(&settings, Protection::Backup);
+        for backup in backups {
+            let delay = delays.observe(
+                Protection::Backup,
+                &backup.target.to_string(),
+                backup_sample(backup, latest),
+                threshold,
+            );
+            backup.data.iter_mut().for_each(|data| data.behind_seconds = delay.as_secs());
+            // Unlike other failures, the loss of the location never ends by itself.
+            backup.lapsed = delay > threshold || backup.displaced;
+            lapses.extend(backup.lapsed.then(|| backup_lapse(backup, delay)));
+        }
+
+        let threshold = self.threshold(&settings, Protection::Replication);
+        delays.retain(Protection::Replication, |target| replicas.iter().any(|replica| replica.target == target));
+        for replica @ Consumer { bucket, target, .. } in &replicas {
+            let sample = replica_sample(replica, latest);
+            let mut delay = delays.observe(Protection::Replication, target, sample, threshold);
+            if sample.protected.is_some() {
+                // A cursor stays behind while only other buckets change.
+                delay = delay.min(Duration::from_secs(replica.lag_seconds));
+            }
+            lapses.extend((delay > threshold).then(|| Lapse {
+                protection: Protection::Replication,
+                message: format!(
+                    "the replica of bucket {bucket} at target {target} has been behind or failing for {}",
+                    elapsed(delay.as_secs())
+                ),
+                remedy: format!(
+                    "Remove the cause that `cairn target status {target}` shows. Replication then catches up by itself."
+                ),
+            }));
+        }
+        Ok(lapses)
+    }
+
+    /// Checks the scrubs and the certificates of the nodes that respond.
+    pub(super) fn check_upkeep(
+        &self,
+        settings: &AlertSettingsRow,
+        status: &ClusterStatus,
+        reports: &BTreeMap<String, StorageReport>,
+        probes: &Probes,
+    ) -> Vec<Lapse> {
+        let mut lapses = Vec::new();
+        let threshold = self.threshold(settings, Protection::Scrub);
+        let mut delays = self.delays.lock();
+        delays.retain(Protection::Scrub, |id| status.drives.iter().any(|drive| drive.id == id));
+        for drive in status.drives.iter().filter(|drive| drive.chunks > 0 && !drive.has_failed()) {
+            let scrub = drive.id.parse::<DriveId>().ok().and_then(|id| reports.get(&drive.node)?.scrubs.get(&id));
+            let Some(&(pass @ 1.., is_finished)) = scrub else { continue };
+            let sample = Sample { latest: pass, protected: Some(pass - u64::from(!is_finished)), first_upload: None };
+            let delay = delays.observe(Protection::Scrub, &drive.id, sample, threshold);
+            lapses.extend((delay > threshold).then(|| {
+                Lapse {
+                    protection: Protection::Scrub,
+                    message: format!("the scrub of {} has not finished in {}", drive.label, elapsed(delay.as_secs())),
+                    remedy:
+                        "Run `cairn scrub start`, which reads faster. If that does not finish either, check the disk."
+                            .to_owned(),
+                }
+            }));
+        }
+        let threshold = self.threshold(settings, Protection::Certificate);
+        for node in &status.nodes {
+            let expiry = CertificateExpiry::from(match probes.get(node) {
+                _ if self.cluster_view.as_ref().is_none_or(|cluster| cluster.local.node.to_string() == node.id) => {
+                    self.certificates.expiry()
+                }
+                Some(Ok(response)) => response.certificates,
+                _ => continue,
+            });
+            for (expiry_ms, kind, peers) in [(expiry.s3_ms, "S3", "clients"), (expiry.nodes_ms, "peer", "other nodes")]
+            {
+                let state = match expiry_ms.map(|time| time.saturating_sub(status.as_of_ms) / 1000) {
+                    Some(0) => format!("has expired, and {peers} reject it"),
+                    Some(left) if left < threshold.as_secs() => format!("expires in {}", elapsed(left)),
+                    _ => continue,
+                };
+                lapses.push(Lapse {
+                    protection: Protection::Certificate,
+                    message: format!("the {kind} certificate of node {} {state}", node.name()),
+                    remedy: "Replace the files of the certificate, which are reloaded within seconds.".to_owned(),
+                });
+            }
+        }
+        lapses
+    }
+}
+
+fn is_impaired(backup: &BackupStatus) -> bool {
+    backup.failure.is_some()
+        || backup.paused
+        || backup.rival_index.is_some()
+        || backup.lock.is_some_and(|lock| lock.overdue)
+}
+
+fn backup_sample(backup: &BackupStatus, latest: u64) -> Sample {
+    let data = backup.data.filter(|data| data.enabled);
+    let point = data.map_or(backup.last, |data| data.complete_point);
+    let uploaded = data.map_or(0, |data| data.stored_bytes) + backup.upload.map_or(0, |upload| upload.done_bytes);
+    let protected =
+        if backup.enabled { point.filter(|_| !is_impaired(backup)).map(|point| point.index) } else { Some(latest) };
+    Sample { latest, protected, first_upload: point.is_none().then_some(uploaded) }
+}
+
+fn backup_lapse(backup: &BackupStatus, delay: Duration) -> Lapse {
+    let name = backup::name(backup.target);
+    let delay = elapsed(delay.as_secs());
+    let message = match backup {
+        BackupStatus { displaced: true, .. } => {
+            format!("the {name} has stopped, because its location has another owner")
+        }
+        _ if is_impaired(backup) => format!("the {name} has not worked as configured for {delay}"),
+        _ => format!("the {name} lacks changes from {delay} ago"),
+    };
+    let remedy = if is_impaired(backup) || backup.upload_error.is_some() || backup.target == BackupTarget::Drives {
+        "Remove the cause that `cairn backup status` shows. The backup then catches up by itself."
+    } else {
+        "If `cairn jobs` shows no failure of data-backup, the link or --rate is too slow. Raise that, or see `cairn alert threshold --help`."
+    };
+    Lapse { protection: Protection::Backup, message, remedy: remedy.to_owned() }
+}
+
+fn replica_sample(replica: &Consumer, latest: u64) -> Sample {
+    let first_copy =
+        replica.comparison.as_ref().filter(|it| !(it.finished || it.requested || it.after_gap || it.after_rollback));
+    let is_complete = consumer::problems(replica).is_empty() && first_copy.is_none();
+    let protected = if replica.lag_changes == 0 { latest } else { replica.cursor_index.min(latest.saturating_sub(1)) };
+    Sample { latest, protected: is_complete.then_some(protected), first_upload: first_copy.map(|it| it.compared) }
+}

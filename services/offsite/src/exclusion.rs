@@ -1,0 +1,120 @@
+//! Keeps the data of excluded buckets out of the packs (ADR 0148).
+//!
+//! An extent is skipped if it was written to an excluded bucket, which its stripe's table of contents shows. Another bucket may share
+//! it from before the exclusion, so a sweep ends with a walk of the other buckets' versions. Later copies share nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use cairn_backup::{BackupError, is_pack_key};
+use cairn_core::{BucketId, ExtentId};
+use cairn_erasure::TocEntry;
+use cairn_metadata::query::{self, StoredVersion};
+use cairn_placement::placement_of;
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
+use cairn_state_machine::operation::BackupChange;
+use cairn_state_machine::rows::backup::BucketBackup;
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow, INLINE_BYTES_MAX};
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::upload::PartRow;
+use cairn_state_machine::{Operation, Row, Table};
+
+use crate::copies::Copies;
+use crate::transfer::{Offsite, ROWS_PER_PAGE, lacks_copy};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The tables whose rows have content.
+const TABLES: [Table; 4] = [Table::Object, Table::OlderVersion, Table::Past, Table::Part];
+
+impl Offsite {
+    /// Removes the extents that were written to excluded buckets from the list, and returns them.
+    pub(crate) async fn take_excluded(&self, extents: &mut Vec<(ExtentId, u32)>) -> Result<Vec<ExtentId>, BackupError> {
+        let buckets = BucketBackup::Excluded.buckets(&self.client().read_stale())?;
+        let mut stripes = BTreeSet::new();
+        let mut excluded = BTreeSet::new();
+        for (id, _) in extents.iter().filter(|_| !buckets.is_empty()) {
+            let view = self.client().read_stale();
+            if let Some(ExtentRow { place: ExtentPlace::Stripe { stripe, .. }, .. }) = ExtentRow::get(&view, id)?
+                && stripes.insert(stripe)
+            {
+                let placement = placement_of(stripe, &StripeRow::require(&view, &stripe)?);
+                let read =
+                    tokio::time::timeout(READ_TIMEOUT, Box::pin(self.context.stripes.reader.read_toc(&placement)))
+                        .await;
+                // The upload reports a stripe that cannot be read.
+                for entry in read.into_iter().flatten().flatten().filter(|entry| buckets.contains_key(&entry.bucket)) {
+                    // A lost copy is replaced, or its loss would be reported indefinitely. A small extent may have been inline
+                    // when the sweep examined the versions that share it.
+                    let is_skipped = |row: &ExtentRow| row.packed().is_none() && row.length > INLINE_BYTES_MAX;
+                    excluded.extend(ExtentRow::get(&view, &entry.extent)?.filter(is_skipped).map(|_| entry.extent));
+                }
+            }
+        }
+        Ok(extents.extract_if(.., |(id, _)| excluded.contains(id)).map(|(id, _)| id).collect())
+    }
+
+    /// Uploads what the other buckets lack, if any are excluded. Returns whether all of it was readable.
+    ///
+    /// It reads one view throughout, because a rename could move a version behind its position.
+    pub(crate) async fn upload_shared(&self, copies: &Copies) -> Result<bool, BackupError> {
+        let view = &copies.view().await?.into_rows_only();
+        let excluded = BucketBackup::Excluded.buckets(view)?;
+        let mut next = (!excluded.is_empty()).then(Vec::new);
+        let mut is_complete = true;
+        let written = self.client().last_change();
+        while next.is_some() && self.open()?.is_some_and(|current| !current.has_shipped(written)) {
+            self.poll().await;
+        }
+        while let Some(from) = next {
+            let mut extents = BTreeMap::new();
+            let mut lookups = 0;
+            next = query::walk_tables(view, &TABLES, None, &from, |table, key, value| {
+                lookups += 1;
+                if lookups > ROWS_PER_PAGE {
+                    return Ok(ControlFlow::Break(()));
+                }
+                let object = if table == Table::Part {
+                    PartRow::decode(key, value).map(|part| Some((part.size, part.content)))?
+                } else {
+                    let StoredVersion { bucket, row, .. } = StoredVersion::decode(table, key, value)?;
+                    row.object()
+                        .filter(|_| !excluded.contains_key(&bucket))
+                        .map(|(attributes, content)| (attributes.size, content.clone()))
+                };
+                let Some((size, content)) = object else { return Ok(ControlFlow::Continue(())) };
+                let mut offset = 0;
+                while offset < size {
+                    for range in query::locate(view, &content, offset..size, ROWS_PER_PAGE)? {
+                        let extent = ExtentRow::require(view, &range.extent)?;
+                        extents.extend(lacks_copy(view, &extent)?.then_some((range.extent, extent.length)));
+                        offset += u64::from(range.length);
+                        lookups += 1;
+                    }
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+            is_complete &= self.upload(copies, extents.into_iter().collect()).await?.is_empty();
+            tokio::task::yield_now().await;
+        }
+        Ok(is_complete)
+    }
+
+    /// Marks the buckets whose uploaded extents are packs themselves. Two sites that copy each other's backup would fill both.
+    pub(crate) async fn mark_nested_backups(&self, entries: &[TocEntry]) -> Result<(), BackupError> {
+        let client = self.client();
+        let buckets: BTreeSet<BucketId> =
+            entries.iter().filter(|entry| is_pack_key(entry.key.as_str())).map(|entry| entry.bucket).collect();
+        for bucket in buckets {
+            let is_undecided = BucketRow::get(&client.read_stale(), &bucket)?.is_some_and(|row| row.backup.is_none());
+            if is_undecided && client.machine_version() >= RELEASE_0_3_VERSION {
+                // It is rejected only if the bucket has just been deleted.
+                let mark = Operation::Backup(BackupChange::SetBucket(bucket, BucketBackup::HoldsBackup));
+                client.propose(vec![mark]).await.map_err(BackupError::metadata)?;
+            }
+        }
+        Ok(())
+    }
+}
