@@ -21,14 +21,14 @@ pub(crate) mod scrub;
 pub mod space;
 mod store;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::LogIndex;
 use cairn_core::lock::{Mutex, MutexGuard};
-use cairn_lsm::LsmError;
+use cairn_lsm::{LsmError, RunId};
 use cairn_oplog::OpLog;
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::topology::VoterRow;
@@ -144,8 +144,8 @@ impl From<LsmError> for CheckpointError {
 #[derive(Debug, Default)]
 pub(crate) struct MaintenanceReport {
     last_error: Mutex<Option<String>>,
-    /// Corruption that the scrubber found in every copy of a run.
-    damage: Mutex<Option<String>>,
+    /// The runs that the scrubber could not repair. It tries again regularly, because an error can end.
+    unrepaired: Mutex<BTreeMap<RunId, LsmError>>,
     failures: Mutex<MaintenanceFailures>,
     pub(crate) damaged_copies: Mutex<BTreeSet<PathBuf>>,
 }
@@ -153,17 +153,13 @@ pub(crate) struct MaintenanceReport {
 impl MaintenanceReport {
     /// The most recent error that has not been resolved.
     pub(crate) fn last_error(&self) -> Option<String> {
-        let of = |error: &Mutex<Option<String>>| error.lock().clone();
-        of(&self.damage).or_else(|| of(&self.last_error))
+        let unrepaired = || self.unrepaired.lock().values().next().map(ToString::to_string);
+        self.damage().or_else(unrepaired).or_else(|| self.last_error.lock().clone())
     }
 
+    /// Corruption in every copy of a run.
     pub(crate) fn damage(&self) -> Option<String> {
-        self.damage.lock().clone()
-    }
-
-    /// Records the unrepairable corruption found by the last scrub, if any.
-    pub(crate) fn set_damage(&self, damage: Option<String>) {
-        *self.damage.lock() = damage;
+        self.unrepaired.lock().values().find(|error| error.lacks_intact_copy()).map(ToString::to_string)
     }
 
     pub(crate) fn failures(&self) -> MutexGuard<'_, MaintenanceFailures> {

@@ -574,13 +574,8 @@ fn spawn_maintenance(node: &Inner, store: &Arc<RunStore>, files: Arc<dyn FileSys
     let compactor = Compactor::new(store.clone());
     let checkpointer =
         Checkpointer { store: store.clone(), raft: raft.clone(), proposer: proposer.clone(), frozen: None };
-    let scrubber = Scrubber {
-        store: store.clone(),
-        files,
-        device_reads: node.device_reads.clone(),
-        raft: raft.clone(),
-        unrepairable: Default::default(),
-    };
+    let scrubber =
+        Scrubber { store: store.clone(), files, device_reads: node.device_reads.clone(), raft: raft.clone() };
     tasks.spawn(checkpointer.run());
     tasks.spawn(compactor.run());
     tasks.spawn(relocation::run(store.clone()));

@@ -56,6 +56,13 @@ pub enum LsmError {
     ReadBack(#[source] BadCopy),
 }
 
+impl LsmError {
+    /// Whether a part of a run is damaged in every copy.
+    pub fn lacks_intact_copy(&self) -> bool {
+        matches!(self, Self::BlockUnavailable { .. } | Self::RunUnavailable { .. })
+    }
+}
+
 fn list(tried: &[BadCopy]) -> String {
     let places: Vec<_> = tried.iter().map(BadCopy::to_string).collect();
     if places.is_empty() { "no directory was given".to_owned() } else { places.join("; ") }

@@ -18,6 +18,9 @@ use crate::scrub::check_readable;
 use crate::store::LsmStore;
 use crate::tree::PinnedRuns;
 
+/// A new copy of a run, until it replaces a bad one. The next repair removes one that a crash has left.
+const REPLACEMENT_FILE: &str = "replacement";
+
 #[derive(Debug, Default)]
 pub struct RemovedRuns {
     pub removed: usize,
@@ -146,12 +149,10 @@ impl LsmStore {
     pub fn repair_run(&self, run: RunId, directories: &[PathBuf]) -> Result<RepairedRun, LsmError> {
         let _maintenance = self.shared.maintenance.lock();
         let Some(run) = &self.shared.context.run(run) else { return Ok(RepairedRun::default()) };
-        // A bad copy may have the only intact version of a block, so it must stay readable after it is removed.
-        let _old_copies = run.open_copies();
         let files = &self.shared.options.files;
         let mut repaired = RepairedRun::default();
         let mut copies = Vec::with_capacity(directories.len());
-        // Remove a bad copy only if every block is readable from some copy.
+        // Write a copy only if every block is readable from some copy.
         let mut known_readable = false;
         for directory in directories {
             let path = directory.join(run.name().id.file_name());
@@ -166,7 +167,7 @@ impl LsmStore {
                 }
                 Err(bad) => {
                     if !known_readable {
-                        check_readable(run)?;
+                        check_readable(run).inspect_err(|error| run.report_if_unreadable(error))?;
                         known_readable = true;
                     }
                     tracing::info!(run = %run.name().id, copy = %bad, "rewriting a missing or corrupt copy of a run");
@@ -190,10 +191,20 @@ fn verify_copy(files: &dyn FileSystem, path: &Path, run: &Arc<Run>) -> Result<Ru
     }
 }
 
+/// A bad copy may be the only source of most blocks, so it is replaced only by a complete and verified file.
 fn rewrite(files: &Arc<dyn FileSystem>, directory: &Path, bad: &BadCopy, run: &Arc<Run>) -> Result<RunCopy, LsmError> {
-    let failed = |source| LsmError::Write { path: bad.path.clone(), source };
-    if !matches!(bad.reason, RunFileError::Missing) {
-        files.remove(&bad.path).map_err(failed)?;
+    if matches!(bad.reason, RunFileError::Missing) {
+        return copy_run(files.as_ref(), directory, &bad.path, run);
     }
-    copy_run(files.as_ref(), directory, &bad.path, run)
+    let failed = |source| LsmError::Write { path: bad.path.clone(), source };
+    let temporary = directory.join(REPLACEMENT_FILE);
+    let discard = || {
+        files
+            .remove(&temporary)
+            .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(failed(error)) })
+    };
+    discard()?;
+    copy_run(files.as_ref(), directory, &temporary, run).or_else(|error| discard().and(Err(error)))?;
+    files.rename(&temporary, &bad.path).and_then(|()| files.sync_dir(directory)).map_err(failed)?;
+    Ok(RunCopy { path: bad.path.clone(), file: files.open(&bad.path).map_err(failed)? })
 }

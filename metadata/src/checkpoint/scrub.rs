@@ -6,14 +6,12 @@
 //! A pass reads the runs in the order of their ids. It begins after the saved position and wraps around, so that a node that restarts
 //! during every pass still verifies all runs.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::lock::Mutex;
 use cairn_journal::files::FileSystem;
 use cairn_lsm::{LsmError, RunId};
 use tokio::time::Instant;
@@ -43,8 +41,6 @@ pub(crate) struct Scrubber {
     pub(crate) files: Arc<dyn FileSystem>,
     pub(crate) device_reads: Arc<DeviceReads>,
     pub(crate) raft: Raft,
-    /// The runs without an intact copy, with their errors. They are read again regularly, because a read error can end.
-    pub(crate) unrepairable: Mutex<BTreeMap<RunId, String>>,
 }
 
 impl Scrubber {
@@ -107,7 +103,7 @@ impl Scrubber {
     async fn retry_unrepairable(&self) {
         loop {
             tokio::time::sleep(REPORTED_INTERVAL).await;
-            let runs = self.unrepairable.lock().keys().copied().collect();
+            let runs = self.store.report.unrepaired.lock().keys().copied().collect();
             self.scrub_runs(runs).await;
         }
     }
@@ -115,18 +111,17 @@ impl Scrubber {
     async fn scrub_runs(&self, runs: Vec<RunId>) {
         for run in runs {
             match self.scrub(run).await {
-                Ok(()) => _ = self.unrepairable.lock().remove(&run),
+                Ok(()) => _ = self.store.report.unrepaired.lock().remove(&run),
                 Err(error @ LsmError::Stalled { .. }) => tracing::warn!(%run, %error, "cannot scrub a metadata run"),
                 Err(error) => {
-                    self.unrepairable.lock().insert(run, error.to_string());
-                    if self.raft.leadership().borrow().voters > 1 {
+                    if error.lacks_intact_copy() && self.raft.leadership().borrow().voters > 1 {
                         // Other voters have the rows, so stopping this node is safer than serving with missing data.
                         let index = self.store.rows.applied().0;
                         self.store.failure.fail(NodeFailure::Rows { index, reason: error.to_string() });
                     }
+                    self.store.report.unrepaired.lock().insert(run, error);
                 }
             }
-            self.store.report.set_damage(self.unrepairable.lock().values().next().cloned());
         }
     }
 

@@ -14,7 +14,7 @@ use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_cluster::Liveness;
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_jobs::error_chain;
-use cairn_metadata::Client;
+use cairn_metadata::{Client, MetadataNode};
 use cairn_repair::scan::drive_states;
 use cairn_storage_node::device;
 use futures::future::join_all;
@@ -103,7 +103,16 @@ pub(super) async fn identify(owners: Owners, request: IdentifyRequest) -> Result
     broadcast(owners, DriveCommand::Identify(drive), Some(node)).await
 }
 
-pub(super) async fn clear((client, local, cluster): Owners, request: DriveRequest) -> Result<ClearedDrive> {
+pub(super) async fn clear(
+    ((client, local, cluster), metadata): (Owners, MetadataNode),
+    request: DriveRequest,
+) -> Result<ClearedDrive> {
+    // The counts make the next start look for that damage at once.
+    if let Some(error) = metadata.unrepairable_run() {
+        return Err(conflict(format_args!(
+            "the metadata is still damaged: {error}. If you have removed the cause, restart the server"
+        )));
+    }
     // A metadata drive has no row, so only its own node knows it.
     if let Ok(drive) = request.drive.parse::<DriveId>()
         && local.faults().errors().contains_key(&drive)

@@ -119,14 +119,14 @@ mod tests {
     fn events(phases: &[(usize, &[Problem])]) -> Vec<Event> {
         let mut checks = Checks::default();
         let mut sent = Sent::default();
-        let checks = phases.iter().flat_map(|(count, problems)| std::iter::repeat_n(problems, *count));
+        let found = phases.iter().flat_map(|(count, problems)| std::iter::repeat_n(problems, *count));
         let check = |(number, problems): (u64, &&[Problem])| {
             checks.record(problems.iter().copied().collect());
             let (event, next) = checks.decide(&sent, DAY_MS + number * 10_000);
             sent = next;
             event
         };
-        (0..).zip(checks).filter_map(check).collect()
+        (0..).zip(found).filter_map(check).collect()
     }
 
     #[test]

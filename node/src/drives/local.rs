@@ -19,11 +19,11 @@ use cairn_core::idle::IdleTracker;
 use cairn_core::lock::Mutex;
 use cairn_core::task::essential;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex, NodeId, legacy_text};
-use cairn_journal::WriterMode;
+use cairn_journal::{FileSystem, WriterMode};
 use cairn_metadata::MetadataNode;
 use cairn_repair::scan::damage::{DamageRecord, DamageSet};
 use cairn_storage_node::{
-    DamageSink, Drive, DriveDir, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig,
+    DamageSink, DirState, Drive, DriveDir, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig,
 };
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -78,6 +78,7 @@ pub struct LocalDrives {
     idle: Mutex<IdleTracker>,
     node: NodeId,
     state_dir: Option<PathBuf>,
+    files: Arc<dyn FileSystem>,
 }
 
 /// When each drive stopped accepting writes.
@@ -86,8 +87,6 @@ type FailureTimes = Arc<Mutex<BTreeMap<DriveId, Instant>>>;
 #[derive(Debug)]
 struct OpenDrive {
     drive: Arc<Drive>,
-    /// What the drive sets hold: the drive itself or, once it has been replaced, a placeholder.
-    published: Arc<dyn ChunkStore>,
     scrub: Option<Scrub>,
     added: bool,
     replaced: bool,
@@ -149,13 +148,7 @@ impl LocalDrives {
                     let path = dir.path().display();
                     notices
                         .extend(warnings.into_iter().map(|warnings| format!("the filesystem of {path}: {warnings}")));
-                    entries.push(OpenDrive {
-                        published: drive.clone(),
-                        drive,
-                        scrub: None,
-                        added: false,
-                        replaced: false,
-                    });
+                    entries.push(OpenDrive { drive, scrub: None, added: false, replaced: false });
                 }
                 Err(error) => {
                     let drive = FailedDrive::new(dir.identity().drive, dir.path(), error);
@@ -184,6 +177,7 @@ impl LocalDrives {
             idle: Mutex::default(),
             node: locked.node(),
             state_dir: env.state_dir.clone(),
+            files: env.files.clone(),
         };
         drives.opened().iter().for_each(|drive| drives.record_disks(drive.dir(), env));
         drives.metadata.usable().iter().for_each(|dir| drives.record_disks(dir, env));
@@ -205,7 +199,7 @@ impl LocalDrives {
     pub fn report(&self, metadata: Option<&MetadataNode>) -> StorageReport {
         let fault = |store: &dyn ChunkStore| Some((store.drive(), store.writable().err()?));
         let mut faults: BTreeMap<_, _> = self.failed.iter().filter_map(|drive| fault(&**drive)).collect();
-        faults.extend(self.entries.lock().iter().filter_map(|entry| fault(&*entry.published)));
+        faults.extend(self.entries.lock().iter().filter_map(|entry| fault(&*entry.drive)));
         for (drive, waited) in metadata.into_iter().flat_map(hung_log_writes) {
             if self.entries.lock().iter().any(|entry| entry.drive.drive() == drive) {
                 let message = format!("a write has hung for {} s", waited.as_secs());
@@ -278,7 +272,7 @@ impl LocalDrives {
         self.entries
             .lock()
             .iter()
-            .map(|entry| entry.published.clone())
+            .map(|entry| entry.drive.clone() as Arc<dyn ChunkStore>)
             .chain(failed)
             .for_each(|store| set.insert(store));
         self.sets.lock().push(set.clone());
@@ -414,10 +408,10 @@ impl LocalDrives {
     pub fn add(&self, drive: Arc<Drive>, env: &Environment) {
         self.record_disks(drive.dir(), env);
         self.faults.watch(drive.dir());
-        self.publish(drive.clone());
+        self.sets.lock().iter().for_each(|set| set.insert(drive.clone()));
         let scrub = Some(start_scrub(&drive, env));
         monitor(&drive, self.faults.clone(), self.failed_since.clone(), self.idle());
-        self.entries.lock().push(OpenDrive { published: drive.clone(), drive, scrub, added: true, replaced: false });
+        self.entries.lock().push(OpenDrive { drive, scrub, added: true, replaced: false });
     }
 
     /// Records a change of the drives for later starts.
@@ -434,25 +428,23 @@ impl LocalDrives {
         }
     }
 
-    pub fn substitute(&self, store: Arc<FailedDrive>) {
-        let mut entries = self.entries.lock();
-        if let Some(entry) = entries.iter_mut().find(|entry| entry.drive.drive() == store.drive()) {
+    /// Keeps a drive from returning to service. It stays readable, because the rebuild may meet a bad block on the others.
+    pub fn set_replaced(&self, drive: DriveId) {
+        if let Some(entry) = self.entries.lock().iter_mut().find(|entry| entry.drive.drive() == drive) {
             entry.replaced = true;
-            // A detached drive cannot return to service, and repair may need its open files.
-            if entry.drive.is_detached() {
-                return;
-            }
-            entry.published = store.clone();
+            entry.drive.dir().set_dropped(Fault::new(FaultKind::Failed, "the drive has been replaced"));
         }
-        self.publish(store);
+    }
+
+    /// Whether a drive that could not be opened is at its path now. Blocks.
+    pub fn is_attached_but_closed(&self, drive: DriveId) -> bool {
+        self.failed.iter().filter(|failed| failed.drive() == drive).any(|failed| {
+            matches!(DriveDir::inspect(&*self.files, failed.path()), Ok(DirState::Drive { identity, .. }) if identity.drive == drive)
+        })
     }
 
     pub fn is_replaced(&self, drive: DriveId) -> bool {
         self.entries.lock().iter().any(|entry| entry.drive.drive() == drive && entry.replaced)
-    }
-
-    fn publish(&self, store: Arc<dyn ChunkStore>) {
-        self.sets.lock().iter().for_each(|set| set.insert(store.clone()));
     }
 
     /// Closes a drive that is no longer needed, so that its disk can be detached. Does nothing if it is not open.
@@ -461,7 +453,8 @@ impl LocalDrives {
         let Some(path) = path else { return };
         self.retire_path(drive, &path).await;
         let entry = self.entries.lock().extract_if(.., |entry| entry.drive.drive() == drive).next();
-        let Some(OpenDrive { drive, published, scrub, .. }) = entry else { return };
+        let Some(OpenDrive { drive, scrub, .. }) = entry else { return };
+        let published: Arc<dyn ChunkStore> = drive.clone();
         self.sets.lock().iter().for_each(|set| set.remove_if_same(&published));
         match close_drive(drive, scrub).await {
             Ok(()) => tracing::info!(path, "closed a drive that is no longer used; its disk can be detached"),

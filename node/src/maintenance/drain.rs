@@ -54,8 +54,17 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
             names.drive(drive)
         )));
     }
+    let local = &drainer.status.local_drives;
+    if local.is_attached_but_closed(drive) {
+        return Err(conflict(format_args!(
+            "{} is attached, and may have the lost data: restart its server to read it. If it still cannot be opened, unmount it",
+            names.drive(drive)
+        )));
+    }
     let reader = StripeReader::new(drainer.status.drives.clone(), CodingPool::inline(), drainer.status.faults.clone());
     if !has_only_lost_extents(&view, &reader.uncached(), drive).await? {
+        let damage = &local.faults().damage;
+        damage.snapshot().keys().for_each(|chunk| damage.request_survey(*chunk));
         return Err(conflict(format_args!(
             "{} has data that can be read again, or that needs a drive which does not respond. Keep the drives attached; repair \
              will move it. See `cairn status` in a few minutes",

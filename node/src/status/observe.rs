@@ -163,6 +163,7 @@ impl StatusService {
             hung_drives: self.local_drives.hung(&self.node),
             returning_drives,
             is_log_stalled,
+            has_lost_rows: self.node.unrepairable_run().is_some() && status.metadata.voters <= 1,
             broken_links,
             names,
         });

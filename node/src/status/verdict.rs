@@ -28,6 +28,9 @@ use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
 use crate::drives::witness::WitnessProblem;
 
+const LOST_ROWS_REMEDY: &str = "Keep all drives attached. Do not delete or upload the affected objects, because that stops the server. If \
+    the error persists, stop the server, and run `cairn recover --scan` with its drives and its --state.";
+
 pub(super) struct Observations<'a> {
     /// The nodes and drives after all probes, and the counts of the last scan.
     pub status: &'a ClusterStatus,
@@ -59,6 +62,8 @@ pub(super) struct Observations<'a> {
     pub returning_drives: Vec<DriveId>,
     /// Whether the entry that wakes the drives of an idle server is overdue.
     pub is_log_stalled: bool,
+    /// Whether this node, the only voter, has no intact copy of some rows.
+    pub has_lost_rows: bool,
     /// The ids of pairs of running nodes, of which one cannot reach the other.
     pub broken_links: Vec<[String; 2]>,
     pub names: Names,
@@ -246,8 +251,11 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
         }
         if let Some(error) = &node.metadata_error {
             let message = format!("node {name} cannot read or write a part of its metadata: {error}");
-            let remedy = "Check its drives and their free space. If a standalone server has no intact copy, see `cairn recover --help`.";
-            findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, remedy);
+            let (level, remedy) = match seen.has_lost_rows {
+                true => (SafetyLevel::Lost, LOST_ROWS_REMEDY),
+                false => (Degraded, "Check its drives and their free space."),
+            };
+            findings.add_with_remedy(FindingKind::MetadataDegraded, level, message, remedy);
         }
         let is_in_use = |drive: &Drive| drive.node == node.id && drive.state != DriveState::Lost;
         if !node.is_voter && !seen.status.drives.iter().any(is_in_use) {

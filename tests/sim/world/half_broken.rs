@@ -401,6 +401,39 @@ fn dropped_drive_supplies_a_block_that_the_other_has_lost() {
 }
 
 #[test]
+fn replaced_drive_supplies_a_block_to_the_rebuild() {
+    with_shared_stripes(2, |machine| {
+        (0..2).for_each(|_| machine.run_with_errors(2, 1.0));
+        machine.boot(async |machine, client| {
+            until(client, "the loss", |status| state(status, 2) == Some(DriveState::Lost)).await;
+            machine.damage_object(1, 7, false);
+            machine.mount(3);
+            post(client, "drives", json!({ "replaces": disk(2), "path": disk(3) })).await;
+            until(client, "full redundancy", |status| status.fully_redundant).await;
+            assert_eq!(machine.check_unreadable(client).await, BTreeSet::new());
+        });
+    });
+}
+
+#[test]
+fn mirror_keeps_writing_if_a_cleared_drive_fails_before_it_has_caught_up() {
+    with_shared_stripes(2, |machine| {
+        machine.boot(async |_, client| _ = post(client, "repair", json!({ "action": "pause" })).await);
+        for _ in 0..2 {
+            (0..2).for_each(|_| machine.run_with_errors(2, 1.0));
+            machine.boot(async |machine, client| {
+                until(client, "the loss", |status| state(status, 2) == Some(DriveState::Lost)).await;
+                assert!(machine.write(client, 5, 200_000).await);
+                post(client, "drives/clear", json!({ "drive": disk(2) })).await;
+            });
+            machine.boot(async |_, client| {
+                _ = until(client, "the return", |status| state(status, 2) == Some(DriveState::Active)).await
+            });
+        }
+    });
+}
+
+#[test]
 fn drive_is_dropped_at_its_second_failure_until_it_is_cleared() {
     with_shared_stripes(2, |machine| {
         machine.run_with_errors(2, 1.0);

@@ -47,7 +47,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
     add(
         data.stripes_lost + data.stripes_unreachable > 0,
-        "`cairn unreadable` lists the objects that cannot be read. They become readable when their drives return; otherwise upload them again from a replica or another copy.",
+        "`cairn unreadable` lists the objects that cannot be read. If no missing drive can return, upload them again from a replica or another copy.",
     );
     add(
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0 && !offers_a_drive,
@@ -220,8 +220,8 @@ pub fn damage_warnings(status: &ClusterStatus) -> impl Iterator<Item = String> {
 pub fn for_stranded(drive: &Drive) -> String {
     let Drive { label, id, .. } = drive;
     let situation = match drive.state {
-        DriveState::Lost if !drive.replaced => {
-            "may have the only intact copy of unreadable objects: attach it again if its disk can still be read. Otherwise delete"
+        DriveState::Lost => {
+            "may have the only intact copy of unreadable objects: if its disk can still be read, attach it again and restart its server. Otherwise delete"
         }
         _ => "has only parts of unreadable objects left, which cannot be moved. Delete",
     };

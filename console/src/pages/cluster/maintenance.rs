@@ -49,7 +49,7 @@ pub async fn plan_abandon(cx: &Context<'_>) -> Result<Reply> {
 
 pub async fn abandon(cx: &Context<'_>) -> Result<Reply> {
     cx.admin(endpoints::ABANDON_DRIVE, &DriveRequest { drive: cx.required("id")?.to_owned() }).await?;
-    Ok(Reply::done("The drive was abandoned."))
+    Ok(Reply::done("The drive was abandoned. Keep it attached until the metadata of its node has moved."))
 }
 
 pub async fn plan_scrub(cx: &Context<'_>) -> Result<Reply> {

@@ -147,7 +147,7 @@ impl Run {
     }
 
     /// Opens every copy. Reads use these files for as long as the result is held, even after their paths are removed.
-    pub fn open_copies(&self) -> Vec<Result<RunCopy, BadCopy>> {
+    fn open_copies(&self) -> Vec<Result<RunCopy, BadCopy>> {
         self.copies.open_all(&self.context, self.name.id)
     }
 
@@ -258,10 +258,13 @@ impl Run {
         let Some(hooks) = self.context.hooks.get() else { return from_device() };
         let mut result = Err(LsmError::WouldBlock);
         hooks.wait_for_device(class, &mut || result = from_device());
-        if matches!(result, Err(LsmError::BlockUnavailable { .. } | LsmError::RunUnavailable { .. })) {
+        result.inspect_err(|error| self.report_if_unreadable(error))
+    }
+
+    pub fn report_if_unreadable(&self, error: &LsmError) {
+        if let Some(hooks) = self.context.hooks.get().filter(|_| error.lacks_intact_copy()) {
             hooks.found_unreadable(self.name.id);
         }
-        result
     }
 
     /// Tries the copies in turn, opening them if necessary. Blocks.

@@ -396,3 +396,19 @@ fn bad_copy_is_kept_if_it_cannot_be_rebuilt() {
         assert_eq!(run_files(&machine, &directory).len(), 1);
     }
 }
+
+#[test]
+fn interrupted_repair_keeps_the_blocks_of_a_bad_copy() {
+    for changes in 0..20 {
+        let (machine, rows, set) = with_a_run(changes);
+        for (drive, offset) in [(0, 5000), (1, 10_000), (2, 10_000)] {
+            machine.files.flip_bit(&path_of(&rows, drive), offset, 0).unwrap();
+        }
+        machine.files.power_off_after(changes);
+        drop(rows.repair_run(rows.runs()[0].id, &directories()));
+        machine.files.crash();
+        let rows = machine.open(&set).unwrap();
+        rows.repair_run(rows.runs()[0].id, &directories()).unwrap();
+        assert_exact(&machine, &rows.view());
+    }
+}

@@ -40,6 +40,7 @@ fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&
         hung_drives: Vec::new(),
         returning_drives: Vec::new(),
         is_log_stalled: false,
+        has_lost_rows: false,
         broken_links: Vec::new(),
         names: Names::default(),
     };
@@ -180,6 +181,11 @@ fn diverged_voter_counts_as_failed() {
 #[test]
 fn damaged_metadata_is_not_safe() {
     assert_eq!(verdict(|status| status.nodes[0].metadata_error = Some("damaged".to_owned()), |_| {}).level, Degraded);
+    assert_eq!(
+        verdict(|status| status.nodes[0].metadata_error = Some("damaged".to_owned()), |seen| seen.has_lost_rows = true)
+            .level,
+        SafetyLevel::Lost
+    );
 }
 
 #[test]
