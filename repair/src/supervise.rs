@@ -403,7 +403,7 @@ impl Supervisor {
             rebuilding += usize::from(DriveLedgerRow::get(rows, drive)?.is_some_and(|ledger| ledger.chunks > 0));
         }
         let evacuated = self.evacuated(rows, &drives, standard)?;
-        let mut margin = least_margin(&self.deps.status.redundancy());
+        let mut margin = least_margin(&self.deps.status.redundancy()).min(standard.tolerance());
         // Plain copies have no margin, but need not depend on the drives that block the writes.
         if !failed.is_disjoint(failing.read_only())
             && let Some(working) = self.too_few_working(rows, &drives)?
@@ -420,7 +420,7 @@ impl Supervisor {
             failed: &(&failed | &evacuated),
             recovered: failing.recovered(),
             standard,
-            margin: margin.min(standard.tolerance()),
+            margin,
             rebuilding,
             auto_heal: self.config.auto_heal,
             plain_copies: self.deps.client.allows_plain_copies() && is_readable(&self.deps.status.redundancy()),

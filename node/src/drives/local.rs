@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::metadata::MetadataDrive;
 use cairn_admin_api::format::counted;
+use cairn_backup::store::StoreContext;
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::idle::IdleTracker;
 use cairn_core::lock::Mutex;
@@ -79,6 +80,7 @@ pub struct LocalDrives {
     node: NodeId,
     state_dir: Option<PathBuf>,
     files: Arc<dyn FileSystem>,
+    threads: StoreContext,
 }
 
 /// When each drive stopped accepting writes.
@@ -87,6 +89,8 @@ type FailureTimes = Arc<Mutex<BTreeMap<DriveId, Instant>>>;
 #[derive(Debug)]
 struct OpenDrive {
     drive: Arc<Drive>,
+    /// What the drive sets hold: the drive itself or, once it has been replaced, a placeholder.
+    published: Arc<dyn ChunkStore>,
     scrub: Option<Scrub>,
     added: bool,
     replaced: bool,
@@ -105,7 +109,7 @@ pub struct TooManyFailed {
 /// Why the errors of a drive were not cleared.
 #[derive(Debug, thiserror::Error)]
 pub enum ClearError {
-    #[error("the drive has been replaced, and cannot return")]
+    #[error("the drive has been replaced, and is not read until its server restarts")]
     Replaced,
     #[error(
         "taking the drive back opens all drives of its node again, but {0} is detached or cannot be read. Nothing was changed: \
@@ -148,7 +152,13 @@ impl LocalDrives {
                     let path = dir.path().display();
                     notices
                         .extend(warnings.into_iter().map(|warnings| format!("the filesystem of {path}: {warnings}")));
-                    entries.push(OpenDrive { drive, scrub: None, added: false, replaced: false });
+                    entries.push(OpenDrive {
+                        published: drive.clone(),
+                        drive,
+                        scrub: None,
+                        added: false,
+                        replaced: false,
+                    });
                 }
                 Err(error) => {
                     let drive = FailedDrive::new(dir.identity().drive, dir.path(), error);
@@ -178,6 +188,7 @@ impl LocalDrives {
             node: locked.node(),
             state_dir: env.state_dir.clone(),
             files: env.files.clone(),
+            threads: env.backup_context(),
         };
         drives.opened().iter().for_each(|drive| drives.record_disks(drive.dir(), env));
         drives.metadata.usable().iter().for_each(|dir| drives.record_disks(dir, env));
@@ -199,7 +210,7 @@ impl LocalDrives {
     pub fn report(&self, metadata: Option<&MetadataNode>) -> StorageReport {
         let fault = |store: &dyn ChunkStore| Some((store.drive(), store.writable().err()?));
         let mut faults: BTreeMap<_, _> = self.failed.iter().filter_map(|drive| fault(&**drive)).collect();
-        faults.extend(self.entries.lock().iter().filter_map(|entry| fault(&*entry.drive)));
+        faults.extend(self.entries.lock().iter().filter_map(|entry| fault(&*entry.published)));
         for (drive, waited) in metadata.into_iter().flat_map(hung_log_writes) {
             if self.entries.lock().iter().any(|entry| entry.drive.drive() == drive) {
                 let message = format!("a write has hung for {} s", waited.as_secs());
@@ -272,7 +283,7 @@ impl LocalDrives {
         self.entries
             .lock()
             .iter()
-            .map(|entry| entry.drive.clone() as Arc<dyn ChunkStore>)
+            .map(|entry| entry.published.clone())
             .chain(failed)
             .for_each(|store| set.insert(store));
         self.sets.lock().push(set.clone());
@@ -408,10 +419,10 @@ impl LocalDrives {
     pub fn add(&self, drive: Arc<Drive>, env: &Environment) {
         self.record_disks(drive.dir(), env);
         self.faults.watch(drive.dir());
-        self.sets.lock().iter().for_each(|set| set.insert(drive.clone()));
+        self.publish(drive.clone());
         let scrub = Some(start_scrub(&drive, env));
         monitor(&drive, self.faults.clone(), self.failed_since.clone(), self.idle());
-        self.entries.lock().push(OpenDrive { drive, scrub, added: true, replaced: false });
+        self.entries.lock().push(OpenDrive { published: drive.clone(), drive, scrub, added: true, replaced: false });
     }
 
     /// Records a change of the drives for later starts.
@@ -428,23 +439,36 @@ impl LocalDrives {
         }
     }
 
-    /// Keeps a drive from returning to service. It stays readable, because the rebuild may meet a bad block on the others.
-    pub fn set_replaced(&self, drive: DriveId) {
-        if let Some(entry) = self.entries.lock().iter_mut().find(|entry| entry.drive.drive() == drive) {
+    pub fn substitute(&self, store: Arc<FailedDrive>) {
+        let mut entries = self.entries.lock();
+        if let Some(entry) = entries.iter_mut().find(|entry| entry.drive.drive() == store.drive()) {
             entry.replaced = true;
-            entry.drive.dir().set_dropped(Fault::new(FaultKind::Failed, "the drive has been replaced"));
+            // A detached drive cannot return to service, and repair may need its open files.
+            if entry.drive.is_detached() {
+                return;
+            }
+            entry.published = store.clone();
         }
+        self.publish(store);
     }
 
-    /// Whether a drive that could not be opened is at its path now. Blocks.
-    pub fn is_attached_but_closed(&self, drive: DriveId) -> bool {
-        self.failed.iter().filter(|failed| failed.drive() == drive).any(|failed| {
-            matches!(DriveDir::inspect(&*self.files, failed.path()), Ok(DirState::Drive { identity, .. }) if identity.drive == drive)
-        })
+    /// Whether a drive is at this path although it is not read. Only a start opens a drive that has been given up, because it may hang.
+    pub async fn is_attached_but_unread(&self, drive: DriveId, path: &Path) -> bool {
+        if self.entries.lock().iter().any(|entry| entry.drive.drive() == drive && !entry.replaced) {
+            return false;
+        }
+        let (files, dir) = (self.files.clone(), path.to_owned());
+        let inspect = self.threads.run_blocking(path, move || Ok(DriveDir::inspect(&*files, &dir)));
+        let found = tokio::time::timeout(REOPEN_CHECK_TIMEOUT, inspect).await;
+        matches!(found, Ok(Ok(Ok(DirState::Drive { identity, .. }))) if identity.drive == drive)
     }
 
     pub fn is_replaced(&self, drive: DriveId) -> bool {
         self.entries.lock().iter().any(|entry| entry.drive.drive() == drive && entry.replaced)
+    }
+
+    fn publish(&self, store: Arc<dyn ChunkStore>) {
+        self.sets.lock().iter().for_each(|set| set.insert(store.clone()));
     }
 
     /// Closes a drive that is no longer needed, so that its disk can be detached. Does nothing if it is not open.
@@ -453,8 +477,7 @@ impl LocalDrives {
         let Some(path) = path else { return };
         self.retire_path(drive, &path).await;
         let entry = self.entries.lock().extract_if(.., |entry| entry.drive.drive() == drive).next();
-        let Some(OpenDrive { drive, scrub, .. }) = entry else { return };
-        let published: Arc<dyn ChunkStore> = drive.clone();
+        let Some(OpenDrive { drive, published, scrub, .. }) = entry else { return };
         self.sets.lock().iter().for_each(|set| set.remove_if_same(&published));
         match close_drive(drive, scrub).await {
             Ok(()) => tracing::info!(path, "closed a drive that is no longer used; its disk can be detached"),

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::drive::AddedDrive;
 use cairn_admin_api::format::shell::quote;
+use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{ChunkStore, ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::ProfileChange;
@@ -23,7 +24,7 @@ use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{MapRows, Operation};
-use cairn_storage_node::{DirError, DirState, Drive, DriveDir, Formation, MemberRecord, OpenError};
+use cairn_storage_node::{DirError, DirState, Drive, DriveDir, FailedDrive, Formation, MemberRecord, OpenError};
 
 use crate::drives::local::{LocalDrives, drive_options};
 use crate::drives::locked::{AddedDirs, LockedDrives};
@@ -172,7 +173,12 @@ impl DriveAdder {
         self.added.lock().push(Arc::downgrade(&dir));
         self.local.add(drive, &self.env);
         if let Some((old, row)) = old {
-            self.local.set_replaced(old);
+            // The old drive may resume, and a lost drive that works would return to service.
+            let error = OpenError::Directory {
+                drive: old,
+                reason: Fault::new(FaultKind::Missing, "the drive has been replaced"),
+            };
+            self.local.substitute(Arc::new(FailedDrive::new(old, Path::new(&row.label), error)));
             self.local.retire_path(old, &row.label).await;
         }
         let mut notes = Vec::from_iter(old.is_none().then(|| "It is a data drive, which stores chunks".to_owned()));
@@ -342,7 +348,7 @@ fn unavailable(error: impl std::fmt::Display) -> AddDriveError {
     AddDriveError::Unavailable(error.to_string())
 }
 
-/// Repair does not count on the chunks of a replaced drive, unless it is detached.
+/// A replaced drive is no longer read, unless it is detached.
 async fn must_be_drained(
     registry: &dyn DriveRegistry,
     store: &dyn ChunkStore,

@@ -55,7 +55,14 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
         )));
     }
     let local = &drainer.status.local_drives;
-    if local.is_attached_but_closed(drive) {
+    let is_remote = drainer.status.cluster_view.as_ref().is_some_and(|cluster| cluster.local.node != row.node);
+    let owner = status.nodes.iter().find(|node| is_remote && node.id == row.node.to_string() && node.is_alive());
+    if let Some(endpoint) = owner.filter(|_| row.state == DriveState::Lost).and_then(|node| node.s3.as_ref()) {
+        return Err(conflict(format_args!(
+            "only its own node can check that the disk is gone: repeat this at {endpoint}, with --endpoint"
+        )));
+    }
+    if !is_remote && local.is_attached_but_unread(drive, Path::new(&row.label)).await {
         return Err(conflict(format_args!(
             "{} is attached, and may have the lost data: restart its server to read it. If it still cannot be opened, unmount it",
             names.drive(drive)

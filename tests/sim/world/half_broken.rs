@@ -401,7 +401,7 @@ fn dropped_drive_supplies_a_block_that_the_other_has_lost() {
 }
 
 #[test]
-fn replaced_drive_supplies_a_block_to_the_rebuild() {
+fn replaced_drive_cannot_be_abandoned_before_a_restart_has_read_it() {
     with_shared_stripes(2, |machine| {
         (0..2).for_each(|_| machine.run_with_errors(2, 1.0));
         machine.boot(async |machine, client| {
@@ -409,6 +409,11 @@ fn replaced_drive_supplies_a_block_to_the_rebuild() {
             machine.damage_object(1, 7, false);
             machine.mount(3);
             post(client, "drives", json!({ "replaces": disk(2), "path": disk(3) })).await;
+            until(client, "the end of the rebuild", |status| drive(status, 2).stranded).await;
+            let abandon = json!({ "drive": disk(2) }).to_string();
+            assert_eq!(client.send("POST", "/.cairn/v1/drives/abandon", "", abandon.into()).await.0, 409);
+        });
+        machine.boot(async |machine, client| {
             until(client, "full redundancy", |status| status.fully_redundant).await;
             assert_eq!(machine.check_unreadable(client).await, BTreeSet::new());
         });

@@ -46,8 +46,17 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let ClusterStatus { data, repair, .. } = status;
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
     add(
+        data.stripes_lost > 0
+            && status
+                .drives
+                .iter()
+                .any(|it| it.state == DriveState::Lost && it.chunks > 0 && !it.stranded && is_on_live_node(status, it))
+            && status.drives.iter().all(|it| it.fault_kind() != Some(FaultKind::Detached)),
+        "If the disk of a lost drive can still be read, attach it and restart its server: it may have the missing data.",
+    );
+    add(
         data.stripes_lost + data.stripes_unreachable > 0,
-        "`cairn unreadable` lists the objects that cannot be read. If no missing drive can return, upload them again from a replica or another copy.",
+        "`cairn unreadable` lists the objects that cannot be read. If no missing drive can return, upload them again from a replica or another copy, or delete them.",
     );
     add(
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0 && !offers_a_drive,
