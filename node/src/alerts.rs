@@ -188,6 +188,8 @@ impl Monitor {
         problems.extend(verdict.lapses.iter().map(|lapse| Problem::Lapse(lapse.protection)));
         let failures =
             verdict.findings.iter().filter(|it| matches!(it.kind, FindingKind::NodeDown | FindingKind::DriveFailed));
+        let subjects = failures.clone().filter(|it| !it.level.is_healthy()).filter_map(|it| it.subject.as_deref());
+        problems.extend(subjects.chain(verdict.lapses.iter().map(|lapse| &*lapse.subject)).map(Problem::subject));
         let details = failures.map(|finding| &finding.message).chain(verdict.lapses.iter().map(|lapse| &lapse.message));
         let headline = capacity::headline(&status.capacity, &safety::headline(&verdict));
         (problems, details.take(DETAILS_MAX).fold(headline, |text, detail| format!("{text}\n- {detail}")))
@@ -244,7 +246,9 @@ impl Monitor {
             return;
         }
         let Deliveries { mut sent, errors } = self.deliveries();
-        let before = sent.remove(name).unwrap_or_default();
+        // The settings end with their authentication tag, which differs each time that they are encrypted.
+        let before =
+            sent.remove(name).unwrap_or_default().to(encrypted.last_chunk().copied().map_or(0, u64::from_le_bytes));
         let (event, after) = checks.decide(&before, self.status.clock.wall().0);
         if let Some(event) = event {
             if errors.contains_key(name) && !is_call_due {

@@ -75,7 +75,7 @@ def expect_verdict(server, tab, case):
     wait_for(lambda: re.findall(r'cairn_protection_lapsed{protection="(\w+)"} 1', fetch(metrics).read().decode())
              == ([case.protection] if case else []))
     tab.reload()
-    expect(tab.locator(".safety.danger" if case else ".safety.good")).to_contain_text(case.headline if case else "safe")
+    expect(tab.locator(".safety.danger", has_text=case.headline) if case else tab.locator(".safety:not(.danger)")).to_be_visible()
     return " ".join(status)
 
 
@@ -90,7 +90,7 @@ def test_backup_and_alert_are_set_up_in_the_console(server, tab):
 
     tab.open_dialog("Enable a backup")
     tab.enter({"Location": BACKUP, "I have stored the key away from this server": True})
-    key = tab.get_by_label("Backup key").input_value()
+    key = tab.get_by_role("group", name="Backup key").inner_text()
     tab.audit("protection-backup")
     tab.submit("Enable the backup", "is enabled")
     # The location accepts only its own key.
@@ -102,8 +102,8 @@ def test_backup_and_alert_are_set_up_in_the_console(server, tab):
     expect_message("test", "This is a test")
     server.shell("cairn backup status --wait")
     tab.reload()
-    for risk in risks:
-        expect(tab.row(risk)).to_contain_text("Protected")
+    for risk, state in zip(risks, ["Partly", "Protected", "Protected"]):
+        expect(tab.row(risk)).to_contain_text(state)
     assert "secret-topic" not in tab.content() and key not in tab.content()
 
 
@@ -127,5 +127,5 @@ def test_each_lapse_is_reported_until_its_remedy_is_followed(server, tab):
 
 subprocess.run(f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {KEY} -subj /CN=authority -out {AUTHORITY} "
                f"-addext keyUsage=keyCertSign && {certify(days=90)}", shell=True, check=True, capture_output=True)
-os.environ["SSL_CERT_FILE"] = os.environ["REQUESTS_CA_BUNDLE"] = AUTHORITY
+os.environ.update(dict.fromkeys(["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "SSL_CERT_FILE"], AUTHORITY))
 run_tests(globals(), "--backup-interval-seconds", "1", "--metrics", "127.0.0.1:0", "--tls-cert", CERTIFICATE, "--tls-key", KEY)

@@ -30,6 +30,14 @@ pub enum Problem {
     Level(SafetyLevel),
     Full,
     Lapse(Protection),
+    /// The hash of a drive, node or target that has failed. With it, a second failure of the same kind is a new problem.
+    Subject([u8; 8]),
+}
+
+impl Problem {
+    pub fn subject(name: &str) -> Self {
+        Self::Subject(*blake3::hash(name.as_bytes()).as_bytes().first_chunk().expect("a hash has 32 bytes"))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -45,10 +53,18 @@ pub enum Event {
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Sent {
     sequence: u64,
+    /// Tells this receiver from an earlier one with the same name.
+    receiver: u64,
     problems: BTreeSet<Problem>,
     last_ms: u64,
     /// The messages since the last pause of a day.
     recent: u32,
+}
+
+impl Sent {
+    pub fn to(self, receiver: u64) -> Self {
+        if self.receiver == receiver { self } else { Self { sequence: self.sequence, receiver, ..Self::default() } }
+    }
 }
 
 /// What this node's checks have found.
@@ -102,7 +118,7 @@ impl Checks {
         };
         (
             Some(event),
-            Sent { sequence, problems, last_ms: now_ms, recent: if is_new_day { 1 } else { sent.recent + 1 } },
+            Sent { sequence, problems, last_ms: now_ms, recent: if is_new_day { 1 } else { sent.recent + 1 }, ..*sent },
         )
     }
 }
@@ -137,6 +153,8 @@ mod tests {
         assert_eq!(events(&[(2 * DAY + 9, &[BAD]), (6, &[])]), [problem, Reminder, Reminder, Recovery]);
         assert_eq!(events(&[(9, &[BAD]), (9, &[BAD, Problem::Full]), (99, &[BAD])]), [problem, problem]);
         assert_eq!(events(&[(9, &[BAD]), (80, &[Problem::Unknown]), (1, &[]), (9, &[BAD])]), [problem]);
+        let [first, second] = ["first", "second"].map(|drive| [BAD, Problem::subject(drive)]);
+        assert_eq!(events(&[(9, &first), (2, &[]), (9, &second)]), [problem, problem]);
     }
 
     #[test]

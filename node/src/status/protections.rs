@@ -9,7 +9,7 @@ use cairn_admin_api::api::consumer::Consumer;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::{Lapse, Protection};
 use cairn_admin_api::format::duration::elapsed;
-use cairn_admin_api::format::{backup, consumer};
+use cairn_admin_api::format::{backup, bytes, consumer};
 use cairn_core::DriveId;
 use cairn_metadata::query;
 use cairn_state_machine::rows::alert::AlertSettingsRow;
@@ -63,8 +63,8 @@ impl StatusService {
                 threshold,
             );
             backup.data.iter_mut().for_each(|data| data.behind_seconds = delay.as_secs());
-            // Unlike other failures, the loss of the location never ends by itself.
-            backup.lapsed = delay > threshold || backup.displaced;
+            // After the loss of the location or of its data, not even an older point is complete.
+            backup.lapsed = delay > threshold || backup.displaced || has_lost_data(backup);
             lapses.extend(backup.lapsed.then(|| backup_lapse(backup, delay)));
         }
 
@@ -79,12 +79,13 @@ impl StatusService {
             }
             lapses.extend((delay > threshold).then(|| Lapse {
                 protection: Protection::Replication,
+                subject: target.clone(),
                 message: format!(
-                    "the replica of bucket {bucket} at target {target} has been behind or failing for {}",
+                    "the replica of bucket {bucket} at target {target} has been behind, failing or different for {}",
                     elapsed(delay.as_secs())
                 ),
                 remedy: format!(
-                    "Remove the cause that `cairn target status {target}` shows. Replication then catches up by itself."
+                    "Remove the cause that `cairn target status {target}` shows, and follow any advice there."
                 ),
             }));
         }
@@ -106,11 +107,12 @@ impl StatusService {
         for drive in status.drives.iter().filter(|drive| drive.chunks > 0 && !drive.has_failed()) {
             let scrub = drive.id.parse::<DriveId>().ok().and_then(|id| reports.get(&drive.node)?.scrubs.get(&id));
             let Some(&(pass @ 1.., is_finished)) = scrub else { continue };
-            let sample = Sample { latest: pass, protected: Some(pass - u64::from(!is_finished)), first_upload: None };
+            let sample = Sample { latest: pass, protected: is_finished.then_some(pass), first_upload: None };
             let delay = delays.observe(Protection::Scrub, &drive.id, sample, threshold);
             lapses.extend((delay > threshold).then(|| {
                 Lapse {
                     protection: Protection::Scrub,
+                    subject: drive.id.clone(),
                     message: format!("the scrub of {} has not finished in {}", drive.label, elapsed(delay.as_secs())),
                     remedy:
                         "Run `cairn scrub start`, which reads faster. If that does not finish either, check the disk."
@@ -136,6 +138,7 @@ impl StatusService {
                 };
                 lapses.push(Lapse {
                     protection: Protection::Certificate,
+                    subject: node.id.clone(),
                     message: format!("the {kind} certificate of node {} {state}", node.name()),
                     remedy: "Replace the files of the certificate, which are reloaded within seconds.".to_owned(),
                 });
@@ -152,13 +155,21 @@ fn is_impaired(backup: &BackupStatus) -> bool {
         || backup.lock.is_some_and(|lock| lock.overdue)
 }
 
+fn has_lost_data(backup: &BackupStatus) -> bool {
+    backup.data.is_some_and(|data| data.enabled && data.lost_bytes > 0 && !data.first_upload)
+}
+
 fn backup_sample(backup: &BackupStatus, latest: u64) -> Sample {
     let data = backup.data.filter(|data| data.enabled);
     let point = data.map_or(backup.last, |data| data.complete_point);
     let uploaded = data.map_or(0, |data| data.stored_bytes) + backup.upload.map_or(0, |upload| upload.done_bytes);
     let protected =
         if backup.enabled { point.filter(|_| !is_impaired(backup)).map(|point| point.index) } else { Some(latest) };
-    Sample { latest, protected, first_upload: point.is_none().then_some(uploaded) }
+    Sample {
+        latest,
+        protected,
+        first_upload: data.map_or(point.is_none(), |data| data.first_upload).then_some(uploaded),
+    }
 }
 
 fn backup_lapse(backup: &BackupStatus, delay: Duration) -> Lapse {
@@ -168,15 +179,24 @@ fn backup_lapse(backup: &BackupStatus, delay: Duration) -> Lapse {
         BackupStatus { displaced: true, .. } => {
             format!("the {name} has stopped, because its location has another owner")
         }
+        _ if has_lost_data(backup) => format!("the location of the {name} has lost object data"),
+        BackupStatus { failure: Some(_), .. } | BackupStatus { upload_error: Some(_), .. } => {
+            format!("the {name} cannot be written, and is {delay} behind")
+        }
         _ if is_impaired(backup) => format!("the {name} has not worked as configured for {delay}"),
+        BackupStatus { data: Some(data), .. } if data.backlog_bytes > 0 => {
+            format!("the {name} lacks changes from {delay} ago, and has {} to upload", bytes(data.backlog_bytes))
+        }
         _ => format!("the {name} lacks changes from {delay} ago"),
     };
-    let remedy = if is_impaired(backup) || backup.upload_error.is_some() || backup.target == BackupTarget::Drives {
+    let remedy = if backup::needs_action(&BackupStatus { lapsed: false, ..backup.clone() })
+        || backup.target == BackupTarget::Drives
+    {
         "Remove the cause that `cairn backup status` shows. The backup then catches up by itself."
     } else {
-        "If `cairn jobs` shows no failure of data-backup, the link or --rate is too slow. Raise that, or see `cairn alert threshold --help`."
+        "Unless `cairn jobs` shows that data-backup is blocked or paused, the link or --rate is too slow. Raise that, or see `cairn alert threshold --help`."
     };
-    Lapse { protection: Protection::Backup, message, remedy: remedy.to_owned() }
+    Lapse { protection: Protection::Backup, subject: backup.target.to_string(), message, remedy: remedy.to_owned() }
 }
 
 fn replica_sample(replica: &Consumer, latest: u64) -> Sample {
@@ -184,5 +204,9 @@ fn replica_sample(replica: &Consumer, latest: u64) -> Sample {
         replica.comparison.as_ref().filter(|it| !(it.finished || it.requested || it.after_gap || it.after_rollback));
     let is_complete = consumer::problems(replica).is_empty() && first_copy.is_none();
     let protected = if replica.lag_changes == 0 { latest } else { replica.cursor_index.min(latest.saturating_sub(1)) };
-    Sample { latest, protected: is_complete.then_some(protected), first_upload: first_copy.map(|it| it.compared) }
+    Sample {
+        latest,
+        protected: is_complete.then_some(protected),
+        first_upload: first_copy.map(|it| it.compared + replica.sent_bytes),
+    }
 }

@@ -160,7 +160,7 @@ fn blockers(recovery: &Recovery, status: &ClusterStatus, has_lost_packs: bool) -
         )),
         Some(count) => Some(format!(
             "{} cannot be read: attach any drive that was added after the recovered point, or delete what `cairn unreadable` \
-             lists",
+             lists, such as the objects of excluded buckets. For those in history, see `cairn bucket purge-history --help`",
             counted(count, "object version")
         )),
     });

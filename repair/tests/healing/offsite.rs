@@ -252,11 +252,10 @@ fn kept_extents_are_freed_beyond_the_limit_or_when_space_is_low() {
 fn data_that_no_point_has_stays_on_the_drives_for_the_window() {
     run(async |cluster| {
         let window = 3 * COLLECTION_TIME;
-        let backup = Backup::enable(cluster, window, true).await;
+        let _backup = Backup::enable(cluster, window, true).await;
         complete_point(cluster).await;
         sleep(window).await;
-        backup.external.files.move_tree(&Path::new(DIR).join("packs"), Path::new("/packs"));
-        backup.external.files.shared().create(&Path::new(DIR).join("packs")).unwrap();
+        propose(cluster, Operation::PauseJob("data-backup".into(), true)).await;
         put(cluster, "waiting").await;
         sleep(2 * MINUTE).await;
         let before = stored_bytes(cluster);
@@ -265,6 +264,20 @@ fn data_that_no_point_has_stays_on_the_drives_for_the_window() {
         sleep(window - MINUTE).await;
         assert!(stored_bytes(cluster) > before);
         until_stored_at_most(cluster, before).await;
+    });
+}
+
+#[test]
+fn loss_of_the_oldest_pack_is_noticed_without_a_write() {
+    run(async |cluster| {
+        let backup = Backup::with_data(cluster).await;
+        for key in ["oldest", "older", "newest"] {
+            put(cluster, key).await;
+            complete_point(cluster).await;
+        }
+        backup.external.repository.delete_packs(&[pack_of(cluster, "oldest")]).await.unwrap();
+        sleep(3 * MINUTE).await;
+        backup.read_copies(cluster).await;
     });
 }
 

@@ -41,9 +41,7 @@ pub enum StoreError {
 }
 
 /// Follows the error of a location that is full.
-const FULL_ADVICE: &str = "Delete no file there by hand. The last complete restore point keeps its data until a newer one exists, \
-    so deleting objects frees nothing. Give the location more space, or enable the backup at a larger one. To give up all restore \
-    points instead, enable it with --no-data --window 0, and again with --data and your window once its size has fallen";
+const FULL_ADVICE: &str = "Delete no file there by hand (docs/how-to/offsite-backup.md)";
 
 /// A flat set of named files. The caller applies the timeouts, and may drop a call at any time.
 pub trait BackupStore: Send + Sync + Debug {

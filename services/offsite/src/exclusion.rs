@@ -17,7 +17,9 @@ use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::BucketBackup;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow, INLINE_BYTES_MAX};
+use cairn_state_machine::rows::job::JobRow;
 use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveRow;
 use cairn_state_machine::rows::upload::PartRow;
 use cairn_state_machine::{Operation, Row, Table};
 
@@ -33,14 +35,22 @@ impl Offsite {
     /// Removes the extents that were written to excluded buckets from the list, and returns them.
     pub(crate) async fn take_excluded(&self, extents: &mut Vec<(ExtentId, u32)>) -> Result<Vec<ExtentId>, BackupError> {
         let buckets = BucketBackup::Excluded.buckets(&self.client().read_stale())?;
+        let drives = DriveRow::all(&self.client().read_stale())?;
+        let former = BTreeSet::from_iter(drives.into_iter().filter(|(_, row)| row.is_former()).map(|(id, _)| id));
         let mut stripes = BTreeSet::new();
         let mut excluded = BTreeSet::new();
         for (id, _) in extents.iter().filter(|_| !buckets.is_empty()) {
             let view = self.client().read_stale();
-            if let Some(ExtentRow { place: ExtentPlace::Stripe { stripe, .. }, .. }) = ExtentRow::get(&view, id)?
-                && stripes.insert(stripe)
-            {
-                let placement = placement_of(stripe, &StripeRow::require(&view, &stripe)?);
+            let Some(extent @ ExtentRow { place: ExtentPlace::Stripe { stripe, .. }, .. }) = ExtentRow::get(&view, id)?
+            else {
+                continue;
+            };
+            let row = StripeRow::require(&view, &stripe)?;
+            if row.positions.iter().all(|placed| former.contains(&placed.drive)) {
+                // A restore has left the stripe behind, with its table of contents. The sweep shows whether another bucket needs it.
+                excluded.extend(extent.packed().is_none().then_some(*id));
+            } else if stripes.insert(stripe) {
+                let placement = placement_of(stripe, &row);
                 let read =
                     tokio::time::timeout(READ_TIMEOUT, Box::pin(self.context.stripes.reader.read_toc(&placement)))
                         .await;
@@ -56,14 +66,18 @@ impl Offsite {
         Ok(extents.extract_if(.., |(id, _)| excluded.contains(id)).map(|(id, _)| id).collect())
     }
 
-    /// Uploads what the other buckets lack, if any are excluded. Returns whether all of it was readable.
+    /// Uploads what the other buckets lack, if any are excluded. Returns whether they have everything then.
     ///
     /// It reads one view throughout, because a rename could move a version behind its position.
     pub(crate) async fn upload_shared(&self, copies: &Copies) -> Result<bool, BackupError> {
         let view = &copies.view().await?.into_rows_only();
         let excluded = BucketBackup::Excluded.buckets(view)?;
         let mut next = (!excluded.is_empty()).then(Vec::new);
-        let mut is_complete = true;
+        // A fork that began before the exclusion of its source will share more of that data.
+        let is_sharing = |(id, job): &(BucketId, JobRow)| {
+            job.ended.is_none() && !excluded.contains_key(id) && excluded.contains_key(&job.source(*id))
+        };
+        let mut is_complete = !JobRow::all(view)?.iter().any(is_sharing);
         let written = self.client().last_change();
         while next.is_some() && self.open()?.is_some_and(|current| !current.has_shipped(written)) {
             self.poll().await;

@@ -95,31 +95,38 @@ impl Copies {
         mut after: Option<WriteId>,
         adds_unknown: bool,
     ) -> Result<(), BackupError> {
-        loop {
-            let view = self.view().await?.into_rows_only();
-            let horizon = horizon(&view)?;
-            let mut page = Page::read(&self.repository, &view, after).await?;
-            drop(view);
-            // The listings of some servers lag, so only a read decides.
-            page.missing.retain(|pack| !pack.is_lost && is_needed(pack, horizon));
-            let confirm = |pack: PackRow| async move { self.read_toc(&pack.file).await.map(drop) };
-            stream::iter(page.missing).map(confirm).buffered(REQUESTS_IN_FLIGHT).try_collect::<()>().await?;
-            for pack in page.hidden {
-                let error = StoreError::NotFound(pack_name(&pack.file)).into();
-                unless_damaged(self.record_damage::<()>(&pack.file, Err(error)).await)?;
-            }
-            for pack in page.returned {
-                if pack.live_bytes > 0 && unless_damaged(self.repository.verify_pack(&pack.file).await)?.is_some() {
-                    self.commit(vec![PackChange::SetLost(pack.file.id, false)]).await?;
-                }
-            }
-            for file in if adds_unknown { page.unknown } else { Vec::new() } {
-                self.commit(vec![PackChange::Add { file, timeline: None }]).await?;
-            }
-            after = page.next;
-            if after.is_none() {
-                return Ok(());
+        while let Some(next) = self.compare_page(after, adds_unknown).await? {
+            after = Some(next);
+        }
+        Ok(())
+    }
+
+    /// Returns where the next page begins.
+    pub(crate) async fn compare_page(
+        &self,
+        after: Option<WriteId>,
+        adds_unknown: bool,
+    ) -> Result<Option<WriteId>, BackupError> {
+        let view = self.view().await?.into_rows_only();
+        let horizon = horizon(&view)?;
+        let mut page = Page::read(&self.repository, &view, after).await?;
+        drop(view);
+        // The listings of some servers lag, so only a read decides.
+        page.missing.retain(|pack| !pack.is_lost && is_needed(pack, horizon));
+        let confirm = |pack: PackRow| async move { self.read_toc(&pack.file).await.map(drop) };
+        stream::iter(page.missing).map(confirm).buffered(REQUESTS_IN_FLIGHT).try_collect::<()>().await?;
+        for pack in page.hidden {
+            let error = StoreError::NotFound(pack_name(&pack.file)).into();
+            unless_damaged(self.record_damage::<()>(&pack.file, Err(error)).await)?;
+        }
+        for pack in page.returned {
+            if pack.live_bytes > 0 && unless_damaged(self.repository.verify_pack(&pack.file).await)?.is_some() {
+                self.commit(vec![PackChange::SetLost(pack.file.id, false)]).await?;
             }
         }
+        for file in if adds_unknown { page.unknown } else { Vec::new() } {
+            self.commit(vec![PackChange::Add { file, timeline: None }]).await?;
+        }
+        Ok(page.next)
     }
 }

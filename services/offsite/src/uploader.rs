@@ -31,8 +31,7 @@ const INTERVALS_PER_CUT: u32 = 6;
 const SWEEP_PAUSE_FACTOR: u32 = 10;
 const SWEEP_PAUSE_INTERVALS_MAX: u32 = 360;
 
-const UNREADABLE: &str =
-    "some object data cannot be read, so the restore points are incomplete; see `cairn unreadable`";
+const UNREADABLE: &str = "the restore points are incomplete: some object data cannot be read (see `cairn unreadable`), or a fork of an excluded bucket is running";
 
 type QueueKey = (LogIndex, ExtentId);
 
@@ -43,6 +42,8 @@ pub(crate) struct Uploader {
     /// The packs after this one are compared before the next cut.
     recent_after: Option<WriteId>,
     next_cut: Instant,
+    /// When they are compared even without a cut.
+    next_comparison: Instant,
     /// Nothing is queued up to here. It saves stepping over the deleted rows.
     uploaded: Option<QueueKey>,
     drained: Option<QueueKey>,
@@ -107,6 +108,7 @@ impl Uploader {
             compared: None,
             recent_after: None,
             next_cut: Instant::now(),
+            next_comparison: Instant::now(),
             uploaded: None,
             drained: None,
             sweep: None,
@@ -157,13 +159,25 @@ impl Uploader {
                 copies.commit(vec![PackChange::Cut { kept_bytes_max: self.kept_bytes_max()? }]).await?;
                 self.next_cut = Instant::now() + self.offsite.interval * INTERVALS_PER_CUT;
             }
+            None if ledger.sweep.is_none()
+                && Instant::now() >= self.next_comparison
+                && !copies.client.idle().is_dormant() =>
+            {
+                self.compare_recent(copies).await?;
+            }
             _ => return Ok(swept),
         }
         Ok(Step::More)
     }
 
-    /// Compares the packs since the last call. The last live one of those is compared again, which reveals the loss of all.
+    /// Compares the packs since the last live one of the previous call, which a rollback removes first, and the oldest, which an
+    /// expiration rule does.
     async fn compare_recent(&mut self, copies: &Copies) -> Result<(), BackupError> {
+        // Nothing may be uploaded to a location that was emptied, even before the shipper has noticed that.
+        copies.repository.probe().await?;
+        if self.recent_after.is_some() && self.offsite.ledger()?.sweep.is_none() {
+            copies.compare_page(None, false).await?;
+        }
         let mut next = self.recent_after;
         let mut previous = self.recent_after;
         PackRow::scan_from(
@@ -179,6 +193,7 @@ impl Uploader {
         )?;
         copies.compare_after(self.recent_after, false).await?;
         self.recent_after = next;
+        self.next_comparison = Instant::now() + self.offsite.interval * INTERVALS_PER_CUT;
         Ok(())
     }
 

@@ -95,7 +95,10 @@ pub struct BucketArgs {
 
 pub async fn set_bucket(BucketArgs { bucket, yes, connection }: BucketArgs, excluded: bool) -> anyhow::Result<()> {
     let client = connection.client()?;
-    output::confirm(yes || !excluded, &format!("Exclude {bucket}, so that its objects are lost with the drives?"))?;
+    output::confirm(
+        yes || !excluded,
+        &format!("Exclude {bucket}, so that no restore brings its objects back once they are lost or deleted?"),
+    )?;
     let text =
         format!("the external backup {} the objects of {bucket}\n", if excluded { "excludes" } else { "includes" });
     let response = client.call(endpoints::SET_BUCKET_BACKUP, &BucketBackupRequest { bucket, excluded }).await?;

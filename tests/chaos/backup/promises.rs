@@ -106,6 +106,7 @@ async fn data_that_was_never_uploaded_stays_for_the_restore_window() {
     let before = shipped(&server);
     server.s3().delete("films", "brief").await.ok();
     pass_rounds(&server).await;
+    expect(site.run("rm ../backup/packs && mv ../packs ../backup"), 0, "");
     let (server, _) = site.restore(server, "one", &format!("--to {before}"));
     assert!(server.s3().get("films", "brief").await.ok() == body(2));
 }
@@ -194,7 +195,7 @@ async fn backup_has_the_objects_unless_it_was_told_otherwise() {
     let home = tempfile::tempdir().unwrap();
     let (mut site, server) = Site::start(home.path(), "").await;
     assert!(external(&server).data.is_some_and(|data| data.enabled));
-    for options in ["--no-data", "--window 2d"] {
+    for options in ["--no-data --yes", "--window 2d"] {
         expect(site.enable(options), 0, "--data");
         expect(run(&server, "status"), 0, "METADATA ONLY");
         assert!(site.run("cairn status").0.contains("the objects are not backed up"));
@@ -226,6 +227,31 @@ async fn copies_from_an_excluded_bucket_are_restored() {
         assert!(server.s3().get("films", key).await.ok() == body(number), "{key}");
     }
     assert!(server.s3().get("scratch", "after").await.status() >= Some(500));
+    // That object must not keep the other buckets from getting restore points.
+    expect(site.testbed.run("two", "cairn recover finish --force --yes"), 0, "");
+    catch_up(&server);
+}
+
+#[tokio::test]
+async fn fork_that_began_before_an_exclusion_is_restored() {
+    if !long_or_selected() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let (mut site, server) = Site::start(home.path(), "--no-data").await;
+    for command in [
+        "bucket history films --window 1d",
+        "jobs pause rewind-and-fork",
+        "bucket fork films forked",
+        "backup exclude films --yes",
+    ] {
+        expect(site.run(&format!("cairn {command}")), 0, "");
+    }
+    expect(site.enable("--data"), 0, "");
+    wait_for("the uploader waits", || site.run("cairn jobs").0.contains("a fork of an excluded bucket"));
+    expect(site.run("cairn jobs resume rewind-and-fork"), 0, "");
+    catch_up(&server);
+    assert!(site.restore(server, "two", "").0.s3().get("forked", "first").await.ok() == body(1));
 }
 
 #[tokio::test]
@@ -279,7 +305,7 @@ async fn fill_location(home: &Path) {
     wait_for("the way out is shown", || run(&server, "status").0.contains("--no-data --window 0"));
     assert!(run(&server, "status").0.contains("of that is deleted data"));
 
-    enable("--no-data --window 0");
+    enable("--no-data --window 0 --yes");
     wait_for("the space is free", || external(&server).data.is_none_or(|data| data.stored_bytes == 0));
     enable("--data");
     catch_up(&server);

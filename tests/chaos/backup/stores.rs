@@ -172,7 +172,7 @@ async fn directory_store_leaves_space_for_the_node() {
     files.set_plan(FaultPlan { capacity_bytes: 3 * MIB, ..FaultPlan::default() });
     store.put(&piece(0), vec![1; MIB as usize].into()).await.unwrap();
     let error = store.put(&piece(1), vec![1; MIB as usize].into()).await.unwrap_err();
-    assert!(error.to_string().contains("free some space"), "{error}");
+    assert!(error.to_string().contains("Delete no file there"), "{error}");
     store.delete(&[piece(0)]).await.unwrap();
     store.put(&piece(1), vec![1; MIB as usize].into()).await.unwrap();
 }

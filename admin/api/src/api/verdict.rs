@@ -54,6 +54,8 @@ impl Protection {
 pub struct Lapse {
     /// What it is about.
     pub protection: Protection,
+    /// The backup, target, drive or node.
+    pub subject: String,
     /// What was seen.
     pub message: String,
     /// What to do.

@@ -56,7 +56,7 @@ pub fn data_summary(data: &DataBackupStatus) -> String {
     let mut parts = vec![match data.age_seconds {
         _ if !data.enabled => "new data is not backed up".to_owned(),
         Some(age) => format!("complete as of {} ago", duration::elapsed(age)),
-        None => "no complete restore point yet".to_owned(),
+        None => "no complete restore point is available".to_owned(),
     }];
     if data.backlog_bytes > 0 {
         parts.push(format!("{}{} to upload", if data.sweeping { "about " } else { "" }, bytes(data.backlog_bytes)));
@@ -91,7 +91,12 @@ fn data_advice(backup: &BackupStatus) -> Option<String> {
         ));
     }
     let error = backup.upload_error.as_ref().filter(|_| backup.failure.is_none())?;
-    Some(format!("The upload of object data is failing: {error}"))
+    Some(format!(
+        "The upload of object data is failing: {error}. If the location is full, deleting objects frees nothing, because the last \
+         complete restore point keeps its data until a newer one exists. Give the location more space, or enable the backup at a \
+         larger one. To give up all restore points instead, enable it with --no-data --window 0, and again with --data and your \
+         window once its size has fallen"
+    ))
 }
 
 fn migration_advice(backup: &BackupStatus) -> Option<String> {

@@ -4,7 +4,7 @@ use cairn_admin_api::api::alert::AddAlertRequest;
 use cairn_admin_api::api::backup::{EnableExternalRequest, S3Access};
 use cairn_admin_api::api::consumer::ConsumerKind;
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::api::verdict::SafetyLevel;
+use cairn_admin_api::api::verdict::{Protection, SafetyLevel};
 use cairn_admin_api::format::{backup, counted, duration, safety};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Entropy as _;
@@ -21,6 +21,10 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
     let verdict = status.verdict();
     let external = status.backups.iter().find(|backup| backup.location.is_some());
     let replicas = status.transfers.targets.iter().filter(|target| target.kind == ConsumerKind::Replication).count();
+    let replicas =
+        replicas.saturating_sub(verdict.lapses.iter().filter(|it| it.protection == Protection::Replication).count());
+    let is_directory = external.and_then(|it| it.location.as_ref()).is_some_and(|location| location.starts_with('/'));
+    let has_limits = is_directory || external.and_then(backup::omission).is_some();
     let site = match external.map(|backup| (backup, backup.data.filter(|data| data.enabled))) {
         None => (false, "There is no external backup".to_owned()),
         Some((_, None)) => (false, "The external backup has only the metadata".to_owned()),
@@ -34,7 +38,8 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
         }
     };
     let stored = &status.stored;
-    let window = external.filter(|it| !it.lapsed).and_then(|it| it.window_seconds).filter(|seconds| *seconds > 0);
+    let window =
+        external.filter(|it| !backup::needs_action(it)).and_then(|it| it.window_seconds).filter(|seconds| *seconds > 0);
     let badge = |is_protected: bool, is_partial: bool| match (is_protected, is_partial) {
         (true, _) => ui::badge(Tone::Good, "Protected"),
         (false, true) => ui::badge(Tone::Info, "Partly"),
@@ -45,8 +50,12 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
         tr { td { "The loss of a drive" } td { (ui::badge(tone, safety::label(verdict.level))) } td { "Erasure coding " (status.standard) "." } }
         tr {
             td { "The loss of the site" }
-            td { (badge(site.0, replicas > 0)) }
-            td { (ui::text(&site.1)) "." @if replicas > 0 { " Replicated: " (counted(replicas, "bucket")) "." } }
+            td { (badge(site.0 && !has_limits, site.0 || replicas > 0)) }
+            td {
+                (ui::text(&site.1)) "."
+                @if is_directory { " A directory helps only if it is stored at another site." }
+                @if replicas > 0 { " Replicated: " (counted(replicas, "bucket")) "." }
+            }
         }
         tr {
             td { "A mistake" }
@@ -61,7 +70,7 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
             td { (badge(status.alerts.iter().any(|alert| alert.error.is_none()), false)) }
             td {
                 @if status.alerts.is_empty() { "There is no alert." }
-                @for alert in &status.alerts { "Alert " (alert.name) @if alert.error.is_some() { " (failing)" } ". " }
+                @for alert in &status.alerts { "The alert " code { (alert.name) } @if alert.error.is_some() { " is failing. " } @else { " works. " } }
             }
         }
     };
@@ -93,7 +102,9 @@ pub async fn backup_dialog(_: &Context<'_>) -> Result<Reply> {
         (Field::text("url", "Location").placeholder("/mnt/backup/cairn or s3://backups/cairn").required())
         (fields_when("kind", "s3", s3))
         (Field::number("days", "Restore window in days").value(1).required())
-        (Field::text("key", "Backup key").value(key).required().help("Save it as backup.key. It is not shown again, and a restore needs it."))
+        p { "Save this key as the file backup.key. It is not shown again, and a restore needs it." }
+        (ui::copyable("Backup key", &key))
+        input type="hidden" name="key" value=(key);
         (Field::checkbox("saved", "I have stored the key away from this server", false).required())
     };
     Ok(Reply::dialog("Enable a backup", Form::new(url!("backup-enable"), "Enable the backup", command).fields(fields)))

@@ -58,7 +58,7 @@ impl Listing {
         let base = self.catalog.newest_base(timeline).map(FileName::Base);
         let segment = self.catalog.segments(timeline).last().map(FileName::Segment);
         let point = self.catalog.point_files().last().map(FileName::Point);
-        join_all(segment.or(base).into_iter().chain(point).map(|name| repository.age(name)))
+        join_all([base, segment, point].into_iter().flatten().map(|name| repository.age(name)))
             .await
             .iter()
             .all(Result::is_ok)
