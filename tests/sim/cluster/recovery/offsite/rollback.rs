@@ -93,8 +93,10 @@ impl Site<'_> {
         admin(first, "POST", "profiles/remote", json!({"class": "CLOUD"})).await;
         admin(first, "POST", "profiles/remote/bucket", json!({"bucket": BUCKET, "allowed": true})).await;
         self.send("PUT", REMOTE_KEY, "", seeded_bytes(0, 140_000)).await;
+        // Only changed rules are applied at once.
+        let id: u32 = self.world.draw(|rng| rng.random());
         let rules = format!(
-            "<LifecycleConfiguration><Rule><Filter><Prefix>{REMOTE_KEY}</Prefix></Filter><Status>Enabled</Status><Transition>\
+            "<LifecycleConfiguration><Rule><ID>{id}</ID><Filter><Prefix>{REMOTE_KEY}</Prefix></Filter><Status>Enabled</Status><Transition>\
              <Date>2000-01-01T00:00:00Z</Date><StorageClass>CLOUD</StorageClass></Transition></Rule></LifecycleConfiguration>"
         );
         self.send("PUT", "", "lifecycle=", rules.into()).await;
