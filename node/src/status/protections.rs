@@ -156,7 +156,7 @@ fn is_impaired(backup: &BackupStatus) -> bool {
 }
 
 fn has_lost_data(backup: &BackupStatus) -> bool {
-    backup.data.is_some_and(|data| data.enabled && data.lost_bytes > 0 && !data.first_upload)
+    backup.data.is_some_and(|data| data.enabled && data.complete_point.is_none() && !data.first_upload)
 }
 
 fn backup_sample(backup: &BackupStatus, latest: u64) -> Sample {
@@ -179,7 +179,9 @@ fn backup_lapse(backup: &BackupStatus, delay: Duration) -> Lapse {
         BackupStatus { displaced: true, .. } => {
             format!("the {name} has stopped, because its location has another owner")
         }
-        _ if has_lost_data(backup) => format!("the location of the {name} has lost object data"),
+        _ if has_lost_data(backup) => {
+            format!("the location of the {name} has lost files, and has no complete restore point")
+        }
         BackupStatus { failure: Some(_), .. } | BackupStatus { upload_error: Some(_), .. } => {
             format!("the {name} cannot be written, and is {delay} behind")
         }
@@ -189,7 +191,8 @@ fn backup_lapse(backup: &BackupStatus, delay: Duration) -> Lapse {
         }
         _ => format!("the {name} lacks changes from {delay} ago"),
     };
-    let remedy = if backup::needs_action(&BackupStatus { lapsed: false, ..backup.clone() })
+    let remedy = if has_lost_data(backup)
+        || backup::needs_action(&BackupStatus { lapsed: false, ..backup.clone() })
         || backup.target == BackupTarget::Drives
     {
         "Remove the cause that `cairn backup status` shows. The backup then catches up by itself."

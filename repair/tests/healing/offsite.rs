@@ -255,13 +255,18 @@ fn data_that_no_point_has_stays_on_the_drives_for_the_window() {
         let _backup = Backup::enable(cluster, window, true).await;
         complete_point(cluster).await;
         sleep(window).await;
-        propose(cluster, Operation::PauseJob("data-backup".into(), true)).await;
-        put(cluster, "waiting").await;
-        sleep(2 * MINUTE).await;
+        let mut destination = backup_row(cluster).destination.unwrap();
+        destination.options = Some(BackupOptions { bytes_per_second: Some(1), ..destination.options() });
+        change(cluster, BackupChange::SetExternal(Some(destination))).await;
+        for key in ["slow", "waiting"] {
+            put(cluster, key).await;
+            sleep(2 * MINUTE).await;
+        }
         let before = stored_bytes(cluster);
         put(cluster, "brief").await;
         cluster.delete("brief").await;
         sleep(window - MINUTE).await;
+        assert!(ledger(cluster).queued_bytes > 0, "the upload has caught up");
         assert!(stored_bytes(cluster) > before);
         until_stored_at_most(cluster, before).await;
     });

@@ -21,7 +21,7 @@ use cairn_state_machine::rows::job::JobRow;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveRow;
 use cairn_state_machine::rows::upload::PartRow;
-use cairn_state_machine::{Operation, Row, Table};
+use cairn_state_machine::{Operation, Row, RowError, RowSource, Table};
 
 use crate::copies::Copies;
 use crate::transfer::{Offsite, ROWS_PER_PAGE, lacks_copy};
@@ -31,12 +31,21 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// The tables whose rows have content.
 const TABLES: [Table; 4] = [Table::Object, Table::OlderVersion, Table::Past, Table::Part];
 
+/// Whether a restore has left an extent behind that had no copy. Its bucket is then unknown, and the verdict reports its loss.
+fn was_lost_with_the_site(rows: &impl RowSource, extent: &ExtentRow) -> Result<bool, RowError> {
+    let (ExtentPlace::Stripe { stripe, .. }, None) = (&extent.place, extent.packed()) else { return Ok(false) };
+    for placed in StripeRow::require(rows, stripe)?.positions.iter() {
+        if !DriveRow::get(rows, &placed.drive)?.is_some_and(|drive| drive.is_former()) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 impl Offsite {
     /// Removes the extents that were written to excluded buckets from the list, and returns them.
     pub(crate) async fn take_excluded(&self, extents: &mut Vec<(ExtentId, u32)>) -> Result<Vec<ExtentId>, BackupError> {
         let buckets = BucketBackup::Excluded.buckets(&self.client().read_stale())?;
-        let drives = DriveRow::all(&self.client().read_stale())?;
-        let former = BTreeSet::from_iter(drives.into_iter().filter(|(_, row)| row.is_former()).map(|(id, _)| id));
         let mut stripes = BTreeSet::new();
         let mut excluded = BTreeSet::new();
         for (id, _) in extents.iter().filter(|_| !buckets.is_empty()) {
@@ -45,12 +54,10 @@ impl Offsite {
             else {
                 continue;
             };
-            let row = StripeRow::require(&view, &stripe)?;
-            if row.positions.iter().all(|placed| former.contains(&placed.drive)) {
-                // A restore has left the stripe behind, with its table of contents. The sweep shows whether another bucket needs it.
-                excluded.extend(extent.packed().is_none().then_some(*id));
+            if was_lost_with_the_site(&view, &extent)? {
+                excluded.insert(*id);
             } else if stripes.insert(stripe) {
-                let placement = placement_of(stripe, &row);
+                let placement = placement_of(stripe, &StripeRow::require(&view, &stripe)?);
                 let read =
                     tokio::time::timeout(READ_TIMEOUT, Box::pin(self.context.stripes.reader.read_toc(&placement)))
                         .await;
@@ -103,7 +110,8 @@ impl Offsite {
                 while offset < size {
                     for range in query::locate(view, &content, offset..size, ROWS_PER_PAGE)? {
                         let extent = ExtentRow::require(view, &range.extent)?;
-                        extents.extend(lacks_copy(view, &extent)?.then_some((range.extent, extent.length)));
+                        let is_needed = lacks_copy(view, &extent)? && !was_lost_with_the_site(view, &extent)?;
+                        extents.extend(is_needed.then_some((range.extent, extent.length)));
                         offset += u64::from(range.length);
                         lookups += 1;
                     }

@@ -87,17 +87,19 @@ async fn deleted_and_corrupted_packs_are_reported_and_uploaded_again() {
     site.back_up("--data");
     expect(site.run("backup verify --all"), 0, "INTACT: external backup");
 
-    // Otherwise the uploader may find and repair the loss first.
-    site.cairn("jobs pause data-backup");
     let packs = Vec::from_iter(target.keys("packs/"));
-    target.s3().delete("backups", &packs[0]).await.ok();
     target.corrupt(&packs[1]).await;
-    expect(Site::empty(&target, READER, settings(DRILL)).restore("--drill"), 1, "the backup lacks");
     let report = expect(site.run("backup verify --all"), 3, "is missing or damaged");
-    assert!(packs[..2].iter().all(|key| report.contains(key.trim_start_matches("cairn/"))), "{report}");
-    expect(site.run("status"), 3, "has lost object data");
+    assert!(report.contains(packs[1].trim_start_matches("cairn/")), "{report}");
+    site.catch_up();
 
-    site.cairn("jobs resume data-backup");
+    // A running server would replace this one before the restore misses it.
+    site.testbed.stop("one");
+    target.s3().delete("backups", &packs[0]).await.ok();
+    expect(Site::empty(&target, READER, settings(DRILL)).restore("--drill"), 1, "the backup lacks");
+    let before = target.keys("packs/");
+    site.start();
+    wait_for("the data is uploaded again", || !target.keys("packs/").is_subset(&before));
     site.catch_up();
     expect(site.run("backup verify --all"), 0, "INTACT: external backup");
     let drill = Site::drill(&target, "");

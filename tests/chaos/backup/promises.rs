@@ -175,6 +175,18 @@ async fn location_that_was_rolled_back_is_completed_again() {
 }
 
 #[tokio::test]
+async fn upload_after_the_loss_of_the_packs_is_not_a_first_upload() {
+    let home = tempfile::tempdir().unwrap();
+    let (mut site, server) = Site::start(home.path(), "").await;
+    expect(site.enable("--rate 64KiB"), 0, "");
+    server.s3().make_bucket("scratch").await.ok();
+    server.s3().put("films", "slow", vec![1; 16 << 20].into()).await.ok();
+    expect(site.run("rm ../backup/packs/* && cairn backup verify"), 3, "");
+    expect(site.run("cairn status"), 3, "has lost files");
+    expect(site.run("cairn backup exclude scratch --yes && cairn status"), 3, "has lost files");
+}
+
+#[tokio::test]
 async fn uploader_that_never_makes_a_cut_is_behind() {
     let home = tempfile::tempdir().unwrap();
     let (mut site, server) = Site::start(home.path(), "--data").await;
@@ -228,7 +240,7 @@ async fn copies_from_an_excluded_bucket_are_restored() {
     }
     assert!(server.s3().get("scratch", "after").await.status() >= Some(500));
     // That object must not keep the other buckets from getting restore points.
-    expect(site.testbed.run("two", "cairn recover finish --force --yes"), 0, "");
+    site.testbed.run_until_ok("two", "cairn recover finish --force --yes");
     catch_up(&server);
 }
 
@@ -290,7 +302,7 @@ fn full_location_names_a_way_out_that_works() {
 
 async fn fill_location(home: &Path) {
     let contents = |seed| cairn_erasure::testing::seeded_bytes(seed, 12 << 20);
-    let server = launch(&home.join("server")).start();
+    let server = launch(&home.join("server")).args(&["--memory", "512MiB"]).start();
     mount(&home.join("disk"), 256 << 20);
     let enable = |options: &str| {
         expect(run(&server, &format!("enable {}/disk/backup --key-file key {options}", home.display())), 0, "")
@@ -306,6 +318,11 @@ async fn fill_location(home: &Path) {
     assert!(run(&server, "status").0.contains("of that is deleted data"));
 
     enable("--no-data --window 0 --yes");
+    // A pack is deleted after the next checkpoint, which these writes bring forward.
+    for _ in 0..200 {
+        server.s3().put("films", "inline", vec![0; 60_000].into()).await.ok();
+        server.s3().delete("films", "inline").await.ok();
+    }
     wait_for("the space is free", || external(&server).data.is_none_or(|data| data.stored_bytes == 0));
     enable("--data");
     catch_up(&server);

@@ -280,6 +280,8 @@ fn simulate(seed: u64) -> Vec<String> {
     machine.boot(async |machine, client| {
         assert_eq!(machine.check_unreadable(client).await, unreadable, "after a restart");
         if let Some(stranded) = status(client).await.drives.iter().find(|drive| drive.stranded) {
+            // A disk that is attached cannot be abandoned.
+            (1..=lost).for_each(|number| machine.disks.fail(&disk(number)));
             post(client, "drives/abandon", json!({ "drive": stranded.id })).await;
         }
         machine.delete(client, unreadable).await;

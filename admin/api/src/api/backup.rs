@@ -179,7 +179,7 @@ pub struct DataBackupStatus {
     pub backlog_bytes: u64,
     /// Whether data is being uploaded that predates the backup, or whose copy was lost.
     pub sweeping: bool,
-    /// Whether the data of a new backup, or of a bucket that was excluded, is being uploaded for the first time.
+    /// Whether the location has not had a complete point yet.
     #[serde(default)]
     pub first_upload: bool,
     /// Deleted data that the drives keep until it is uploaded.
