@@ -301,19 +301,19 @@ fn full_location_names_a_way_out_that_works() {
 }
 
 async fn fill_location(home: &Path) {
-    let contents = |seed| cairn_erasure::testing::seeded_bytes(seed, 12 << 20);
+    let contents = |mib: usize| cairn_erasure::testing::seeded_bytes(1, mib << 20);
     let server = launch(&home.join("server")).args(&["--memory", "512MiB"]).start();
     mount(&home.join("disk"), 256 << 20);
     let enable = |options: &str| {
         expect(run(&server, &format!("enable {}/disk/backup --key-file key {options}", home.display())), 0, "")
     };
     server.s3().make_bucket("films").await.ok();
-    server.s3().put("films", "film", contents(1)).await.ok();
+    server.s3().put("films", "film", contents(48)).await.ok();
     enable("--data --window 1s");
     catch_up(&server);
     // Packs leave 160 MiB of this filesystem free.
     leave_free(&home.join("disk"), 166 << 20);
-    server.s3().put("films", "film", contents(2)).await.ok();
+    server.s3().put("films", "film", contents(12)).await.ok();
     wait_for("the way out is shown", || run(&server, "status").0.contains("--no-data --window 0"));
     assert!(run(&server, "status").0.contains("of that is deleted data"));
 
