@@ -197,7 +197,7 @@ async fn uploader_that_never_makes_a_cut_is_behind() {
     wait_for("the delay is reported", || external(&server).data.unwrap().behind_seconds > 2);
     expect(site.run("cairn alert threshold backup 2s"), 0, "");
     expect(run(&server, "status"), 3, "");
-    // A server that keeps restarting must not begin to count anew.
+    // A server that keeps restarting must not reset the delay.
     let _server = server.stop().0.start();
     expect(site.run("cairn status"), 3, "a backup is behind");
 }
