@@ -11,9 +11,10 @@ pub const LABEL_NAME: &str = "cairn-backup";
 
 /// The names of claims and rivals begin with this.
 pub(crate) const OWNER_PREFIX: &str = "owner-";
+pub(crate) const POINT_PREFIX: &str = "point-";
 
 /// Every name outside [`PACK_DIRECTORY`] begins with one of these.
-pub(crate) const PREFIXES: [&str; 6] = [LABEL_NAME, "base-", "log-", "run-", OWNER_PREFIX, "point-"];
+pub(crate) const PREFIXES: [&str; 6] = [LABEL_NAME, "base-", "log-", "run-", OWNER_PREFIX, POINT_PREFIX];
 
 /// Packs can be far more than the other files, so they are listed apart, in pages.
 pub(crate) const PACK_DIRECTORY: &str = "packs";

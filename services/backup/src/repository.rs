@@ -19,7 +19,9 @@ use crate::catalog::Catalog;
 use crate::chain::{Chain, Segment};
 use crate::envelope::{BackupKey, Envelope};
 use crate::error::BackupError;
-use crate::name::{BaseName, FileName, OWNER_PREFIX, PieceName, RunName, SegmentName, Timeline};
+use crate::name::{
+    BaseName, DataPoint, FileName, OWNER_PREFIX, POINT_PREFIX, PieceName, RunName, SegmentName, Timeline,
+};
 use crate::owner::Ownership;
 use crate::store::{BackupStore, FILE_BYTES_MAX, StoreError};
 
@@ -120,6 +122,11 @@ impl Repository {
 
     pub async fn ownership(&self) -> Result<Ownership, BackupError> {
         Ok(Ownership::of(self.files(OWNER_PREFIX).await?.keys()))
+    }
+
+    /// The restore points with object data, in all timelines.
+    pub async fn point_files(&self) -> Result<Vec<DataPoint>, BackupError> {
+        Ok(Catalog { files: self.files(POINT_PREFIX).await?, ..Catalog::default() }.point_files().collect())
     }
 
     /// Deletes the marks of the copies that were refused in the newest timeline. One that still runs writes its mark again.

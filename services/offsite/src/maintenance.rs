@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_backup::BackupError;
+use cairn_backup::{BackupError, DataPoint};
 use cairn_core::units::MIB;
 use cairn_core::{LogIndex, WallTime};
 use cairn_jobs::{Context, Job, JobError, Step};
@@ -68,6 +68,11 @@ impl Retention {
         Ok(horizon(view)?
             .zip(points)
             .map(|(horizon, points)| Self { dead_before: due.min(LogIndex(horizon.0 + 1)), points }))
+    }
+
+    /// Whether the packs of this point are kept.
+    fn covers(&self, point: &DataPoint) -> bool {
+        point.timeline != self.points.timeline || point.index.0 + 1 >= self.dead_before.0
     }
 
     fn releases(&self, pack: &PackRow, found_before: WallTime) -> bool {
@@ -174,7 +179,9 @@ impl Maintenance {
             let dead: Vec<PackFile> =
                 packs.iter().filter(|pack| retention.releases(pack, found_before)).map(|pack| pack.file).collect();
             for batch in dead.chunks(DELETE_BATCH) {
-                if !copies.is_sole_owner(retention.points.timeline).await? {
+                // A rollback of the location can bring back an expired point, which needs its packs until it expires again.
+                let has_returned = copies.repository.point_files().await?.iter().any(|point| !retention.covers(point));
+                if has_returned || !copies.is_sole_owner(retention.points.timeline).await? {
                     return Ok(());
                 }
                 copies.repository.delete_packs(batch).await?;
