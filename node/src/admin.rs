@@ -43,7 +43,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_cluster::Service;
-use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
+use cairn_cluster::service::{Reply, Request, ServiceError};
 use cairn_core::Entropy;
 use cairn_events::Targets;
 use cairn_gateway::{AdminApi, AdminPermission, ConsoleAddress, MINIO_ADMIN_PREFIX};
@@ -61,8 +61,8 @@ use crate::kms::Kms;
 use crate::metrics_history::History;
 use crate::peers::forward;
 use crate::peers::rpc::{
-    ADD_DRIVE, ALERT_STATE, BACKUP_LABEL, CLEAR_DRIVE, CONFIRM_CLOCK, DRIVE_OPERATION, JOBS, MASTER_KEYS,
-    METRICS_HISTORY, REPAIR_REPORT, TRACE, UNREADABLE,
+    ADD_DRIVE, ALERT_STATE, BACKUP_LABEL, CONFIRM_CLOCK, JOBS, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, TRACE,
+    UNREADABLE,
 };
 use crate::status::nodes::NodeDirectory;
 use crate::status::{StatusService, quorum};
@@ -173,15 +173,7 @@ impl Service for Admin {
                 ADD_DRIVE => forward::reply(
                     &drive::add_locally(self.drive_adder.as_deref(), forward::decode(&request.head)?).await,
                 ),
-                CLEAR_DRIVE => forward::reply(
-                    &drive::clear_locally(&self.status.local_drives, forward::decode(&request.head)?).await,
-                ),
-                DRIVE_OPERATION => {
-                    forward::reply(&Ok(
-                        drive::run_locally(&self.status.local_drives, &forward::decode(&request.head)?).await
-                    ))
-                }
-                _ => Err(Declined::NoMethod.into()),
+                _ => drive::serve(&self.status.local_drives, request).await,
             }
         })
     }

@@ -226,3 +226,35 @@ fn copy_of_a_running_node_does_not_start() {
     testbed.run_ok("five", &format!("rm {marker}"));
     testbed.start("five");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disk_that_is_attached_again_cannot_be_abandoned() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    let (s3, _) = start(&mut testbed, &["four"]).await;
+    testbed.run_ok("one", "cairn profile add SCRATCH 1+0 --yes");
+    for number in 0..80 {
+        let class = [("x-amz-storage-class", "SCRATCH")];
+        s3.request("PUT", &format!("/{BUCKET}/single-{number}"), "", &class, vec![number; 200_000].into()).await.ok();
+    }
+    let [disk, away] = ["disk-2", "away"].map(|name| testbed.path("four", &format!("/srv/{name}")));
+    testbed.stop("four");
+    fs::rename(&disk, &away).unwrap();
+    fs::create_dir(&disk).unwrap();
+    testbed.start("four");
+    let is_stranded = |drive: &&Value| drive["stranded"] == true;
+    let status = wait_until(&mut testbed, "only lost data is left", |it| {
+        of_machine(&it["drives"], 4).any(|drive| is_stranded(&drive))
+    });
+    let abandon =
+        format!("cairn drive abandon --yes {}", of_machine(&status["drives"], 4).find(is_stranded).unwrap()["id"]);
+
+    fs::rename(&away, &disk).unwrap();
+    let (output, code) = testbed.run("one", &abandon);
+    assert!(code == 1 && output.contains("is attached"), "{output}");
+    fs::rename(&disk, &away).unwrap();
+    testbed.run_ok("one", &abandon);
+}

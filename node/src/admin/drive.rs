@@ -12,6 +12,7 @@ use cairn_admin_api::api::drive::{
 };
 use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_cluster::Liveness;
+use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_jobs::error_chain;
 use cairn_metadata::{Client, MetadataNode};
@@ -25,7 +26,7 @@ use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
 use crate::drives::replacement::{AddDriveError, DriveAdder};
 use crate::peers::forward::{self, RpcError};
-use crate::peers::rpc::{ADD_DRIVE, CLEAR_DRIVE, DRIVE_OPERATION};
+use crate::peers::rpc::{ADD_DRIVE, CLEAR_DRIVE, DRIVE_OPERATION, FIND_UNREAD_DRIVE};
 use crate::peers::view::ClusterView;
 use crate::status::engine;
 use crate::status::nodes::NodeDirectory;
@@ -39,7 +40,7 @@ type Owners = (Client, Arc<LocalDrives>, Option<Arc<ClusterView>>);
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum DriveCommand {
+enum DriveCommand {
     ScrubStatus,
     /// Without a drive, scrubs all of them.
     StartScrub {
@@ -135,7 +136,20 @@ pub(super) async fn clear(
     Ok(ClearedDrive { label: Names::read(&client.read_stale())?.drive(drive), reopening })
 }
 
-pub(super) async fn clear_locally(local: &LocalDrives, drive: DriveId) -> Result<bool> {
+/// Serves the requests of other nodes about the local drives.
+pub(super) async fn serve(local: &LocalDrives, request: Request) -> Result<Reply, ServiceError> {
+    match request.method {
+        CLEAR_DRIVE => forward::reply(&clear_locally(local, forward::decode(&request.head)?).await),
+        DRIVE_OPERATION => forward::reply(&Ok(run_locally(local, &forward::decode(&request.head)?).await)),
+        FIND_UNREAD_DRIVE => {
+            let (drive, path): (DriveId, PathBuf) = forward::decode(&request.head)?;
+            forward::reply(&Ok(local.is_attached_but_unread(drive, &path).await))
+        }
+        _ => Err(Declined::NoMethod.into()),
+    }
+}
+
+async fn clear_locally(local: &LocalDrives, drive: DriveId) -> Result<bool> {
     local.clear(drive).await.map_err(conflict)
 }
 
@@ -184,7 +198,7 @@ async fn broadcast(
 }
 
 /// Runs a command on the local drives. The requesting node fills in the names.
-pub(super) async fn run_locally(local: &LocalDrives, command: &DriveCommand) -> Vec<DriveReport> {
+async fn run_locally(local: &LocalDrives, command: &DriveCommand) -> Vec<DriveReport> {
     let mut reports = Vec::new();
     for drive in local.opened() {
         let (id, mut disk) = (drive.drive(), None);

@@ -12,7 +12,7 @@ use crate::drives::local::LocalDrives;
 use crate::drives::replacement::DriveAdder;
 use crate::metrics_history::History;
 use crate::peers::forward;
-use crate::peers::rpc::{ADD_DRIVE, CLEAR_DRIVE, DRIVE_OPERATION, JOBS, METRICS_HISTORY};
+use crate::peers::rpc::{ADD_DRIVE, JOBS, METRICS_HISTORY};
 
 #[derive(Debug)]
 pub struct StorageAdmin {
@@ -31,18 +31,12 @@ impl Service for StorageAdmin {
                 METRICS_HISTORY => {
                     forward::reply(&metrics::read_local(&self.history, forward::decode(&request.head)?).await)
                 }
-                CLEAR_DRIVE => {
-                    forward::reply(&drive::clear_locally(&self.local_drives, forward::decode(&request.head)?).await)
-                }
-                DRIVE_OPERATION => {
-                    forward::reply(&Ok(drive::run_locally(&self.local_drives, &forward::decode(&request.head)?).await))
-                }
                 JOBS => forward::reply(&Ok(self.jobs.statuses())),
                 ADD_DRIVE => {
                     let adder = self.drive_adder.get().ok_or(Declined::NotReady)?;
                     forward::reply(&drive::add_locally(Some(adder), forward::decode(&request.head)?).await)
                 }
-                _ => Err(Declined::NoMethod.into()),
+                _ => drive::serve(&self.local_drives, request).await,
             }
         })
     }

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_admin_api::api::drive::DriveRequest;
+use cairn_admin_api::api::node::Liveness;
 use cairn_core::{ChunkStore as _, DriveId, Geometry, NodeId};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_metadata::View;
@@ -17,12 +19,17 @@ use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row as _};
 
-use crate::api_error::{Result, commit, conflict, invalid, not_found, require_release_0_3};
+use crate::api_error::{Result, commit, conflict, invalid, not_found, require_release_0_3, unavailable};
 use crate::config::key_files::resolve;
 use crate::config::takeover;
 use crate::drives::names::Names;
+use crate::peers::forward;
+use crate::peers::rpc::FIND_UNREAD_DRIVE;
 use crate::status::nodes::NodeDirectory;
 use crate::status::{StatusService, transfers};
+
+/// Longer than a node waits for a disk that hangs.
+const FIND_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Drainer {
     pub nodes: Arc<NodeDirectory>,
@@ -55,14 +62,24 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
         )));
     }
     let local = &drainer.status.local_drives;
-    let is_remote = drainer.status.cluster_view.as_ref().is_some_and(|cluster| cluster.local.node != row.node);
-    let owner = status.nodes.iter().find(|node| is_remote && node.id == row.node.to_string() && node.is_alive());
-    if let Some(endpoint) = owner.filter(|_| row.state == DriveState::Lost).and_then(|node| node.s3.as_ref()) {
-        return Err(conflict(format_args!(
-            "only its own node can check that the disk is gone: repeat this at {endpoint}, with --endpoint"
-        )));
-    }
-    if !is_remote && local.is_attached_but_unread(drive, Path::new(&row.label)).await {
+    let is_unread = match drainer.status.cluster_view.as_ref().filter(|cluster| cluster.local.node != row.node) {
+        None => local.is_attached_but_unread(drive, Path::new(&row.label)).await,
+        // The drives of a node that is gone can be given up with it.
+        Some(_)
+            if !status.nodes.iter().any(|node| node.id == row.node.to_string() && node.liveness != Liveness::Dead) =>
+        {
+            false
+        }
+        Some(cluster) => forward::call(&cluster.pool, row.node, FIND_UNREAD_DRIVE, &(drive, &row.label), FIND_TIMEOUT)
+            .await
+            .map_err(|error| {
+                unavailable(format_args!(
+                    "node {} did not confirm that the disk is gone: {error}",
+                    names.node(row.node)
+                ))
+            })?,
+    };
+    if is_unread {
         return Err(conflict(format_args!(
             "{} is attached, and may have the lost data: restart its server to read it. If it still cannot be opened, unmount it",
             names.drive(drive)

@@ -80,6 +80,9 @@ pub const ADD_DRIVE: Method = Method(44);
 /// Resets the error counts of one of the node's own drives.
 pub const CLEAR_DRIVE: Method = Method(47);
 
+/// Returns whether one of the node's own drives is attached although it is not read.
+pub const FIND_UNREAD_DRIVE: Method = Method(73);
+
 /// Returns which alerts the receiving node knows to have been sent.
 pub const ALERT_STATE: Method = Method(72);
 
@@ -155,7 +158,7 @@ impl Service for ControlService {
                 MASTER_KEYS | DRIVE_OPERATION | ADD_DRIVE | CLEAR_DRIVE | UNREADABLE | TRACE | METRICS_HISTORY => {
                     self.admin.get()?.handle(request).await
                 }
-                ALERT_STATE | BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK | JOBS => {
+                ALERT_STATE | FIND_UNREAD_DRIVE | BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK | JOBS => {
                     self.admin.get()?.handle(request).await
                 }
                 FORMATION => Ok(Reply::head(self.membership.clone())),
