@@ -215,6 +215,10 @@ where
                 slot.insert(ScanState::new(rows, states, &input)?)
             }
         };
+        if RepairSettingsRow::get(rows, &())?.is_some_and(|settings| settings.paused) {
+            let lost = state.states.iter().filter(|(_, row)| row.state == DriveState::Lost).map(|(drive, _)| *drive);
+            result.unavailable.unread_drives.extend(lost.filter(|drive| crate::is_attached(drives, *drive)));
+        }
         result.is_recovering |= RecoveryRow::unfinished(rows)?.is_some();
         let sink = sink.filter(|_| !result.is_recovering);
         let in_use = scanners.iter().filter(|(_, scanner)| *scanner != DriveScanner::Lost).count();

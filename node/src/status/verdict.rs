@@ -307,15 +307,15 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
     } else {
         (Lost, "too few chunks to be read".to_owned())
     };
+    let is_lost = |drive: &Drive| drive.state == DriveState::Lost && drive.chunks > 0;
+    let unreachable = if seen.status.repair.paused && seen.status.drives.iter().any(is_lost) {
+        "may depend on a lost drive, which is not checked until `cairn repair resume`"
+    } else {
+        "cannot be read, because drives are unreachable"
+    };
     let counts = [
         (loss, scan.stripes_lost, "stripe has", "stripes have", lack.as_str()),
-        (
-            MayBeUnreadable,
-            scan.stripes_unreachable,
-            "stripe",
-            "stripes",
-            "cannot be read, because drives are unreachable",
-        ),
+        (MayBeUnreadable, scan.stripes_unreachable, "stripe", "stripes", unreachable),
         (Degraded, degraded, "stripe is", "stripes are", "degraded"),
         (
             Degraded,

@@ -13,7 +13,7 @@
 pub mod count;
 pub mod walk;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use cairn_core::{ChunkName, DriveId, Geometry, StripeId, WallTime};
@@ -39,6 +39,8 @@ pub struct Unavailable {
     pub chunks: BTreeMap<ChunkName, WallTime>,
     /// Those of `chunks` that their drives still have, so that some of their blocks may be intact.
     pub damaged: DamagedChunks,
+    /// The lost drives that are still attached while repair is paused. Only a rebuild finds out which of their blocks are intact.
+    pub(crate) unread_drives: BTreeSet<DriveId>,
     pub(crate) truncated: bool,
     /// The size of the extents whose copy in the external backup is lost.
     pub lost_pack_bytes: u64,
@@ -174,7 +176,8 @@ impl Unavailable {
         let mut losses = Losses { shape: row.shape, chunks: Vec::new() };
         let mut unknown = unresponsive.to_vec();
         for &position in missing {
-            match self.bad_blocks(id, row, position) {
+            let is_unread = self.unread_drives.contains(&row.positions[usize::from(position)].drive);
+            match self.bad_blocks(id, row, position).filter(|_| !is_unread) {
                 Some(blocks) => losses.chunks.push((position, blocks)),
                 None => unknown.push(position),
             }

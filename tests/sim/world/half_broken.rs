@@ -395,8 +395,12 @@ fn dropped_drive_supplies_a_block_that_the_other_has_lost() {
         (0..2).for_each(|_| machine.run_with_errors(2, 1.0));
         machine.boot(async |machine, client| {
             until(client, "the loss", |status| state(status, 2) == Some(DriveState::Lost)).await;
+            post(client, "repair", json!({ "action": "pause" })).await;
             machine.damage_object(1, 7, false);
             scrub(client).await;
+            assert_eq!(status(client).await.verdict().level, SafetyLevel::MayBeUnreadable);
+            post(client, "repair", json!({ "action": "resume" })).await;
+            until(client, "the repair", |status| status.verdict().level <= SafetyLevel::AtRisk).await;
             assert_eq!(machine.check_unreadable(client).await, BTreeSet::new());
         });
     });
