@@ -70,7 +70,13 @@ pub async fn print_sample(client: &Client) -> anyhow::Result<()> {
 fn render(unreadable: &UnreadableVersion) -> String {
     let UnreadableVersion { bucket, key, version, latest, in_history, reason, .. } = unreadable;
     let history = if *in_history { ", only in history" } else { "" };
-    let version = if *latest { String::new() } else { format!(" (version {version}{history})") };
+    let version = if unreadable.upload {
+        format!(" (multipart upload {version}: abort it)")
+    } else if *latest {
+        String::new()
+    } else {
+        format!(" (version {version}{history})")
+    };
     format!("{reason:<12} {:>10}  {bucket}/{}{version}", bytes(unreadable.bytes), output::escape(key))
 }
 

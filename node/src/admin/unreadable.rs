@@ -10,11 +10,12 @@ use std::time::Duration;
 use cairn_admin_api::api::unreadable::{UnreadablePage, UnreadableRequest, UnreadableVersion};
 use cairn_core::{BucketId, Clock};
 use cairn_metadata::View;
-use cairn_metadata::query::StoredAs;
+use cairn_metadata::query::{self, StoredAs};
 use cairn_repair::status::health::walk::{VersionWalk, VisitedVersion};
 use cairn_repair::{Health, Unavailable};
 use cairn_state_machine::rows::bucket::BucketRow;
-use cairn_state_machine::{Row, RowError};
+use cairn_state_machine::rows::upload::{UploadLedgerRow, UploadRow};
+use cairn_state_machine::{Row, RowError, Table};
 
 use super::bucket;
 use crate::api_error::{Result, conflict, invalid, unavailable};
@@ -94,6 +95,7 @@ fn page(
             return Err(error);
         }
         if finished {
+            add_uploads(view, unavailable, walk.bucket, &mut page)?;
             return Ok(page);
         }
         if page.versions.len() == PAGE_MAX || clock.elapsed().since(started) >= PAGE_TIME {
@@ -101,6 +103,38 @@ fn page(
             return Ok(page);
         }
     }
+}
+
+/// Ends the last page with the unfinished multipart uploads, whose lost parts count in the verdict too.
+fn add_uploads(
+    view: &View,
+    unavailable: &Unavailable,
+    bucket: Option<BucketId>,
+    page: &mut UnreadablePage,
+) -> Result<(), RowError> {
+    let rest = query::walk_tables(view, &[Table::Upload], bucket, &[], |_, key, value| {
+        let (bucket, name, upload) = UploadRow::parse_key(key)?;
+        let health = VersionWalk::upload_health(view, unavailable, upload)?;
+        if !health.is_readable() {
+            page.versions.push(UnreadableVersion {
+                bucket: bucket_name(view, &mut None, bucket)?,
+                key: name.as_str().to_owned(),
+                version: upload.to_string(),
+                upload: true,
+                bytes: UploadLedgerRow::get(view, &upload)?.unwrap_or_default().bytes,
+                modified: timestamp(UploadRow::decode(key, value)?.initiated.displayed()),
+                reason: reason(health),
+                ..UnreadableVersion::default()
+            });
+        }
+        Ok(if page.versions.len() < 2 * PAGE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    page.truncated |= rest.is_some();
+    Ok(())
+}
+
+fn reason(health: Health) -> String {
+    if health == Health::Lost { "lost" } else { "unreachable" }.to_owned()
 }
 
 /// The walk visits buckets in order, so caching the last name is enough.
@@ -124,6 +158,7 @@ fn describe(entry: &VisitedVersion<'_>, bucket: String) -> UnreadableVersion {
         in_history: matches!(entry.stored_as, StoredAs::Removed(_)),
         bytes: entry.bytes,
         modified: timestamp(entry.version.modified.displayed()),
-        reason: if entry.health == Health::Lost { "lost" } else { "unreachable" }.to_owned(),
+        upload: false,
+        reason: reason(entry.health),
     }
 }

@@ -336,7 +336,7 @@ async fn from_data_point(
     }
     if !data.excluded.is_empty() {
         findings.warnings.push(format!(
-            "The data of these buckets was EXCLUDED from the backup: {}. `cairn unreadable` will list their objects; delete those or upload them again, and abort their multipart uploads.",
+            "The data of these buckets was EXCLUDED from the backup: {}. `cairn unreadable` will list their objects; delete those or upload them again.",
             data.excluded.join(", ")
         ));
     }

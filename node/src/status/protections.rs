@@ -56,12 +56,13 @@ impl StatusService {
 
         let threshold = self.threshold(&settings, Protection::Backup);
         for backup in backups {
-            let delay = delays.observe(
-                Protection::Backup,
-                &backup.target.to_string(),
-                backup_sample(backup, latest),
-                threshold,
-            );
+            let mut sample = backup_sample(backup, latest);
+            // The upload of new writes does not bring a blocked first sweep closer to its end.
+            if sample.first_upload.is_some() && backup.data.is_some() && cairn_offsite::is_excluded_bucket_forked(rows)?
+            {
+                sample.first_upload = None;
+            }
+            let delay = delays.observe(Protection::Backup, &backup.target.to_string(), sample, threshold);
             backup.data.iter_mut().for_each(|data| data.behind_seconds = delay.as_secs());
             // After the loss of the location or of its data, not even an older point is complete.
             backup.lapsed = delay > threshold || backup.displaced || has_lost_data(backup);

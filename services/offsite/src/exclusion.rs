@@ -42,6 +42,14 @@ fn was_lost_with_the_site(rows: &impl RowSource, extent: &ExtentRow) -> Result<b
     Ok(true)
 }
 
+/// A fork that began before the exclusion of its source will share more of that data, so no sweep can end before it does.
+pub fn is_excluded_bucket_forked(rows: &impl RowSource) -> Result<bool, RowError> {
+    let mut forks = JobRow::all(rows)?;
+    forks.retain(|(id, job)| job.ended.is_none() && job.source(*id) != *id);
+    let excluded = if forks.is_empty() { BTreeMap::new() } else { BucketBackup::Excluded.buckets(rows)? };
+    Ok(forks.iter().any(|(id, job)| !excluded.contains_key(id) && excluded.contains_key(&job.source(*id))))
+}
+
 impl Offsite {
     /// Removes the extents that were written to excluded buckets from the list, and returns them.
     pub(crate) async fn take_excluded(&self, extents: &mut Vec<(ExtentId, u32)>) -> Result<Vec<ExtentId>, BackupError> {
@@ -80,11 +88,7 @@ impl Offsite {
         let view = &copies.view().await?.into_rows_only();
         let excluded = BucketBackup::Excluded.buckets(view)?;
         let mut next = (!excluded.is_empty()).then(Vec::new);
-        // A fork that began before the exclusion of its source will share more of that data.
-        let is_sharing = |(id, job): &(BucketId, JobRow)| {
-            job.ended.is_none() && !excluded.contains_key(id) && excluded.contains_key(&job.source(*id))
-        };
-        let mut is_complete = !JobRow::all(view)?.iter().any(is_sharing);
+        let mut is_complete = !is_excluded_bucket_forked(view)?;
         let written = self.client().last_change();
         while next.is_some() && self.open()?.is_some_and(|current| !current.has_shipped(written)) {
             self.poll().await;

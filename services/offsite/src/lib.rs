@@ -27,6 +27,7 @@ mod verify;
 
 use std::sync::Arc;
 
+pub use crate::exclusion::is_excluded_bucket_forked;
 pub use adoption::PointData;
 pub use cairn_backup::BackupError;
 use cairn_jobs::{Runner, catalog};

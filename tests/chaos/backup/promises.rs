@@ -230,6 +230,11 @@ async fn copies_from_an_excluded_bucket_are_restored() {
     expect(site.enable("--data"), 0, "");
     catch_up(&server);
     put_and_copy("after", 3).await;
+    let created =
+        String::from_utf8(s3.request("POST", "/scratch/unfinished", "uploads=", &[], "".into()).await.ok().to_vec())
+            .unwrap();
+    let upload = created.split_once("<UploadId>").unwrap().1.split_once('<').unwrap().0;
+    s3.request("PUT", "/scratch/unfinished", &format!("partNumber=1&uploadId={upload}"), &[], body(4)).await.ok();
     catch_up(&server);
     expect(run(&server, "status"), 0, "excluded buckets: scratch");
 
@@ -241,6 +246,9 @@ async fn copies_from_an_excluded_bucket_are_restored() {
     assert!(server.s3().get("scratch", "after").await.status() >= Some(500));
     // That object must not keep the other buckets from getting restore points.
     site.testbed.run_until_ok("two", "cairn recover finish --force --yes");
+    wait_for("the upload is listed", || {
+        server.cli(&["unreadable"]).0.contains(&format!("scratch/unfinished (multipart upload {upload}"))
+    });
     catch_up(&server);
 }
 
@@ -261,6 +269,14 @@ async fn fork_that_began_before_an_exclusion_is_restored() {
     }
     expect(site.enable("--data"), 0, "");
     wait_for("the uploader waits", || site.run("cairn jobs").0.contains("a fork of an excluded bucket"));
+    expect(site.run("cairn alert threshold backup 10s"), 0, "");
+    server.s3().make_bucket("busy").await.ok();
+    let started = std::time::Instant::now();
+    while !external(&server).lapsed {
+        assert!(started.elapsed().as_secs() < 90, "other uploads hide that the first one is blocked");
+        server.s3().put("busy", "key", body(2)).await.ok();
+        shipped(&server);
+    }
     expect(site.run("cairn jobs resume rewind-and-fork"), 0, "");
     catch_up(&server);
     assert!(site.restore(server, "two", "").0.s3().get("forked", "first").await.ok() == body(1));

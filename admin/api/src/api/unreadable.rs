@@ -33,8 +33,11 @@ pub struct UnreadableVersion {
     pub bucket: String,
     /// The object key.
     pub key: String,
-    /// The S3 version id.
+    /// The S3 version id, or the upload id.
     pub version: String,
+    /// Whether it is an unfinished multipart upload with an unreadable part.
+    #[serde(default)]
+    pub upload: bool,
     /// Whether it is the latest version of its key.
     pub latest: bool,
     /// Whether it was deleted or overwritten, and only the bucket's history keeps it.

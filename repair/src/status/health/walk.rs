@@ -16,6 +16,7 @@ use cairn_state_machine::rows::history::bucket_prefix;
 use cairn_state_machine::rows::object::{Content, ExtentRange, ObjectRow};
 use cairn_state_machine::rows::pack::PackPosition;
 use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::upload::{PartRow, UploadId};
 use cairn_state_machine::{RowError, RowSource};
 
 use super::{Health, Unavailable};
@@ -139,6 +140,24 @@ impl VersionWalk {
         let Some(health) = health else { return Ok(Visit::Incomplete) };
         let visited = VisitedVersion { bucket, key: &key, version: &version, bytes, stored_as, health };
         Ok(if visit(visited).is_break() { Visit::Stopped } else { Visit::Continue })
+    }
+
+    /// The health of the worst part of a multipart upload.
+    pub fn upload_health(
+        rows: &impl RowSource,
+        unavailable: &Unavailable,
+        upload: UploadId,
+    ) -> Result<Health, RowError> {
+        let mut parts = Vec::new();
+        PartRow::scan(rows, &PartRow::upload_prefix(upload), |_, part| {
+            parts.push(part);
+            ControlFlow::Continue(())
+        })?;
+        let mut lookups = usize::MAX;
+        parts.iter().try_fold(Health::Intact, |worst, part| {
+            let health = Self::new(None).manifest_health(rows, unavailable, &part.content, part.size, &mut lookups)?;
+            Ok(health.map_or(worst, |health| worst.worse(health)))
+        })
     }
 
     /// The health of a version that lists its extents directly, of which there are at most eight.
