@@ -212,13 +212,12 @@ where
             // A drive may have been added or have returned, and hold positions of this range.
             slot => {
                 (scanners, policy) = (scanners_for(&states, &scanners), None);
+                if !input.damaged.is_empty() {
+                    result.unavailable.attached_drives = readable_lost_drives(&states, &input).await;
+                }
                 slot.insert(ScanState::new(rows, states, &input)?)
             }
         };
-        if RepairSettingsRow::get(rows, &())?.is_some_and(|settings| settings.paused) {
-            let lost = state.states.iter().filter(|(_, row)| row.state == DriveState::Lost).map(|(drive, _)| *drive);
-            result.unavailable.unread_drives.extend(lost.filter(|drive| crate::is_attached(drives, *drive)));
-        }
         result.is_recovering |= RecoveryRow::unfinished(rows)?.is_some();
         let sink = sink.filter(|_| !result.is_recovering);
         let in_use = scanners.iter().filter(|(_, scanner)| *scanner != DriveScanner::Lost).count();
@@ -260,6 +259,19 @@ where
         }
     }
     Ok(result)
+}
+
+async fn readable_lost_drives(states: &BTreeMap<DriveId, DriveRow>, input: &ScanInput<'_>) -> BTreeSet<DriveId> {
+    let mut readable = BTreeSet::new();
+    for (&drive, row) in states {
+        if row.state == DriveState::Lost
+            && probe::is_attached(input.drives, drive)
+            && !probe::is_dead(input.drives, drive, input.config.drive_timeout).await
+        {
+            readable.insert(drive);
+        }
+    }
+    readable
 }
 
 /// A scanner for each drive. One that has not responded to an earlier range of this scan is not asked again.
@@ -494,6 +506,9 @@ impl ScanResult {
                         .filter(|row| row.state == DriveState::Lost)
                         .map_or(*now, |row| row.changed);
                     self.unavailable.add_lost_drive(placed.drive, since);
+                    if self.unavailable.attached_drives.contains(&placed.drive) {
+                        self.unavailable.damaged.extend(damaged.get(&name).map(|blocks| (name, blocks.clone())));
+                    }
                 }
                 contents if contents.contains(&name) && !damaged.contains_key(&name) => {}
                 RangeContents::Matching | RangeContents::Differing { .. } => {

@@ -65,6 +65,9 @@ pub async fn run(name: String, args: DrainArgs, scope: Scope) -> anyhow::Result<
 pub async fn abandon(drive: String, yes: bool, connection: &ConnectionArgs) -> anyhow::Result<()> {
     let client = connection.client()?;
     unreadable::print_sample(&client).await?;
+    output::notice(
+        "if the drive's node is down, its disk cannot be checked and may still have this data: start that node first if you can",
+    );
     output::confirm(yes, &format!("Remove {drive} for good, with its parts of unreadable objects?"))?;
     let plan = client.call(endpoints::ABANDON_DRIVE, &DriveRequest { drive }).await?;
     let outlook = match wait(&client, &plan).await? {

@@ -87,6 +87,7 @@ mod tests {
     #[test]
     fn control_characters_in_keys_are_escaped() {
         let mut version = UnreadableVersion {
+            upload: false,
             bucket: "photos".into(),
             key: "a\nb\u{1b}[31m".into(),
             version: "null".into(),

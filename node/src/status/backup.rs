@@ -101,7 +101,8 @@ fn data(rows: &impl RowSource, backup: &BackupRow, now: WallTime) -> Result<Opti
         deleted_bytes: totals.file_bytes.saturating_sub(totals.live_bytes - totals.lost_bytes),
         backlog_bytes: ledger.queued_bytes + unswept_bytes,
         sweeping: ledger.sweep.is_some(),
-        first_upload: backup.progress.points.is_none_or(|points| points.newest_complete.is_none()),
+        first_upload: backup.progress.points.is_none_or(|points| points.newest_complete.is_none())
+            && (ledger.intact_since.is_some() || ledger.last_loss.is_none()),
         kept_bytes: ledger.kept_bytes,
         packs: totals.packs,
         stored_bytes: totals.file_bytes,

@@ -39,8 +39,8 @@ pub struct Unavailable {
     pub chunks: BTreeMap<ChunkName, WallTime>,
     /// Those of `chunks` that their drives still have, so that some of their blocks may be intact.
     pub damaged: DamagedChunks,
-    /// The lost drives that are still attached while repair is paused. Only a rebuild finds out which of their blocks are intact.
-    pub(crate) unread_drives: BTreeSet<DriveId>,
+    /// The lost drives that can still be read.
+    pub(crate) attached_drives: BTreeSet<DriveId>,
     pub(crate) truncated: bool,
     /// The size of the extents whose copy in the external backup is lost.
     pub lost_pack_bytes: u64,
@@ -175,8 +175,13 @@ impl Unavailable {
         }
         let mut losses = Losses { shape: row.shape, chunks: Vec::new() };
         let mut unknown = unresponsive.to_vec();
+        let drive = |position: u8| &row.positions[usize::from(position)].drive;
+        let has_damage = missing.iter().any(|&position| !self.drives.contains_key(drive(position)));
         for &position in missing {
-            let is_unread = self.unread_drives.contains(&row.positions[usize::from(position)].drive);
+            // The rebuild of a damaged stripe reads such a chunk. It then either succeeds, or the chunk is surveyed.
+            let is_unread = has_damage
+                && self.attached_drives.contains(drive(position))
+                && row.chunk(id, position).is_some_and(|chunk| !self.damaged.contains_key(&chunk));
             match self.bad_blocks(id, row, position).filter(|_| !is_unread) {
                 Some(blocks) => losses.chunks.push((position, blocks)),
                 None => unknown.push(position),

@@ -184,6 +184,11 @@ async fn upload_after_the_loss_of_the_packs_is_not_a_first_upload() {
     expect(site.run("rm ../backup/packs/* && cairn backup verify"), 3, "");
     expect(site.run("cairn status"), 3, "has lost files");
     expect(site.run("cairn backup exclude scratch --yes && cairn status"), 3, "has lost files");
+    let launch = server.stop().0;
+    expect(site.run("rm ../backup/point-*"), 0, "");
+    let server = launch.start();
+    pass_rounds(&server).await;
+    expect(site.run("cairn status"), 3, "has lost files");
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ use crate::apply::session::{can_commit, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{extent, garbage, manifest, object, recovery, stripe};
 use crate::arithmetic::{Arithmetic, OutOfRange};
+use crate::batch::RELEASE_0_3_VERSION;
 use crate::operation::{PACK_CHANGE_EXTENTS_MAX, PackChange};
 use crate::outcome::Rejection;
 use crate::rows::backup::{BackupDestination, BackupRow, BackupTarget, LogPoint};
@@ -44,7 +45,10 @@ pub(crate) fn change(
         PackChange::Abandon => _ = ledger.cut.take_if(|cut| cut.pending_bytes > 0),
         PackChange::EndSweep(index) => _ = ledger.sweep.take_if(|cause| cause == index),
         PackChange::SetLockedUntil(time) => ledger.locked_until = Some(*time),
-        PackChange::MetadataLost => ledger.last_loss = Some(context.index),
+        PackChange::MetadataLost => {
+            ledger.last_loss = Some(context.index);
+            ledger.intact_since = None;
+        }
         PackChange::Remove(id) => {
             let Some(pack) = rows.get::<PackRow>(id)? else { return Ok(()) };
             let due_until = garbage::due_in_transaction(rows)?;
@@ -106,6 +110,7 @@ pub(crate) fn configure(
         ledger.cut.take_if(|cut| cut.pending_bytes > 0 || !has_same_packs);
         ledger.sweep = is_enabled.then_some(context.index);
         ledger.behind_since = is_enabled.then_some(context.time);
+        ledger.intact_since = ledger.sweep.filter(|_| context.machine_version >= RELEASE_0_3_VERSION);
     }
     if ledger == before { Ok(()) } else { put_ledger(rows, ledger) }
 }
@@ -342,6 +347,7 @@ fn set_lost(rows: &mut Transaction<'_>, context: &Context<'_>, id: WriteId, is_l
     ledger.totals = ledger.totals.minus(PackTotals::of(&before))?.plus(PackTotals::of(&after))?;
     if is_lost {
         ledger.last_loss = Some(context.index);
+        ledger.intact_since.take_if(|since| *since < before.created.index);
         ledger.cut.iter_mut().for_each(|cut| cut.is_complete = false);
     }
     if ledger.is_enabled && before.live_bytes > 0 {

@@ -214,6 +214,9 @@ pub struct CopyLedgerRow {
     /// When a pack last became the only copy of an extent.
     #[n(9)]
     pub last_offload: Option<LogIndex>,
+    /// From version 12: when the upload to this location began, unless it has since lost any of that.
+    #[n(10)]
+    pub intact_since: Option<LogIndex>,
 }
 
 impl CopyLedgerRow {

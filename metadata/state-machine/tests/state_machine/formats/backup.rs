@@ -152,6 +152,7 @@ pub(super) fn pack_rows(on: &mut impl Examples) {
         last_loss: Some(LogIndex(13)),
         behind_since: Some(POINT.time),
         last_offload: Some(LogIndex(7)),
+        intact_since: None,
         locked_until: Some(WallTime(1_800_000_000_000)),
     };
     on.row("copy_ledger", &(), ledger);
