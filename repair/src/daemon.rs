@@ -208,8 +208,8 @@ fn start_helpers(runner: &Runner, deps: &RepairDeps, config: &RepairConfig, woke
     });
     if let Some(peers) = deps.peers.clone() {
         let stop = runner.stop_token();
-        runner.spawn_helper("latency polling", deps.clone(), move |deps| {
-            peers::poll_latencies(peers.clone(), deps.limiter, deps.status, stop.clone())
+        runner.spawn_helper("client polling", deps.clone(), move |deps| {
+            peers::poll_clients(peers.clone(), deps.limiter, deps.status, stop.clone())
         });
     }
     let stop = runner.stop_token();
@@ -516,8 +516,12 @@ impl MainLoop {
         }
         let precedence = &self.context.precedence;
         for batch in plan::batches(reshapes) {
-            let urgency = if batch.iter().any(|it| it.margin == 0) { Urgency::Critical } else { Urgency::Normal };
             let gains_redundancy = batch.iter().any(Reshape::gains_redundancy);
+            let urgency = match (batch.iter().any(|it| it.margin == 0), gains_redundancy) {
+                (true, _) => Urgency::Critical,
+                (false, true) => Urgency::Degraded,
+                (false, false) => Urgency::Normal,
+            };
             // Waiting would delay the next scan, so other stripes yield by going one batch at a time.
             if !gains_redundancy && precedence.wait_reason(None).is_some() {
                 pipeline.drain().await;

@@ -241,7 +241,7 @@ impl RepairStream {
                 let (planned, mover) = (StripeMove { stripe, row, positions, priority }, round.mover.clone());
                 if !mover.can_start(&planned) {
                     self.record_no_drive(job, amount.chunks);
-                } else if let Some(delay) = self.deps.limiter.try_admit(amount.bytes, priority.urgency())? {
+                } else if let Some(delay) = self.deps.limiter.try_admit(amount.bytes)? {
                     if job == RepairJobKind::Rebuild {
                         self.precedence.claim_for_repair();
                     }

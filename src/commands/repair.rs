@@ -26,7 +26,7 @@ pub enum RepairCommand {
     Resume(ConnectionArgs),
     /// Limit the rate of data movement
     ///
-    /// By default repair slows down when client latency rises, but rebuilds data that has no redundancy left at 64 MiB/s or more.
+    /// By default a rebuild keeps at least half of its speed while there are clients, and all of it for data that has no redundancy left.
     /// An explicit limit applies to all jobs. Omitted settings are unchanged, and settings persist across restarts.
     #[command(
         after_help = "Examples:\n  cairn repair throttle --bytes-per-second 100MiB\n  cairn repair throttle --bytes-per-second none --automatic off    # full speed"
@@ -47,7 +47,7 @@ pub struct ThrottleArgs {
     /// Maximum rate, such as 100MiB, or none
     #[arg(long, value_name = "SIZE|none", value_parser = parse_rate_limit, required_unless_present = "automatic")]
     bytes_per_second: Option<RateLimit>,
-    /// Slow down when client latency rises
+    /// Leave a share of the disks to the clients
     #[arg(long, value_name = "on|off", value_parser = parse_switch)]
     automatic: Option<bool>,
     #[command(flatten)]
@@ -144,11 +144,8 @@ fn render_throttle(throttle: &ThrottleStatus) -> String {
     if !throttle.automatic {
         return format!("Rate limit: {limit}; automatic throttling: off");
     }
-    let current = throttle.bytes_per_second_now.map_or_else(String::new, |now| format!(", currently {}", rate(now)));
-    let latency = throttle
-        .client_latency_percent
-        .map_or_else(String::new, |percent| format!(" (client latency is {percent} % of normal)"));
-    format!("Rate limit: {limit}; automatic throttling: on{current}{latency}")
+    let state = if throttle.yielding { " (sharing the disks with clients)" } else { "" };
+    format!("Rate limit: {limit}; automatic throttling: on{state}")
 }
 
 fn job_table(jobs: &[RepairJob]) -> String {
@@ -215,12 +212,11 @@ mod tests {
     }
 
     #[test]
-    fn throttle_line_shows_limit_and_current_rate() {
+    fn throttle_line_shows_limit_and_state() {
         let mut throttle = ThrottleStatus { automatic: true, ..ThrottleStatus::default() };
         assert_eq!(render_throttle(&throttle), "Rate limit: none; automatic throttling: on");
-        (throttle.bytes_per_second_max, throttle.bytes_per_second_now) = (Some(100 << 20), Some(8 << 20));
-        throttle.client_latency_percent = Some(180);
-        let expected = "Rate limit: 100.0 MiB/s; automatic throttling: on, currently 8.0 MiB/s (client latency is 180 % of normal)";
+        (throttle.bytes_per_second_max, throttle.yielding) = (Some(100 << 20), true);
+        let expected = "Rate limit: 100.0 MiB/s; automatic throttling: on (sharing the disks with clients)";
         assert_eq!(render_throttle(&throttle), expected);
     }
 }

@@ -5,10 +5,10 @@
 
 mod limits;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cairn_core::latency::ClientLatency;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -17,9 +17,6 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 pub use self::limits::{LimitMetrics, Phase, Resource};
-
-/// The latency of a larger write depends on the client and says little about the server.
-const SMALL_WRITE_BYTES_MAX: u64 = 1 << 20;
 
 /// Histogram buckets for the time to first byte, in seconds.
 const LATENCY_BUCKETS: [f64; 14] =
@@ -69,7 +66,7 @@ pub struct RequestMetrics {
     in_flight: Gauge,
     received_bytes: Counter,
     sent_bytes: Counter,
-    client_latency: Arc<ClientLatency>,
+    client_activity: Arc<AtomicBool>,
     traffic: Arc<OnceLock<Arc<dyn TrafficCounter>>>,
     pub limits: LimitMetrics,
 }
@@ -82,7 +79,7 @@ impl Default for RequestMetrics {
             in_flight: Gauge::default(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
-            client_latency: Arc::default(),
+            client_activity: Arc::default(),
             traffic: Arc::default(),
             limits: LimitMetrics::default(),
         }
@@ -123,18 +120,13 @@ impl RequestMetrics {
         self.seconds.get_or_create(&Operation { operation }).observe(completed.latency.as_secs_f64());
         self.received_bytes.inc_by(completed.received_bytes);
         self.sent_bytes.inc_by(completed.sent_bytes);
-        if let Some(traffic) =
-            self.traffic.get().filter(|_| ![HEALTH, ADMINISTRATION, IAM, STS, ICEBERG].contains(&operation))
-        {
+        let is_s3 = ![HEALTH, ADMINISTRATION, IAM, STS, ICEBERG].contains(&operation);
+        if let Some(traffic) = self.traffic.get().filter(|_| is_s3) {
             traffic.count(&completed);
         }
-        match completed.operation {
-            _ if !(200..300).contains(&completed.status) => {}
-            Some("GetObject" | "HeadObject") => self.client_latency.reads.record(completed.latency),
-            Some("PutObject") if completed.received_bytes <= SMALL_WRITE_BYTES_MAX => {
-                self.client_latency.writes.record(completed.latency);
-            }
-            _ => {}
+        // Reading first keeps the cores from contending for the flag.
+        if is_s3 && completed.status < 300 && !self.client_activity.load(Ordering::Relaxed) {
+            self.client_activity.store(true, Ordering::Relaxed);
         }
     }
 
@@ -143,9 +135,9 @@ impl RequestMetrics {
         assert!(self.traffic.set(counter).is_ok(), "the traffic counter is already set");
     }
 
-    /// Client latencies, by which background work is throttled.
-    pub fn client_latency(&self) -> &Arc<ClientLatency> {
-        &self.client_latency
+    /// Set whenever an S3 request has succeeded, so that background work yields.
+    pub fn client_activity(&self) -> &Arc<AtomicBool> {
+        &self.client_activity
     }
 
     pub fn register(&self, registry: &mut Registry) {

@@ -1,4 +1,4 @@
-//! Latency histograms, used to decide when to hedge a read and when to throttle background work.
+//! Latency histograms, used to decide when to hedge a read.
 //!
 //! ```text
 //! microseconds  0 1 2 .. 7 | 8 .. 15 | 16 18 20 .. 30 | 32 36 .. 60 | ...      eight counters per power of two
@@ -9,10 +9,7 @@
 
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
-use std::collections::BTreeMap;
 use std::time::Duration;
-
-use minicbor::{Decode, Encode};
 
 /// Counters for each power of two.
 const STEPS: u64 = 8;
@@ -46,63 +43,6 @@ pub struct Latencies {
     pub list: Quantiles,
 }
 
-/// Latencies of client requests, excluding internal work. Background work throttles itself based on them.
-#[derive(Debug, Default)]
-pub struct ClientLatency {
-    /// Time to the first byte of a read.
-    pub reads: Histogram,
-    /// Duration of small writes. The duration of a large write depends on the client.
-    pub writes: Histogram,
-}
-
-impl ClientLatency {
-    /// Returns and resets the samples; see [`Histogram::take`].
-    pub fn take(&self) -> ClientLatencyReport {
-        ClientLatencyReport { reads: self.reads.take(), writes: self.writes.take() }
-    }
-}
-
-/// Client latencies over an interval, as reported between nodes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub struct ClientLatencyReport {
-    #[n(0)]
-    pub reads: HistogramSnapshot,
-    #[n(1)]
-    pub writes: HistogramSnapshot,
-}
-
-impl ClientLatencyReport {
-    pub fn add(&mut self, others: &Self) {
-        self.reads.add(&others.reads);
-        self.writes.add(&others.writes);
-    }
-}
-
-/// A sparse histogram. Those of several nodes are merged before quantiles are computed, because quantiles cannot be
-/// averaged.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-#[cbor(transparent)]
-pub struct HistogramSnapshot(#[n(0)] BTreeMap<u16, u64>);
-
-impl HistogramSnapshot {
-    /// Merges another histogram. It may come from a peer, so out-of-range values are clamped.
-    pub fn add(&mut self, others: &Self) {
-        for (&counter, &count) in &others.0 {
-            let known = self.0.entry(counter.min(COUNTERS as u16 - 1)).or_default();
-            *known = known.saturating_add(count);
-        }
-    }
-
-    pub fn quantiles(&self) -> Quantiles {
-        let mut counters = [0; COUNTERS];
-        for (&counter, &count) in &self.0 {
-            counters[usize::from(counter).min(COUNTERS - 1)] = count;
-        }
-        let total = counters.iter().fold(0, |total: u64, count| total.saturating_add(*count));
-        Histogram::quantiles_of(&counters, total)
-    }
-}
-
 /// A lock-free histogram of durations, about two kilobytes in size.
 pub struct Histogram {
     counters: [AtomicU64; COUNTERS],
@@ -133,16 +73,7 @@ impl Histogram {
     /// Concurrent samples may or may not be included.
     pub fn quantiles(&self) -> Quantiles {
         let counters: Vec<u64> = self.counters.iter().map(|counter| counter.load(Ordering::Relaxed)).collect();
-        Self::quantiles_of(&counters, self.count.load(Ordering::Relaxed))
-    }
-
-    /// Returns and resets the samples. There must be only one consumer.
-    pub fn take(&self) -> HistogramSnapshot {
-        let counted = (0..).zip(&self.counters).map(|(at, counter)| (at, counter.swap(0, Ordering::Relaxed)));
-        HistogramSnapshot(counted.filter(|(_, count)| *count > 0).collect())
-    }
-
-    fn quantiles_of(counters: &[u64], count: u64) -> Quantiles {
+        let count = self.count.load(Ordering::Relaxed);
         let total = counters.iter().fold(0, |total: u64, count| total.saturating_add(*count));
         let quantile = |per_hundred: u64| {
             let wanted = total.saturating_mul(per_hundred).div_ceil(100).max(1);
@@ -214,47 +145,6 @@ mod tests {
         for (reported, exact) in [(found.p50, 500), (found.p95, 950), (found.p99, 990)] {
             let reported = reported.as_micros() as u64;
             assert!(reported >= exact && reported <= exact + exact / 8, "{exact} is reported as {reported}");
-        }
-    }
-
-    #[test]
-    fn take_resets_samples() {
-        let histogram = Histogram::default();
-        for _ in 0..10 {
-            histogram.record(Duration::from_millis(5));
-        }
-        let found = histogram.take().quantiles();
-        assert!(found.count == 10 && found.p50 >= Duration::from_millis(5), "{found:?}");
-        assert_eq!(histogram.take(), HistogramSnapshot::default());
-        histogram.record(Duration::from_micros(7));
-        let (first, second) = (histogram.take().quantiles(), histogram.take().quantiles());
-        assert_eq!((first.p99, second.count), (Duration::from_micros(7), 0));
-    }
-
-    #[test]
-    fn merged_quantiles_cover_all_nodes() {
-        let waits = |samples, millis| {
-            let clients = ClientLatency::default();
-            (0..samples).for_each(|_| clients.reads.record(Duration::from_millis(millis)));
-            let reported = minicbor::to_vec(clients.take()).unwrap();
-            minicbor::decode::<ClientLatencyReport>(&reported).unwrap()
-        };
-        let mut all = waits(900, 2);
-        all.add(&waits(100, 50));
-        let found = all.reads.quantiles();
-        assert_eq!(found.count, 1000);
-        assert!(found.p50 < Duration::from_millis(3) && found.p95 >= Duration::from_millis(50), "{found:?}");
-        assert_eq!(all.writes.quantiles(), Quantiles::default());
-    }
-
-    #[test]
-    fn out_of_range_peer_values_are_clamped() {
-        let reported = minicbor::to_vec(BTreeMap::from([(3_u16, u64::MAX), (u16::MAX, u64::MAX)])).unwrap();
-        let odd: HistogramSnapshot = minicbor::decode(&reported).unwrap();
-        let mut all = odd.clone();
-        all.add(&odd);
-        for found in [odd.quantiles(), all.quantiles()] {
-            assert_eq!((found.count, found.p50), (u64::MAX, Duration::from_micros(3)));
         }
     }
 

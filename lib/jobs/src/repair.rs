@@ -85,10 +85,9 @@ pub struct RepairJob {
 pub struct ThrottleStatus {
     /// The limit set by an operator.
     pub bytes_per_second_max: Option<u64>,
-    /// Whether the rate adapts to client latency.
+    /// Whether background work keeps to its share of the disks while there are clients.
     pub automatic: bool,
-    /// The current adaptive limit.
-    pub bytes_per_second_now: Option<u64>,
-    /// Recent client latency during data movement, as a percentage of the usual latency.
-    pub client_latency_percent: Option<u64>,
+    /// Whether it does so now.
+    #[serde(default)]
+    pub yielding: bool,
 }

@@ -31,6 +31,10 @@ pub fn register(registry: &mut Registry, repair: &RepairStatus) {
     gauge(registry, "repair_paused", "Whether an operator has paused repair", u64::from(repair.paused));
     let limit = repair.throttle.bytes_per_second_max.map(|limit| (Labels::new(), limit));
     gauges(registry, "repair_bytes_per_second_max", "Repair rate limit set by an operator", limit);
-    let clients = repair.throttle.bytes_per_second_now.map(|now| (Labels::new(), now));
-    gauges(registry, "repair_bytes_per_second_now", "Current repair rate limit, adapted to client latency", clients);
+    gauge(
+        registry,
+        "repair_yielding",
+        "Whether repair keeps to its share of the disks, because there are clients",
+        u64::from(repair.throttle.yielding),
+    );
 }

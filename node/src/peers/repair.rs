@@ -1,16 +1,16 @@
 //! RPCs between the repair leader and the other nodes.
 //!
-//! The repair leader polls every node for its client latency, so that repair yields to the clients of the whole cluster. Nodes
+//! The repair leader polls every node for its clients, so that repair yields to the clients of the whole cluster. Nodes
 //! report the damaged chunks that they find to the repair leader. A storage-only node does not know the leader, so any
 //! member relays its reports.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, Class, Liveness, Service, ServiceId};
-use cairn_core::latency::ClientLatencyReport;
 use cairn_core::{LogIndex, NodeId, StripeId, WriteId};
 use cairn_metadata::Client;
 use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
@@ -27,7 +27,14 @@ use crate::peers::move_chunks;
 use crate::peers::rpc::{CLIENT_LATENCY, NODE_INFO, RELAY_DAMAGE, REPORT_DAMAGE};
 use crate::peers::view::ClusterView;
 
-/// Latency is sampled every second, so a later response would be stale.
+/// Histograms of the latencies of reads and writes, which release 0.2.0 uses. Any entry means that there are clients.
+type ClientReport = [BTreeMap<u16, u64>; 2];
+
+fn client_report(has_clients: bool) -> ClientReport {
+    [BTreeMap::from_iter(has_clients.then_some((0, 1))), BTreeMap::new()]
+}
+
+/// The nodes are polled every second, so a later response would be stale.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,7 +49,7 @@ pub const RELAY_CHUNKS_MAX: usize = 256;
 pub struct RepairService {
     /// Reports whether this node is the repair leader.
     pub repair_status: StatusTracker,
-    /// Measures the latency of this node's clients.
+    /// Knows whether this node has clients.
     pub repair_limiter: Arc<RateLimiter>,
     pub damage: Arc<DamageSet>,
     pub client: Client,
@@ -84,10 +91,11 @@ impl Service for RepairService {
         async move {
             let response = match request.method {
                 CLIENT_LATENCY => {
-                    let cluster = minicbor::decode(&request.head).map_err(|_| Declined::InvalidArguments)?;
-                    self.repair_limiter.add_remote_latencies(&cluster);
+                    let cluster: ClientReport =
+                        minicbor::decode(&request.head).map_err(|_| Declined::InvalidArguments)?;
+                    self.repair_limiter.record_remote_clients(cluster != client_report(false));
                     let Amount { chunks, bytes } = self.repair_status.take_collected();
-                    minicbor::to_vec((self.repair_limiter.local_latencies(), chunks, bytes))
+                    minicbor::to_vec((client_report(self.repair_limiter.has_local_clients()), chunks, bytes))
                 }
                 REPORT_DAMAGE => return self.record_damage(&request.head),
                 RELAY_DAMAGE => {
@@ -104,14 +112,13 @@ impl Service for RepairService {
 }
 
 impl ClusterView {
-    /// Returns a node's client latencies, and the chunks and bytes of garbage that it has collected.
-    async fn poll_node(&self, node: NodeId, request: Bytes) -> Option<(ClientLatencyReport, u64, u64)> {
+    /// Returns whether a node has clients, and the chunks and bytes of garbage that it has collected.
+    async fn poll_node(&self, node: NodeId, request: Bytes) -> Option<(ClientReport, u64, u64)> {
         let call = Call::new(ServiceId::CONTROL, CLIENT_LATENCY, request);
         match self.pool.call(node, Class::Control, call, POLL_TIMEOUT).await {
             Ok(response) => minicbor::decode(&response.head).ok(),
-            // The clients of an unresponsive node are slow for reasons other than repair.
             Err(error) => {
-                tracing::debug!(%node, %error, "cannot poll a peer for its client latency");
+                tracing::debug!(%node, %error, "cannot poll a peer for its clients");
                 None
             }
         }
@@ -134,20 +141,21 @@ impl ClusterView {
 }
 
 impl RepairPeers for ClusterView {
-    fn poll<'a>(&'a self, cluster: &'a ClientLatencyReport) -> BoxFuture<'a, (ClientLatencyReport, Amount)> {
+    fn poll(&self, has_clients: bool) -> BoxFuture<'_, (bool, Amount)> {
         async move {
-            let request = Bytes::from(minicbor::to_vec(cluster).expect("encoding to memory cannot fail"));
+            let request =
+                Bytes::from(minicbor::to_vec(client_report(has_clients)).expect("encoding to memory cannot fail"));
             let members = self.members.borrow().clone();
             let peers =
                 members.0.values().filter(|peer| peer.liveness == Liveness::Alive && peer.node != self.local.node);
             let peers = peers.filter(|peer| !peer.is_storage_only());
             let responses = join_all(peers.map(|peer| self.poll_node(peer.node, request.clone()))).await;
-            let (mut latencies, mut collected) = (ClientLatencyReport::default(), Amount::default());
-            for (latency, chunks, bytes) in responses.into_iter().flatten() {
-                latencies.add(&latency);
+            let (mut found_clients, mut collected) = (false, Amount::default());
+            for (report, chunks, bytes) in responses.into_iter().flatten() {
+                found_clients |= report != client_report(false);
                 collected.add(Amount { chunks, bytes });
             }
-            (latencies, collected)
+            (found_clients, collected)
         }
         .boxed()
     }

@@ -320,7 +320,7 @@ impl<'a> Shared<'a> {
             rate_demand::start(peers, gateway.rate_limiter());
         }
         gateway.metrics().set_traffic_counter(admin.history().counters.clone());
-        self.repair_limiter.set_latency_source(gateway.metrics().client_latency().clone());
+        self.repair_limiter.watch_clients(gateway.metrics().client_activity().clone());
         Ok(gateway)
     }
 

@@ -67,7 +67,7 @@ pub(super) async fn watch(
     let mut ticker = tokio::time::interval(interval);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stop.run_until_cancelled(ticker.tick()).await.is_some() {
-        limiter.poll();
+        limiter.has_local_clients();
         match Settings::read(&client.read_stale()) {
             Ok(now) => {
                 client.set_reclaim_urgent(now.is_low_on_space(&drives));

@@ -16,6 +16,7 @@ use crate::daemon::RepairDeps;
 use crate::scan::faults::FaultQueue;
 use crate::status::StatusTracker;
 use crate::throttle::peers::{RepairPeers, WorkerError};
+use crate::throttle::{RateLimiter, Urgency};
 
 /// Each call occupies one of the connections to the node.
 const CALLS_MAX: usize = 4;
@@ -30,7 +31,7 @@ type Reply = oneshot::Sender<Result<(), TaskError>>;
 
 #[derive(Debug, Default)]
 struct NodeQueue {
-    waiting: VecDeque<(MoveTask, Reply)>,
+    waiting: VecDeque<(MoveTask, Reply, Urgency)>,
     calls: usize,
 }
 
@@ -40,13 +41,23 @@ pub(super) struct Dispatcher {
     peers: Option<Arc<dyn RepairPeers>>,
     faults: Arc<FaultQueue>,
     status: StatusTracker,
+    limiter: Arc<RateLimiter>,
     queues: Mutex<BTreeMap<NodeId, NodeQueue>>,
+}
+
+/// The size of the next batch of one of `calls`, such that they have their share of the `usual` tasks in flight. Zero ends the call.
+pub fn batch_tasks(usual: usize, share_divisor: u32, calls: usize) -> usize {
+    match usual.div_ceil(share_divisor as usize) {
+        _ if share_divisor == 1 => BATCH_TASKS_MAX,
+        share if calls > share => 0,
+        share => share.div_ceil(CALLS_MAX),
+    }
 }
 
 impl Dispatcher {
     pub fn new(deps: &RepairDeps) -> Arc<Self> {
-        let RepairDeps { worker: local, peers, faults, status, .. } = deps.clone();
-        Arc::new(Self { local, peers, faults, status, queues: Mutex::default() })
+        let RepairDeps { worker: local, peers, faults, status, limiter, .. } = deps.clone();
+        Arc::new(Self { local, peers, faults, status, limiter, queues: Mutex::default() })
     }
 
     /// The nodes that have fallen well behind.
@@ -60,11 +71,12 @@ impl Dispatcher {
         self: &Arc<Self>,
         node: NodeId,
         task: MoveTask,
+        urgency: Urgency,
     ) -> impl Future<Output = Result<(), TaskError>> + use<> {
         let (reply, result) = oneshot::channel();
         let mut queues = self.queues.lock();
         let queue = queues.entry(node).or_default();
-        queue.waiting.push_back((task, reply));
+        queue.waiting.push_back((task, reply, urgency));
         if queue.calls < CALLS_MAX {
             queue.calls += 1;
             // A panic fails the batch. The next run takes over the call, which would otherwise be counted forever.
@@ -87,7 +99,8 @@ impl Dispatcher {
                 results.unwrap_or_else(|_| Err(format!("node {node} did not respond within {BATCH_TIMEOUT:?}")));
             let results = results.unwrap_or_else(|reason| {
                 // The queued tasks would wait for the same failure, one batch after another.
-                replies.extend(self.queues.lock().entry(node).or_default().waiting.drain(..).map(|(_, reply)| reply));
+                replies
+                    .extend(self.queues.lock().entry(node).or_default().waiting.drain(..).map(|(_, reply, _)| reply));
                 vec![Err(TaskError::Write(reason)); replies.len()]
             });
             for (reply, result) in replies.into_iter().zip(results) {
@@ -100,9 +113,13 @@ impl Dispatcher {
     fn next_batch(&self, node: NodeId) -> Option<(Vec<MoveTask>, Vec<Reply>)> {
         let mut queues = self.queues.lock();
         let queue = queues.entry(node).or_default();
-        let count = queue.waiting.len().min(BATCH_TASKS_MAX);
+        let count = queue.waiting.front().map_or(0, |(task, _, urgency)| {
+            // The node is assumed to have as much memory as this one.
+            let usual = self.local.memory.tasks_of(task.memory_bytes()).min(NODE_TASKS_MAX);
+            batch_tasks(usual, self.limiter.share_divisor(*urgency), queue.calls).min(queue.waiting.len())
+        });
         queue.calls -= usize::from(count == 0);
-        (count > 0).then(|| queue.waiting.drain(..count).unzip())
+        (count > 0).then(|| queue.waiting.drain(..count).map(|(task, reply, _)| (task, reply)).unzip())
     }
 
     async fn call(&self, node: NodeId, tasks: &[MoveTask]) -> Result<Vec<Result<(), TaskError>>, String> {

@@ -55,6 +55,12 @@ enum MoveReason<'s> {
     Adopt(&'s StripePlacement),
 }
 
+impl MoveReason<'_> {
+    fn urgency(self) -> Urgency {
+        if let Self::Planned(priority) = self { priority.urgency() } else { Urgency::Critical }
+    }
+}
+
 impl Mover {
     pub async fn new(deps: &RepairDeps, stripes: &StripePlacer, copy_timeout: Duration) -> Result<Self, RepairError> {
         // Also a read barrier: afterwards the local rows are at least as new as the plan's.
@@ -97,7 +103,7 @@ impl Mover {
         positions: &[PositionMove],
     ) -> Vec<Result<u64, RepairError>> {
         let bytes = positions.len() as u64 * u64::from(row.shape.chunk_bytes);
-        if let Err(halted) = self.deps.limiter.admit(bytes, Urgency::Critical).await {
+        if let Err(halted) = self.deps.limiter.admit(bytes).await {
             return vec![Err(halted.into())];
         }
         self.move_positions(sources.id, row, positions, MoveReason::Adopt(sources)).await
@@ -161,7 +167,7 @@ impl Mover {
         let is_missing = matches!(reason, MoveReason::Planned(Priority::Rebuild { .. }))
             && !source.is_ok_and(|store| store.is_detached());
         let task = MoveTask { sources, nodes, position, to, copy_timeout: (!is_missing).then_some(self.copy_timeout) };
-        if let Err(error) = self.dispatcher.submit(self.node(drive), task).await {
+        if let Err(error) = self.dispatcher.submit(self.node(drive), task, reason.urgency()).await {
             let error = match error {
                 TaskError::Undecodable(reason) => return Err(RepairError::Undecodable { stripe, reason }),
                 TaskError::Write(reason) => RepairError::Write { drive, reason },
@@ -194,7 +200,7 @@ impl Mover {
         let placed = (0u8..).zip(row.positions.iter().map(|placed| placed.drive));
         let others: Vec<(u8, DriveId)> = placed.filter(|(at, _)| *at != position).collect();
         // A stripe with no redundancy left may use the headroom that is reserved for clients.
-        let is_critical = !matches!(reason, MoveReason::Planned(priority) if priority.urgency() == Urgency::Normal);
+        let is_critical = reason.urgency() == Urgency::Critical;
         let has_space = |drive: DriveId| {
             let health = self.deps.drives.get(drive).map(|store| store.health());
             health.is_ok_and(|health| {

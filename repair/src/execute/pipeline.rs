@@ -48,8 +48,12 @@ impl<'a> Pipeline<'a> {
     /// Starts a rewrite once `bytes` may be written. Returns `false` if repair is paused or stopping.
     pub(crate) async fn start(&mut self, rewrite: Rewrite, bytes: u64, urgency: Urgency) -> Result<bool, RepairError> {
         let context = self.context.clone();
-        let slot = context.stop.run_until_cancelled(context.rewriter.slot()).await.transpose()?;
-        if slot.is_none() || context.limiter.admit(bytes, urgency).await.is_err() {
+        let slot = context
+            .stop
+            .run_until_cancelled(context.rewriter.slot(context.limiter.share_divisor(urgency)))
+            .await
+            .transpose()?;
+        if slot.is_none() || context.limiter.admit(bytes).await.is_err() {
             return Ok(false);
         }
         let job = self.job;

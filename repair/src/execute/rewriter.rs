@@ -153,8 +153,8 @@ impl Rewriter {
         Ok(self.drive_map()?.active_nodes)
     }
 
-    pub(crate) async fn slot(&self) -> Result<OwnedSemaphorePermit, RowError> {
-        Ok(self.workers.slot(self.window()?).await)
+    pub(crate) async fn slot(&self, weight: u32) -> Result<OwnedSemaphorePermit, RowError> {
+        Ok(self.workers.slot(self.window()?, weight).await)
     }
 
     /// The geometry for data that moves to a profile, or `None` if too few drives are usable to keep its promises.

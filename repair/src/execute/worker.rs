@@ -38,6 +38,10 @@ pub struct MoveTask {
 }
 
 impl MoveTask {
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.sources.shape.data_bytes() + u64::from(self.sources.shape.chunk_bytes)
+    }
+
     /// Whether a task from another process describes a possible stripe.
     pub fn is_valid(&self) -> bool {
         let positions = self.sources.positions.len();
@@ -98,8 +102,7 @@ impl MoveWorker {
     }
 
     async fn run_task(&self, task: &MoveTask) -> Result<(), TaskError> {
-        let shape = task.sources.shape;
-        let _memory = self.memory.acquire(shape.data_bytes() + u64::from(shape.chunk_bytes)).await;
+        let _memory = self.memory.acquire(task.memory_bytes()).await;
         let record = self.read(task).await?;
         Failpoint::ChunkMade.hit();
         let timed_out = |_| Err(TaskError::Write(format!("no response within {STEP_TIMEOUT:?}")));

@@ -24,6 +24,7 @@ use crate::execute::remove_drive;
 use crate::lease;
 use crate::scan::drive_states;
 use crate::status::jobs::{Amount, RepairJobKind};
+use crate::throttle::Urgency;
 
 /// Drives that one daemon collects at a time. This also bounds the rows that it removes in one log entry.
 const DRIVES_MAX: usize = 32;
@@ -89,7 +90,6 @@ impl GcWorker {
     /// Deletes chunks for about one drive timeout at most, and then their rows. Removes them from `batch`, and returns
     /// whether the drive can continue.
     async fn collect_batch(&self, drive: DriveId, batch: &mut Batch) -> Result<bool, RepairError> {
-        self.yield_to_clients().await;
         // The batch is from stale rows. A recovery or a backup may have begun to hold it (invariants 20 and 21).
         let view = self.deps.client.read().await?;
         let until = cairn_state_machine::due_until(&view)?;
@@ -135,18 +135,19 @@ impl GcWorker {
         chunk: ChunkName,
         later: &[(GarbageKey, u32)],
     ) -> Result<Vec<ChunkName>, ChunkError> {
-        self.yield_to_clients().await;
+        let started = Instant::now();
         let candidates = later.iter().take(DELETE_CANDIDATES_MAX).map(|(key, _)| key.chunk).collect();
         let store = self.deps.drives.get(drive)?;
         let deleted = timeout(self.config.drive_timeout, store.delete_with_neighbors(chunk, candidates)).await;
+        // A drive has one request in flight, so the share of garbage collection is a share of the time.
+        if deleted.is_ok() && !self.deps.client.is_reclaim_urgent() {
+            let pause = started.elapsed() * (self.deps.limiter.share_divisor(Urgency::Normal) - 1);
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+        }
         // The outcome is unknown; the deletion is repeated later.
         deleted.unwrap_or_else(|_| Err(ChunkError::Unavailable(drive, Arc::from("request timed out"))))
-    }
-
-    async fn yield_to_clients(&self) {
-        if !self.deps.client.is_reclaim_urgent() {
-            self.deps.limiter.admit_deletion().await;
-        }
     }
 
     /// Cleans up at every interval, and after each scan, which may follow the last move off a drive.

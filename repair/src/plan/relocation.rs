@@ -32,7 +32,11 @@ impl Priority {
     }
 
     pub fn urgency(self) -> Urgency {
-        if self == (Self::Rebuild { margin: 0 }) { Urgency::Critical } else { Urgency::Normal }
+        match self {
+            Self::Rebuild { margin: 0 } => Urgency::Critical,
+            Self::Rebuild { .. } | Self::Drain => Urgency::Degraded,
+            Self::Rebalance => Urgency::Normal,
+        }
     }
 }
 

@@ -37,7 +37,6 @@ use crate::error::RepairError;
 use crate::execute::move_position::Mover;
 use crate::lease;
 use crate::plan::relocation::PositionMove;
-use crate::throttle::Urgency;
 
 /// A pass that left work undone is repeated after this many times its duration. The recovery cannot be finished during a pass.
 const RETRY_BACKOFF_FACTOR: u32 = 4;
@@ -314,7 +313,7 @@ impl Adopter {
     ) -> Result<(), RepairError> {
         let shape = stripe.placement.shape;
         let peak_bytes = self.stripes.memory_footprint(profile, extents.iter().map(|(_, entry)| entry.length).sum())?;
-        self.deps.limiter.admit(peak_bytes, Urgency::Critical).await?;
+        self.deps.limiter.admit(peak_bytes).await?;
         let _memory = self.deps.worker.memory.acquire(2 * shape.data_bytes() + peak_bytes).await;
         let data = stripe.read(&self.stripes.reader, 0..shape.data_bytes()).await?;
         let (mut from, mut pending) = (Vec::new(), Vec::new());

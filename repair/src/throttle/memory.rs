@@ -20,6 +20,11 @@ impl MoveBudget {
         Self { kib: Semaphore::new(total_kib as usize), total_kib }
     }
 
+    /// How many tasks of this size run at a time.
+    pub(crate) fn tasks_of(&self, bytes: u64) -> usize {
+        (u64::from(self.total_kib) / bytes.div_ceil(KIB).max(1)).max(1) as usize
+    }
+
     /// Acquires `bytes` in FIFO order. A request larger than the budget takes all of it and runs alone.
     pub async fn acquire(&self, bytes: u64) -> SemaphorePermit<'_> {
         let wanted = u32::try_from(bytes.div_ceil(KIB)).unwrap_or(u32::MAX).min(self.total_kib);

@@ -1,22 +1,24 @@
-//! The repair daemon's interface to other nodes. The leader polls their client latencies once a second and hands them
+//! The repair daemon's interface to other nodes. The leader asks once a second whether they have clients, and hands them
 //! chunks to move, and they report damage to it.
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_core::NodeId;
-use cairn_core::latency::ClientLatencyReport;
 use futures::future::BoxFuture;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::{RateLimiter, SAMPLE_INTERVAL};
+use super::RateLimiter;
 use crate::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use crate::execute::worker::{BatchReport, MoveTask};
 use crate::lease::Leadership;
 use crate::scan::damage::{DamageRecord, Position};
 use crate::status::StatusTracker;
 use crate::status::jobs::Amount;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why another node's worker gave no report.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,9 +31,9 @@ pub enum WorkerError {
 
 /// RPCs to the repair daemons of other nodes.
 pub trait RepairPeers: Send + Sync + Debug {
-    /// Sends the cluster's last client latencies to all other nodes. Returns their combined recent latencies, and the garbage
+    /// Tells all other nodes whether the cluster has clients. Returns whether any of them has, and the garbage
     /// that they have collected since the last poll. Nodes that do not respond within a second are omitted.
-    fn poll<'a>(&'a self, cluster: &'a ClientLatencyReport) -> BoxFuture<'a, (ClientLatencyReport, Amount)>;
+    fn poll(&self, has_clients: bool) -> BoxFuture<'_, (bool, Amount)>;
 
     /// Reports damage to the repair leader. Returns whether it was recorded; if not, the caller retries.
     fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool>;
@@ -50,26 +52,25 @@ pub trait RepairPeers: Send + Sync + Debug {
     fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool>;
 }
 
-/// Polls the other nodes while this daemon is the leader. Each poll passes on the latencies of the previous one, so that
+/// Polls the other nodes while this daemon is the leader. Each poll passes on the result of the previous one, so that
 /// a node without clients of its own also yields.
-pub(crate) async fn poll_latencies(
+pub(crate) async fn poll_clients(
     peers: Arc<dyn RepairPeers>,
     limiter: Arc<RateLimiter>,
     status: StatusTracker,
     stop: CancellationToken,
 ) {
-    let mut ticker = tokio::time::interval(SAMPLE_INTERVAL);
+    let mut ticker = tokio::time::interval(POLL_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut cluster = ClientLatencyReport::default();
+    let mut has_clients = false;
     while stop.run_until_cancelled(ticker.tick()).await.is_some() {
         if status.leadership() != Leadership::Leading {
             continue;
         }
-        if let Some((remote, collected)) = stop.run_until_cancelled(peers.poll(&cluster)).await {
-            limiter.add_remote_latencies(&remote);
+        if let Some((remote, collected)) = stop.run_until_cancelled(peers.poll(has_clients)).await {
+            limiter.record_remote_clients(remote);
             status.add_collected(collected);
-            cluster = remote;
-            cluster.add(&limiter.local_latencies());
+            has_clients = remote || limiter.has_local_clients();
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_core::latency::ClientLatencyReport;
 use cairn_core::{ChunkError, ChunkName, DriveId, NodeId, StripeId};
 use cairn_erasure::FaultReporter;
 use cairn_erasure::testing::DriveFault;
@@ -28,7 +27,7 @@ use crate::settings::order;
 struct FakePeers(Mutex<Option<Arc<DamageSet>>>, Vec<NodeId>);
 
 impl RepairPeers for FakePeers {
-    fn poll<'a>(&'a self, _: &'a ClientLatencyReport) -> BoxFuture<'a, (ClientLatencyReport, Amount)> {
+    fn poll(&self, _: bool) -> BoxFuture<'_, (bool, Amount)> {
         async { Default::default() }.boxed()
     }
 

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
-use cairn_core::latency::ClientLatencyReport;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, Drives, NodeId};
 use cairn_erasure::CodingPool;
 use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
@@ -100,7 +99,7 @@ impl Network {
 }
 
 impl RepairPeers for Network {
-    fn poll<'a>(&'a self, _: &'a ClientLatencyReport) -> BoxFuture<'a, (ClientLatencyReport, Amount)> {
+    fn poll(&self, _: bool) -> BoxFuture<'_, (bool, Amount)> {
         Box::pin(async { Default::default() })
     }
 

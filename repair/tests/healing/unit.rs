@@ -9,6 +9,7 @@ mod supervise;
 mod throttle;
 mod execute {
     mod compact;
+    mod dispatch;
     mod failpoints;
     mod profile_change;
 }

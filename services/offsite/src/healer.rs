@@ -12,7 +12,6 @@ use cairn_core::{ExtentId, LogIndex};
 use cairn_jobs::{Context, Job, JobError, Step};
 use cairn_metadata::View;
 use cairn_repair::status::PackCheck;
-use cairn_repair::throttle::Urgency;
 use cairn_repair::{Health, Redundancy};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
@@ -167,7 +166,7 @@ impl Healer {
             Ok(if packs.len() < PACKS_PER_STEP { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
         drop(view);
-        let fetched = self.offsite.fetch(copies, packs, &is_lost, Urgency::Critical).await?;
+        let fetched = self.offsite.fetch(copies, packs, &is_lost).await?;
         self.healed_bytes += fetched.bytes;
         if let Some(reason) = fetched.wait_reason {
             self.is_blocked = true;

@@ -51,14 +51,14 @@ impl Workers {
         (SLOTS_PER_NODE * nodes.max(1)).min(SLOTS_MAX)
     }
 
-    /// Waits for one of `window` slots. Each job waits for one at a time, so the jobs take turns.
-    pub async fn slot(&self, window: usize) -> OwnedSemaphorePermit {
+    /// Waits for `weight` of `window` slots. Each job waits for one rewrite at a time, so the jobs take turns.
+    pub async fn slot(&self, window: usize, weight: u32) -> OwnedSemaphorePermit {
         {
             let mut count = self.slot_count.lock();
             self.slots.add_permits(window.saturating_sub(*count));
             *count = window.max(*count) - self.slots.forget_permits(count.saturating_sub(window));
         }
-        self.slots.clone().acquire_owned().await.expect("the semaphore is never closed")
+        self.slots.clone().acquire_many_owned(weight).await.expect("the semaphore is never closed")
     }
 
     /// The first of the candidates with the fewest tasks, unless all are busy or excluded.

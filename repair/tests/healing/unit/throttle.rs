@@ -1,14 +1,13 @@
 //! Tests of `throttle`.
 
-mod adaptive;
 mod memory;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use cairn_core::latency::{ClientLatency, ClientLatencyReport};
 use cairn_core::{Clock, MonotonicTime, WallTime};
-use cairn_repair::throttle::{Halted, RateLimiter, SAMPLE_INTERVAL, Urgency};
+use cairn_repair::throttle::{Halted, RateLimiter, Urgency};
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 use tokio::time::Instant;
 
@@ -27,81 +26,39 @@ impl Clock for PausedClock {
 
 const MIB: u64 = 1 << 20;
 
-#[tokio::test(start_paused = true)]
-async fn remote_client_latency_slows_repair() {
-    let limiter = RateLimiter::new(Arc::new(PausedClock(Instant::now())));
-    limiter.set_latency_source(Arc::default());
-    let clients = ClientLatency::default();
-    for (second, millis) in [5, 5, 500, 500, 500].into_iter().enumerate() {
-        (0..100).for_each(|_| clients.writes.record(Duration::from_millis(millis)));
-        limiter.add_remote_latencies(&clients.take());
-        if second > 1 {
-            limiter.admit(MIB, Urgency::Normal).await.unwrap();
-        }
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
-        limiter.poll();
-    }
-    let throttle = limiter.status();
-    assert!(throttle.client_latency_percent > Some(1000), "{throttle:?}");
-    assert!(throttle.bytes_per_second_now.is_some_and(|now| now < 5 * MIB), "{throttle:?}");
-    assert_eq!(limiter.local_latencies(), ClientLatencyReport::default(), "remote latencies are not reported as local");
+fn divisors(limiter: &RateLimiter) -> [u32; 3] {
+    [Urgency::Critical, Urgency::Degraded, Urgency::Normal].map(|urgency| limiter.share_divisor(urgency))
 }
 
 #[tokio::test(start_paused = true)]
-async fn few_clients_with_mixed_requests_are_detected() {
+async fn shares_apply_only_while_there_are_clients() {
     let limiter = RateLimiter::new(Arc::new(PausedClock(Instant::now())));
-    let clients = Arc::new(ClientLatency::default());
-    limiter.set_latency_source(clients.clone());
-    for _ in 0..60 {
-        for latencies in [&clients.reads, &clients.writes] {
-            (0..3).for_each(|_| latencies.record(Duration::from_millis(5)));
-        }
-        limiter.try_admit(1, Urgency::Normal).unwrap();
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    assert!(limiter.status().bytes_per_second_now.is_some(), "{:?}", limiter.status());
+    limiter.watch_clients(Arc::new(AtomicBool::new(true)));
+    assert_eq!(divisors(&limiter), [1, 2, 4]);
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert_eq!(divisors(&limiter), [1; 3]);
+    limiter.record_remote_clients(true);
+    assert_eq!(divisors(&limiter), [1, 2, 4]);
+    assert!(!limiter.has_local_clients(), "the nodes would keep each other yielding");
+    limiter.apply_settings(RepairSettingsRow { ignore_client_load: true, ..RepairSettingsRow::default() });
+    assert_eq!(divisors(&limiter), [1; 3]);
 }
 
-async fn time_to_admit(limiter: &RateLimiter, chunks: u64, urgency: Urgency) -> Duration {
+async fn time_to_admit(limiter: &RateLimiter, chunks: u64) -> Duration {
     let started = Instant::now();
     for _ in 0..chunks {
-        limiter.admit(4 * MIB, urgency).await.unwrap();
+        limiter.admit(4 * MIB).await.unwrap();
     }
     started.elapsed()
 }
 
 #[tokio::test(start_paused = true)]
-async fn operator_limit_is_enforced() {
+async fn operator_can_limit_and_pause_repair() {
     let limiter = RateLimiter::new(Arc::new(PausedClock(Instant::now())));
-    assert_eq!(time_to_admit(&limiter, 1000, Urgency::Normal).await, Duration::ZERO, "no limit is set");
+    assert_eq!(time_to_admit(&limiter, 1000).await, Duration::ZERO, "no limit is set");
     limiter.apply_settings(RepairSettingsRow { bytes_per_second: Some(40 * MIB), ..RepairSettingsRow::default() });
-    for urgency in [Urgency::Normal, Urgency::Critical] {
-        let elapsed = time_to_admit(&limiter, 100, urgency).await.as_secs_f64();
-        assert!((9.0..=11.5).contains(&elapsed), "400 MiB at 40 MiB/s took {elapsed} s");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn slow_clients_throttle_all_but_critical_repair() {
-    let limiter = RateLimiter::new(Arc::new(PausedClock(Instant::now())));
-    let clients = Arc::new(ClientLatency::default());
-    limiter.set_latency_source(clients.clone());
-    let record_reads = |millis| (0..100).for_each(|_| clients.reads.record(Duration::from_millis(millis)));
-    record_reads(5);
-    tokio::time::sleep(SAMPLE_INTERVAL).await;
-    limiter.poll();
-    for _ in 0..20 {
-        limiter.admit(4 * MIB, Urgency::Critical).await.unwrap();
-        record_reads(500);
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
-        limiter.poll();
-    }
-    let throttle = limiter.status();
-    assert!(throttle.automatic && throttle.client_latency_percent > Some(1000), "{throttle:?}");
-    assert!(throttle.bytes_per_second_now.is_some_and(|now| now < 5 * MIB), "{throttle:?}");
-    assert!(time_to_admit(&limiter, 16, Urgency::Critical).await < Duration::from_secs(3));
-    limiter.apply_settings(RepairSettingsRow { ignore_client_load: true, ..RepairSettingsRow::default() });
-    assert_eq!(time_to_admit(&limiter, 100, Urgency::Normal).await, Duration::ZERO, "the adaptive limit is disabled");
+    let elapsed = time_to_admit(&limiter, 100).await.as_secs_f64();
+    assert!((9.5..10.5).contains(&elapsed), "{elapsed}");
     limiter.apply_settings(RepairSettingsRow { paused: true, ..RepairSettingsRow::default() });
-    assert_eq!(limiter.admit(1, Urgency::Critical).await, Err(Halted));
+    assert_eq!(limiter.admit(1).await, Err(Halted));
 }

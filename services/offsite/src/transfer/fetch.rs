@@ -9,7 +9,6 @@ use cairn_erasure::TocEntry;
 use cairn_jobs::Context;
 use cairn_metadata::View;
 use cairn_placement::{BlockSize, PendingExtent};
-use cairn_repair::throttle::Urgency;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::pack::PackFile;
 use cairn_state_machine::rows::profile::ProfileId;
@@ -53,7 +52,7 @@ impl Offsite {
         let packs = by_pack(&self.client().read_stale(), ids)?;
         let ids: BTreeSet<_> = ids.iter().collect();
         let is_wanted = |_: &View, id, row: &ExtentRow| Ok(row.place == ExtentPlace::Remote && ids.contains(&id));
-        let fetched = while_allowed(cx, self.fetch(&copies, packs, &is_wanted, Urgency::Normal)).await?;
+        let fetched = while_allowed(cx, self.fetch(&copies, packs, &is_wanted)).await?;
         Ok(fetched.map_or(Some(PAUSED), |fetched| fetched.wait_reason))
     }
 
@@ -63,9 +62,8 @@ impl Offsite {
         copies: &Copies,
         packs: BTreeMap<PackFile, BTreeSet<ExtentId>>,
         is_wanted: IsWanted<'_>,
-        urgency: Urgency,
     ) -> Result<Fetched, BackupError> {
-        let fetch = |(file, known)| self.fetch_pack(copies, file, known, is_wanted, urgency);
+        let fetch = |(file, known)| self.fetch_pack(copies, file, known, is_wanted);
         let all: Vec<Fetched> =
             stream::iter(packs).map(fetch).buffer_unordered(TRANSFERS_MAX as usize).try_collect().await?;
         Ok(Fetched {
@@ -80,7 +78,6 @@ impl Offsite {
         file: PackFile,
         known: BTreeSet<ExtentId>,
         is_wanted: IsWanted<'_>,
-        urgency: Urgency,
     ) -> Result<Fetched, BackupError> {
         let mut fetched = Fetched::default();
         let entries = read_entries(copies, &file, &known).await?;
@@ -89,7 +86,7 @@ impl Offsite {
             let geometry = self.context.stripes.topology.layout()?.geometry(batch.profile);
             if self.context.lacks_space(batch.profile, geometry.positions())? {
                 fetched.wait_reason = Some(NO_SPACE);
-            } else if self.context.limiter.admit(batch.bytes, urgency).await.is_err() {
+            } else if self.context.limiter.admit(batch.bytes).await.is_err() {
                 fetched.wait_reason = Some(PAUSED);
             } else {
                 fetched.bytes += self.write_stripe(copies, &file, batch).await?;
