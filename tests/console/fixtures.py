@@ -115,6 +115,7 @@ class Server:
         self.proxy = Proxy() if BEHIND_PROXY else None
         arguments += ("--console-url", self.proxy.url) if self.proxy else ()
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "CAIRN_"))}
+        self.environment["CAIRN_PERSISTENT_ROOT"] = "true"
         self.log = pathlib.Path(self.home, "log")
         with self.log.open("w") as log:
             command = [CAIRN, "dev", "--dir", self.dir, "--listen", "127.0.0.1:0", *arguments]

@@ -20,7 +20,8 @@ fn find_program(names: &[&str]) -> Option<PathBuf> {
 const ALWAYS_BEHIND_PROXY: [&str; 2] = ["login", "oidc"];
 
 /// Slow scripts for pages whose operations also have tests through the APIs.
-const SLOW: [&str; 8] = ["access", "activity", "buckets", "history", "rules", "tables", "uploads", "web_application"];
+const SLOW: [&str; 9] =
+    ["access", "activity", "buckets", "history", "proxies", "rules", "tables", "uploads", "web_application"];
 
 fn run(script: &str, behind_proxy: bool) {
     if SLOW.contains(&script) && !cairn_harness::long_or_selected() {
@@ -44,6 +45,9 @@ fn run(script: &str, behind_proxy: bool) {
     }
     if script == "protection" && find_program(&["openssl"]).is_none() {
         return cairn_harness::skip("OpenSSL is not installed; on Debian, install the package openssl");
+    }
+    if script == "proxies" && ["nginx", "caddy", "openssl"].iter().any(|name| find_program(&[name]).is_none()) {
+        return cairn_harness::skip("it needs nginx, caddy and openssl, which Debian has under these names");
     }
     let clients = Clients::install(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("browser"), REQUIREMENTS).unwrap();
     let mut command = clients.python();
@@ -87,4 +91,9 @@ fn web_application() {
 #[test]
 fn protection() {
     run("protection", false);
+}
+
+#[test]
+fn recipes_for_nginx_and_caddy_work() {
+    run("proxies", false);
 }

@@ -29,6 +29,7 @@ pub struct RequestSummary {
     preflight_method: Option<HeaderValue>,
     /// Whether this is a copy or a rename, in which case a "not found" error may concern the source.
     pub is_copy: bool,
+    is_proxied: bool,
 }
 
 /// Conditional headers and their spelling in AWS errors.
@@ -114,7 +115,18 @@ impl RequestSummary {
             condition: only_condition(headers),
             preflight_method: headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).cloned(),
             is_copy: headers.contains_key("x-amz-copy-source") || headers.contains_key("x-amz-rename-source"),
+            // By default nginx adds no header, but uses HTTP/1.0.
+            is_proxied: request.version() == http::Version::HTTP_10 || headers.keys().any(is_proxy_header),
         }
+    }
+
+    /// Explains a signature that does not match. It repeats only the request, so it is the same for a right and a wrong key.
+    pub fn signature_hint(&self) -> String {
+        let host = self.host.as_ref().and_then(|host| host.to_str().ok()).unwrap_or_default();
+        format!(
+            "The secret key is wrong, or a proxy has changed the signed host, port or path. The server received the Host header {host} and the path {}",
+            self.uri.path()
+        )
     }
 
     /// The bucket and key that the request names.
@@ -136,6 +148,10 @@ impl RequestSummary {
         let pairs = query_string::pairs(self.uri.query().unwrap_or_default()).ok()?;
         pairs.into_iter().find(|pair| pair.name == name).map(|pair| pair.value.into_owned())
     }
+}
+
+fn is_proxy_header(name: &HeaderName) -> bool {
+    name.as_str().starts_with("x-forwarded-") || matches!(name.as_str(), "forwarded" | "via" | "x-real-ip")
 }
 
 /// Decodes part of a path, where `+` is not a space.
@@ -165,7 +181,10 @@ pub(super) fn complete(text: &Bytes, response_headers: &HeaderMap, context: Resp
     let unclosed = text.strip_suffix(b"</Error>")?;
     let code = std::str::from_utf8(between(unclosed, b"<Code>", b"</Code>")?.1).ok()?;
     let mut written = Vec::with_capacity(unclosed.len() + context.request.uri.path().len() + 320);
-    match (between(unclosed, b"<Message>", b"</Message>"), aws_message(code)) {
+    // Clients show only the message. Without a sign of a proxy it stays that of AWS.
+    let hint =
+        (code == "SignatureDoesNotMatch" && context.request.is_proxied).then(|| context.request.signature_hint());
+    match (between(unclosed, b"<Message>", b"</Message>"), hint.as_deref().or(aws_message(code))) {
         (Some((at, message)), Some(aws_text)) if is_default(code, message) => {
             written.extend_from_slice(&unclosed[..at]);
             escape(aws_text, &mut written);
@@ -248,6 +267,7 @@ fn details(code: &str, response_headers: &HeaderMap, context: ResponseContext<'_
     };
     match code {
         "PreconditionFailed" => add("Condition", request.condition.map(str::to_owned)),
+        "SignatureDoesNotMatch" if !request.is_proxied => add("Hint", Some(request.signature_hint())),
         "InvalidRange" => {
             let size = response_headers
                 .get(header::CONTENT_RANGE)

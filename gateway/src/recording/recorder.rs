@@ -172,7 +172,7 @@ impl Recording<'_> {
             None => self.summary.target(&recorder.hosts),
         };
         let bucket = bucket.filter(|bucket| BucketName::new(bucket.as_str()).is_ok());
-        let (error_code, reason) = error_code_and_reason(&mut notes, status);
+        let (error_code, reason) = error_code_and_reason(&mut notes, status, self.summary);
         let (action, resource) = notes.identity_action.take().unzip();
         let header = |value: &HeaderValue| bounded(&String::from_utf8_lossy(value.as_bytes()), NAME_BYTES_MAX);
         let access_key = notes.principal.as_ref().and_then(|principal| principal.access_key());
@@ -232,12 +232,16 @@ impl Drop for Recording<'_> {
 }
 
 /// Only a request that was denied or could not be served has a reason.
-fn error_code_and_reason(notes: &mut Notes, status: u16) -> (Option<String>, Option<String>) {
+fn error_code_and_reason(notes: &mut Notes, status: u16, request: &RequestSummary) -> (Option<String>, Option<String>) {
     let (error_code, message) = notes.error_document.as_ref().map(record::parse_error).unwrap_or_default();
     let error_code = error_code.or(notes.error_code.take().filter(|_| status >= 400));
+    // s3s sends no document for a HEAD, and Cairn notes its own refusals.
+    let is_refused_by_s3s = status == 403 && request.method == Method::HEAD && notes.principal.is_none();
+    let is_wrong_signature = error_code.as_ref().map_or(is_refused_by_s3s, |code| code == "SignatureDoesNotMatch");
     let reason = match notes.denial.as_deref().map(|denial| bounded(denial, REASON_BYTES_MAX)) {
         Some(first) if notes.denials > 1 => Some(format!("{first} (and {} more denials)", notes.denials - 1)),
         Some(only) => Some(only),
+        None if is_wrong_signature => Some(bounded(&request.signature_hint(), REASON_BYTES_MAX)),
         None => message.or_else(|| error_code.clone()).filter(|_| matches!(status, 401 | 403 | 503)),
     };
     (error_code, reason)

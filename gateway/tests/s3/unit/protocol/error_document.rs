@@ -65,3 +65,14 @@ fn errors_include_request_details() {
         assert!(!text.contains(absent), "{text}");
     }
 }
+
+#[test]
+fn wrong_signature_names_the_host_and_path_that_were_received() {
+    for (header, element) in [("x-forwarded-for", "Message"), ("user-agent", "Hint")] {
+        let text = document(
+            s3_error!(SignatureDoesNotMatch),
+            get("/b/k?secret").header("host", "<inner>:9000").header(header, "x"),
+        );
+        assert!(text.contains(&format!("header &lt;inner&gt;:9000 and the path /b/k</{element}>")), "{text}");
+    }
+}
