@@ -43,6 +43,7 @@ async fn start(dir: &Path) -> NodeRuntime {
         imports: Default::default(),
         faults: Default::default(),
         coding_pool: None,
+        host: Default::default(),
         is_temporary: false,
     };
     let cluster = ClusterFile::generate(&SystemEntropy);

@@ -1,7 +1,7 @@
 //! Finds the endpoints and credentials for a command, from `--endpoint` or from the directory of a local server.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use cairn_admin_api::client::{Client, ClientError, Target, Trust};
@@ -9,6 +9,7 @@ use cairn_admin_api::format::shell::quote;
 use cairn_admin_api::{Empty, ErrorCode, endpoints};
 use cairn_core::clock::SystemClock;
 use cairn_node::config::credentials::{Credentials, CredentialsError};
+use cairn_node::config::host::is_image;
 use cairn_node::config::node::DEFAULT_STATE_DIR;
 use cairn_node::config::sources::Settings;
 use cairn_node::config::state_dir::{CLUSTER_FILE, NODE_FILE, RunningNode, StateFileError, read_nodes};
@@ -57,6 +58,9 @@ pub enum DiscoveryError {
     )]
     NoCredentials,
 }
+
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl ConnectionArgs {
     /// A client for [`Self::targets`].
@@ -119,6 +123,17 @@ impl ConnectionArgs {
         };
         let serving = nodes.into_iter().filter(|node| !node.s3.is_empty());
         Ok(serving.map(|RunningNode { s3, certificate, .. }| target(s3, &credentials, certificate)).collect())
+    }
+
+    /// In the image, gives the server time to start: `docker run --detach` returns before it has.
+    pub fn wait_for_container(&self) {
+        let deadline = Instant::now() + START_TIMEOUT;
+        while is_image()
+            && matches!(self.local_targets(), Err(DiscoveryError::NotRunning(_)))
+            && Instant::now() < deadline
+        {
+            std::thread::sleep(START_POLL_INTERVAL);
+        }
     }
 
     /// `--dir`, or its default.

@@ -10,6 +10,7 @@ mod upgrade;
 pub mod view;
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use cairn_core::idle::IdleTracker;
 use cairn_core::lock::{Mutex, ShardedRwLock};
@@ -247,6 +248,11 @@ impl Client {
     }
 
     /// The current session. It changes when the previous one has expired.
+    /// For how long the oldest unfinished write to this node's log has waited for the drives.
+    pub fn log_wait(&self) -> Duration {
+        self.node().log.stats().unacknowledged_for
+    }
+
     pub fn session(&self) -> SessionId {
         self.inner.current().id()
     }

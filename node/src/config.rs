@@ -8,6 +8,7 @@ pub mod cluster_file;
 pub mod cluster_secret;
 pub mod console;
 pub mod credentials;
+pub mod host;
 pub mod import;
 pub mod join_token;
 pub mod key_files;

@@ -16,6 +16,7 @@ use cairn_journal::files::real::RealFs;
 use cairn_journal::{FileSystem, WriterMode};
 use cairn_storage_node::{DriveClass, DriveIdentity, Formation};
 
+use crate::config::host::Host;
 use crate::config::log_retention::LogRetention;
 use crate::config::node::NodeConfig;
 use crate::faults::FaultRecord;
@@ -52,6 +53,7 @@ pub struct Environment {
     /// `None` gives the gateway and repair a pool each, with a thread for each core unless this is a simulation.
     pub coding_pool: Option<CodingPool>,
     pub imports: Arc<Imports>,
+    pub host: Host,
     /// A temporary server keeps no metadata reserve, and preallocates little.
     pub is_temporary: bool,
 }
@@ -59,12 +61,13 @@ pub struct Environment {
 impl Environment {
     /// The real interfaces.
     pub fn real(config: &NodeConfig) -> anyhow::Result<Self> {
+        let limit = cairn_platform::memory::limit_bytes();
         let memory = match config.memory_bytes()? {
-            Some(bytes) => MemoryPlan::new(bytes).on_machine(cairn_platform::memory::limit_bytes()),
-            None => MemoryPlan::for_machine(cairn_platform::memory::limit_bytes().unwrap_or(MACHINE_BYTES_DEFAULT)),
+            Some(bytes) => MemoryPlan::new(bytes),
+            None => MemoryPlan::for_machine(limit.unwrap_or(MACHINE_BYTES_DEFAULT)),
         };
         Ok(Self {
-            memory,
+            memory: memory.on_machine(limit),
             files: RealFs::shared(),
             state_dir: Some(config.state.clone()),
             index_cache_mib: config.index_cache_mib,
@@ -76,6 +79,7 @@ impl Environment {
             jobs: Jobs::default(),
             faults: Arc::default(),
             imports: Arc::new(Imports::new(config)?),
+            host: Host::detect(config),
             webhooks: None,
             s3_transport: None,
             coding_pool: None,

@@ -175,7 +175,7 @@ impl MemoryPlan {
     fn limit_warning(&self) -> Option<String> {
         Some(format!(
             "has a memory budget of {}, but its machine or cgroup allows only {}, so it may run out of memory. \
-             Restart it with a smaller --memory, or without that setting",
+             Give it more memory, or lower CAIRN_MEMORY, to no less than 512MiB",
             bytes(self.total),
             bytes(self.machine.filter(|&limit| limit < self.total)?)
         ))
@@ -209,14 +209,9 @@ impl MemoryPlan {
         ))
     }
 
-    /// A second line follows if the budget is too large for the machine.
     pub fn banner_line(&self) -> String {
-        let warning = self.limit_warning().map(|warning| format!("\n  WARNING      this node {warning}"));
         let (total, indexes) = (bytes(self.total), bytes(self.indexes));
-        format!(
-            "  memory       used as needed, within a budget of {total}, of which {indexes} for indexes{}",
-            warning.unwrap_or_default()
-        )
+        format!("  memory       used as needed, within a budget of {total}, of which {indexes} for indexes")
     }
 }
 
@@ -261,10 +256,10 @@ mod tests {
     }
 
     #[test]
-    fn budget_larger_than_the_machine_is_reported_at_startup_and_in_the_status() {
+    fn budget_larger_than_the_machine_is_reported() {
         let plan = MemoryPlan::new(TIB).on_machine(Some(24 * GIB));
         let warning = plan.warning(&Stored::default()).unwrap();
-        assert!(warning.contains("allows only 24.0 GiB") && plan.banner_line().ends_with(&warning), "{warning}");
+        assert!(warning.contains("allows only 24.0 GiB"), "{warning}");
         for limit in [Some(TIB), None] {
             assert_eq!(MemoryPlan::new(TIB).on_machine(limit).warning(&Stored::default()), None);
         }

@@ -423,8 +423,14 @@ mod tests {
             remote: None,
         };
         rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), standard.encode());
-        let node =
-            NodeRow { zone: String::new(), joined: WallTime(0), voter: Some(1), no_vote_since: None, address: None };
+        let node = NodeRow {
+            zone: String::new(),
+            joined: WallTime(0),
+            voter: Some(1),
+            no_vote_since: None,
+            address: None,
+            name: None,
+        };
         rows.0.insert(NodeRow::key(&NodeId(1)), node.encode());
         for (number, &state) in states.iter().enumerate() {
             let (since, changed) = (LogIndex(1), WallTime(0));

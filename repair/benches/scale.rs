@@ -186,7 +186,14 @@ fn topology(drives: &[(u64, DriveState)]) -> MapRows {
     let profile = ProfileRow { class: "STANDARD".into(), geometry: GEOMETRY, drive_class: None, remote: None };
     rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), profile.encode());
     for node in 0..NODES {
-        let row = NodeRow { zone: zone(node), joined: WallTime(0), voter: None, no_vote_since: None, address: None };
+        let row = NodeRow {
+            zone: zone(node),
+            joined: WallTime(0),
+            voter: None,
+            no_vote_since: None,
+            address: None,
+            name: None,
+        };
         rows.0.insert(NodeRow::key(&NodeId(node)), row.encode());
     }
     for &(number, state) in drives {

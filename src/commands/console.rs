@@ -6,6 +6,7 @@ use crate::connection::{ConnectionArgs, console_link};
 use crate::output;
 
 pub async fn run(args: ConnectionArgs) -> anyhow::Result<()> {
+    args.wait_for_container();
     let mut first_error = None;
     for target in args.targets()? {
         match console_link(target).await {

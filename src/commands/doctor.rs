@@ -131,7 +131,7 @@ fn check_status(status: &ClusterStatus) -> Report {
             .collect(),
         remedies: advice::remedies(status),
         warnings: advice::damage_warnings(status).chain(backups(false)).collect(),
-        advice: advice::drive_advice(status),
+        advice: advice::metadata_advice(status),
         metadata: advice::metadata_locations(status),
         healing: status.durability.as_ref().map(|estimate| durability::healing(status, estimate)),
         quorum: None,
@@ -143,7 +143,6 @@ fn check_status(status: &ClusterStatus) -> Report {
         Some(remedy) if verdict.level.is_healthy() => format!("{}. {remedy}", finding.message),
         _ => finding.message.clone(),
     }));
-    report.advice.extend(advice::metadata_advice(status));
     report.add((Vec::from_iter(undecryptable_keys_advice(status.undecryptable_access_keys)), Vec::new()));
     let findings = if status.capacity.is_full() { &mut report.problems } else { &mut report.warnings };
     findings.extend(capacity::findings(&status.capacity));

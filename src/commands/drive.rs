@@ -44,7 +44,7 @@ pub enum DriveCommand {
     Add {
         /// An existing, empty directory on the new disk
         new: PathBuf,
-        /// The node that has the directory: one of its addresses, its id or a prefix of its id [default: the node that
+        /// The node that has the directory: its name, one of its addresses, its id or a prefix of its id [default: the node that
         /// receives the command]
         #[arg(long)]
         node: Option<String>,
@@ -60,11 +60,11 @@ pub enum DriveCommand {
         after_help = "Examples:\n  cairn drive replace disk-3 /srv/disk-7 --dir /var/lib/cairn\n  cairn drive replace disk-a /srv/disk-c --node 10.0.0.1:7000    # a cluster node"
     )]
     Replace {
-        /// The failed drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        /// The failed drive: its path (NODE:PATH in a cluster), a unique suffix of the path, or its id
         old: String,
         /// An existing, empty directory on the new disk
         new: PathBuf,
-        /// The node that has the directory: one of its addresses, its id or a prefix of its id [default: the node that
+        /// The node that has the directory: its name, one of its addresses, its id or a prefix of its id [default: the node that
         /// receives the command]
         #[arg(long)]
         node: Option<String>,
@@ -81,7 +81,7 @@ pub enum DriveCommand {
         after_help = "Examples:\n  cairn drive drain disk-3 --wait\n  cairn drive drain disk-3 --undo\n  cairn drive drain disk-3 --yes --json    # for scripts"
     )]
     Drain {
-        /// The drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        /// The drive: its path (NODE:PATH in a cluster), a unique suffix of the path, or its id
         drive: String,
         #[command(flatten)]
         args: DrainArgs,
@@ -92,7 +92,7 @@ pub enum DriveCommand {
     /// requests wait meanwhile. Damaged data stays listed until it is repaired or deleted.
     #[command(after_help = "Example:\n  cairn drive clear /srv/disk-3")]
     Clear {
-        /// The drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        /// The drive: its path (NODE:PATH in a cluster), a unique suffix of the path, or its id
         drive: String,
         #[command(flatten)]
         connection: ConnectionArgs,
@@ -102,7 +102,7 @@ pub enum DriveCommand {
     /// Lists the unreadable objects and asks for confirmation. The drive can never return. Fails if anything on it can still be moved.
     #[command(after_help = "Example:\n  cairn drive abandon /srv/disk-3")]
     Abandon {
-        /// The drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        /// The drive: its path (NODE:PATH in a cluster), a unique suffix of the path, or its id
         drive: String,
         /// Do not ask for confirmation
         #[arg(long)]
@@ -120,7 +120,7 @@ pub enum DriveCommand {
     SetClass {
         /// Drive class name (lowercase letters, digits and hyphens)
         class: String,
-        /// The drives: each by its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        /// The drives: each by its path (NODE:PATH in a cluster), a unique suffix of the path, or its id
         #[arg(required = true)]
         drives: Vec<String>,
         #[command(flatten)]
@@ -129,7 +129,7 @@ pub enum DriveCommand {
     /// Show a drive's filesystem, device, model and serial number
     #[command(after_help = "Example:\n  cairn drive identify /srv/disk-3")]
     Identify {
-        /// The drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        /// The drive: its path (NODE:PATH in a cluster), a unique suffix of the path, or its id
         drive: String,
         #[command(flatten)]
         connection: ConnectionArgs,

@@ -13,6 +13,7 @@ use crate::connection::ConnectionArgs;
 use crate::output;
 
 pub fn run(args: &ConnectionArgs) -> anyhow::Result<()> {
+    args.wait_for_container();
     let target = args.local_targets()?.into_iter().next().context("no local node serves S3")?;
     let mut variables = server_variables(args, &target)?;
     variables.insert("AWS_ACCESS_KEY_ID", target.access_key);
@@ -30,11 +31,15 @@ pub fn run(args: &ConnectionArgs) -> anyhow::Result<()> {
 pub fn server_variables(args: &ConnectionArgs, target: &Target) -> anyhow::Result<BTreeMap<&'static str, String>> {
     let nodes = if args.endpoint.is_some() { Vec::new() } else { read_nodes(&args.directory())? };
     let region = nodes.into_iter().find_map(|node| node.region).unwrap_or_else(|| REGION.to_owned());
+    // The image has no client, so the variables are for use outside of it.
+    let public_url = std::env::var("CAIRN_S3_URL")
+        .ok()
+        .filter(|url| !url.is_empty() && cairn_node::config::host::is_image() && args.endpoint.is_none());
     // boto3 reads the region only from the first variable, and the SDKs for JavaScript and Java only from the second.
     let mut variables = BTreeMap::from([
         ("AWS_DEFAULT_REGION", region.clone()),
         ("AWS_REGION", region),
-        ("AWS_ENDPOINT_URL", target.endpoint.clone()),
+        ("AWS_ENDPOINT_URL", public_url.unwrap_or_else(|| target.endpoint.clone())),
     ]);
     if let Some(path) = ca_bundle(target) {
         variables.insert("AWS_CA_BUNDLE", std::path::absolute(path)?.display().to_string());

@@ -44,7 +44,7 @@ pub enum NodeCommand {
     /// Show a node's addresses, Raft role and drives
     #[command(after_help = "Examples:\n  cairn node show 10.0.0.2:7000\n  cairn node show 4f7a")]
     Show {
-        /// The node: one of its addresses, its id or a prefix of its id
+        /// The node: its name, one of its addresses, its id or a prefix of its id
         node: String,
         #[command(flatten)]
         connection: ConnectionArgs,
@@ -64,7 +64,7 @@ pub enum NodeCommand {
         after_help = "Examples:\n  cairn node drain 10.0.0.2:7000 --wait\n  cairn node drain 10.0.0.2:7000 --undo"
     )]
     Drain {
-        /// The node: one of its addresses, its id or a prefix of its id
+        /// The node: its name, one of its addresses, its id or a prefix of its id
         node: String,
         #[command(flatten)]
         args: DrainArgs,
@@ -80,7 +80,7 @@ pub enum NodeCommand {
 
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
-    /// The node: one of its addresses, its id or a prefix of its id
+    /// The node: its name, one of its addresses, its id or a prefix of its id
     node: String,
     /// Declare the node's drives lost now instead of after the grace period
     #[arg(long)]
@@ -171,6 +171,9 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<NodeRemoval> {
 
 fn render_details(NodeDetails { node, drives }: &NodeDetails) -> String {
     let mut text = Text::default();
+    if let Some(name) = &node.name {
+        text.field("Name", name);
+    }
     text.field("Address", or_dash(node.address.as_ref()));
     text.field("S3", or_dash(node.s3.as_ref()));
     text.field("Id", &node.id);

@@ -53,7 +53,7 @@ pub enum RaftCommand {
 
 #[derive(Debug, Args)]
 pub struct MemberArgs {
-    /// The member's id or its node's address, as shown by `cairn raft status`
+    /// The member's id or its node's name or address, as shown by `cairn raft status`
     member: String,
     #[command(flatten)]
     connection: ConnectionArgs,
@@ -132,7 +132,7 @@ fn render(status: &RaftStatus) -> String {
     let mut table = Table::new(&["NODE", "MEMBER", "ROLE", "MATCHED", "LAG", "LAST CONTACT"]);
     for member in &status.members {
         table.row(&[
-            member.address.as_ref().unwrap_or(&member.node),
+            member.name.as_ref().or(member.address.as_ref()).unwrap_or(&member.node),
             &member.member.to_string(),
             &member.role.to_string(),
             &or_dash(member.matched_index),

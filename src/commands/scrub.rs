@@ -21,7 +21,7 @@ pub enum ScrubCommand {
     /// Damaged chunks are rebuilt. A scrub in progress restarts from the beginning. Later scrubs run on the normal two-week schedule.
     #[command(after_help = "Examples:\n  cairn scrub start\n  cairn scrub start disk-3 --bytes-per-second 200MiB")]
     Start {
-        /// A drive's path (ADDRESS:PATH in a cluster) or id [default: all drives]
+        /// A drive's path (NODE:PATH in a cluster) or id [default: all drives]
         drive: Option<String>,
         /// Read rate for each drive
         #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_size)]

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use cairn_core::DriveId;
+use cairn_node::config::key_files::{NotWritable, require_writable};
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::sources::Settings;
 use cairn_node::config::takeover;
@@ -78,13 +79,19 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
             NodeOptions { form, accept_new_secret, clock_ahead, state_machine_version, exit_on_stdin_close },
         );
     }
-    super::serve(
-        &config.log.clone(),
-        server::run(
-            config,
-            ServerOptions { form, accept_new_secret, without, accept_loss, truncate_log, state_machine_version },
-        ),
-    )
+    let options = ServerOptions { form, accept_new_secret, without, accept_loss, truncate_log, state_machine_version };
+    let served = super::serve(&config.log, server::run(config.clone(), options));
+    // A volume of another user is the commonest cause, and only this error has the remedy.
+    if served.is_err() && cairn_node::config::host::is_image() {
+        config
+            .drives
+            .iter()
+            .chain([&config.state])
+            .filter_map(|dir| require_writable(dir).err())
+            .find(NotWritable::is_denied)
+            .map_or(Ok(()), Err)?;
+    }
+    served
 }
 
 pub fn run_node(config: NodeConfig, options: NodeOptions) -> anyhow::Result<ExitCode> {

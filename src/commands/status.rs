@@ -58,6 +58,9 @@ fn render(status: &ClusterStatus) -> String {
     let causes = causes::causes(status);
     text.list(causes.iter().map(|cause| cause.describe(status.as_of_ms)));
     text.list(first_caveat(&verdict));
+    text.list(
+        verdict.caveats().filter(|it| it.kind == FindingKind::WeakFilesystem).map(|it| format!("{}.", it.message)),
+    );
 
     let metadata = match verdict.metadata.spare_drives() {
         Some(drives) if Some(drives) < verdict.data.spare_drives() => {
@@ -105,7 +108,7 @@ fn render(status: &ClusterStatus) -> String {
 
 /// The worst limitation of the installation. Its remedy can wait while something has failed.
 fn first_caveat(verdict: &Verdict) -> Option<String> {
-    let mut caveats = verdict.caveats();
+    let mut caveats = verdict.caveats().filter(|it| it.kind != FindingKind::WeakFilesystem);
     let first = caveats.next()?;
     let mut line = format!("{}.", first.message);
     if let Some(remedy) = first.remedy.as_ref().filter(|_| verdict.level.is_healthy()) {

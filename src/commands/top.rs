@@ -109,7 +109,7 @@ fn node_table(history: &MetricsHistory) -> String {
     for node in &history.nodes {
         let now = &node.latest;
         table.row(&[
-            node.address.as_deref().unwrap_or("this server"),
+            node.name.as_deref().or(node.address.as_deref()).unwrap_or("this server"),
             &rate(now.rate(now.requests())),
             &throughput(now.rate(now.received_bytes)),
             &throughput(now.rate(now.sent_bytes)),

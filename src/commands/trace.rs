@@ -92,8 +92,8 @@ struct Output {
 impl Output {
     /// Reports gaps in the trace. With `--json`, lost records also get a line among the records, as in the access log.
     fn nodes(&mut self, nodes: &[TraceNode]) -> io::Result<()> {
-        for TraceNode { id, address, error, dropped, interrupted } in nodes {
-            let name = address.as_ref().unwrap_or(id);
+        for TraceNode { id, address, name, error, dropped, interrupted } in nodes {
+            let name = name.as_ref().or(address.as_ref()).unwrap_or(id);
             match error {
                 Some(error) if self.missing.insert(id.clone()) => {
                     output::notice(format_args!("node {name} is not traced: {}", escape(error)));

@@ -22,7 +22,7 @@ pub enum ZoneCommand {
     /// Data and voters are spread across zones. Existing data stays in place until `cairn rebalance apply`.
     #[command(after_help = "Examples:\n  cairn zone set 10.0.0.2:7000 rack-2\n  cairn zone set 4f7a \"\"    # no zone")]
     Set {
-        /// The node: one of its addresses, its id or a prefix of its id
+        /// The node: its name, one of its addresses, its id or a prefix of its id
         node: String,
         /// Zone name, at most 64 bytes
         zone: String,

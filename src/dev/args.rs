@@ -16,6 +16,7 @@ impl Scope for DevSettings {
         let tables = ["tls.", "console.", "root_", "log.", "log_retention.", "backup.", "access_log.", "otlp."];
         tables.iter().any(|table| key.starts_with(table))
             || [
+                "persistent_root",
                 "memory",
                 "connections_max",
                 "signature_v2",

@@ -40,9 +40,11 @@ pub fn raft_role(node: &Node) -> Option<&'static str> {
 }
 
 pub fn node_table(nodes: &[Node]) -> String {
-    let mut table = Table::new(&["ADDRESS", "STATE", "S3", "ZONE", "RAFT", "DRIVES", "ID"]);
+    let first = usize::from(nodes.iter().all(|node| node.name.is_none()));
+    let mut table = Table::new(&["NAME", "ADDRESS", "STATE", "S3", "ZONE", "RAFT", "DRIVES", "ID"][first..]);
     for node in nodes {
-        table.row(&[
+        let cells: [&str; 8] = [
+            &or_dash(node.name.as_ref()),
             &or_dash(node.address.as_ref()),
             &node.state(),
             &or_dash(node.s3.as_ref()),
@@ -50,7 +52,8 @@ pub fn node_table(nodes: &[Node]) -> String {
             &or_dash(raft_role(node).or(node.storage_only.then_some("storage-only"))),
             &node.drives.to_string(),
             &node.id,
-        ]);
+        ];
+        table.row(&cells[first..]);
     }
     table.render()
 }
@@ -90,7 +93,7 @@ pub fn drive_table(drives: &[Drive]) -> String {
             cells.splice(7..7, counts.into_iter().chain([or_dash(drive.condition)]));
         }
         if in_cluster {
-            cells.insert(1, drive.address.as_ref().unwrap_or(&drive.node).clone());
+            cells.insert(1, drive.node_name().unwrap_or(&drive.node).to_owned());
         }
         if has_classes {
             cells.insert(2 + usize::from(in_cluster), or_dash(drive.class.as_ref()));

@@ -12,6 +12,7 @@
 mod delete;
 mod read;
 mod read_history;
+pub(crate) mod rewrite;
 mod write;
 
 use std::fmt;
@@ -23,7 +24,10 @@ use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::fault::Fault;
 use cairn_core::latency::{Histogram, Latencies};
 use cairn_core::lock::Mutex;
-use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, Clock, DriveId, Entropy};
+use cairn_core::{
+    ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, Clock, DriveId, Entropy, MonotonicTime,
+};
+use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::{
     IndexFileOptions, JournalError, JournalHandle, Options, OwnerKind, Reader, RecordLocation, WriterMode,
 };
@@ -60,6 +64,9 @@ struct DriveInner {
     journal: JournalHandle,
     /// The space that chunks must leave free in the filesystem.
     headroom_bytes: u64,
+    filesystem: FsCapabilities,
+    /// When a write last met a quota that the free space does not show, and the live bytes then.
+    quota_reached: Mutex<Option<(MonotonicTime, u64)>>,
     heads: HeadCache,
     history: ReadHistory,
     /// Whether a read without waiting has ever succeeded. Some filesystems fail them all, even for cached data.
@@ -89,6 +96,8 @@ struct DriveInner {
 struct Totals {
     chunks: u64,
     live_bytes: u64,
+    /// Since the drive was opened.
+    added_bytes: u64,
 }
 
 impl Drive {
@@ -121,6 +130,7 @@ impl Drive {
             reserve_bytes: options.reserve_bytes(space.total_bytes),
             open_files_max: options.open_segments_max,
             index_file: Some(IndexFileOptions::default()),
+            filesystem: reconcile::probe_file_system(&dir),
             ..Options::new(CHUNK_JOURNAL_OWNER, clock, entropy)
         };
         let headroom_bytes = journal_options.reserve_bytes;
@@ -136,13 +146,15 @@ impl Drive {
             dir,
             journal,
             headroom_bytes,
+            filesystem: journal_options.filesystem,
+            quota_reached: Mutex::default(),
             index,
             heads: HeadCache::new(options.head_cache_bytes),
             history: ReadHistory::new(options.page_cache_bytes),
             has_cache_hits: AtomicBool::new(false),
             names: NameLocks::default(),
             faults: FaultTracker::new(id, options.faults_max),
-            totals: Mutex::new(Totals { chunks, live_bytes }),
+            totals: Mutex::new(Totals { chunks, live_bytes, added_bytes: 0 }),
             deletes: AtomicU64::new(0),
             writer_mode: options.writer_mode,
             reads: AdmissionQueue::new(options.reads_max.max(1), options.waiting_max),
@@ -159,6 +171,10 @@ impl Drive {
 
     pub fn report(&self) -> &OpenReport {
         &self.report
+    }
+
+    pub fn filesystem(&self) -> FsCapabilities {
+        self.inner.filesystem
     }
 
     pub fn dir(&self) -> &Arc<DriveDir> {
@@ -403,9 +419,10 @@ impl ChunkStore for Drive {
             allocated_bytes: usage.allocated_bytes(),
             available_bytes: space
                 .available_bytes
-                .saturating_add(usage.unused_bytes)
+                .saturating_add(if inner.filesystem.preallocates { usage.unused_bytes } else { 0 })
                 .saturating_sub(inner.headroom_bytes)
-                .min(space.total_bytes),
+                .min(space.total_bytes)
+                .min(inner.quota_bytes().saturating_sub(totals.live_bytes)),
             total_bytes: space.total_bytes,
             errors: inner.faults.errors(),
         }

@@ -24,7 +24,7 @@ use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, NodeId};
 use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
-use cairn_journal::files::{File, FileSystem};
+use cairn_journal::files::{File, FileSystem, is_housekeeping};
 
 use crate::capacity::{DRIVE_BYTES_MIN, FREE_BYTES_MIN};
 use crate::drive_files::DriveFiles;
@@ -53,8 +53,7 @@ pub const RESTORE_MARKER: &str = "cairn-restore";
 /// An empty file that is created and removed to test whether a disk responds.
 pub const WRITE_PROBE: &str = "write.probe";
 
-/// All names that may appear in a drive's directory, including `.new` files from interrupted writes and the file
-/// system's `lost+found`.
+/// All names that may appear in a drive's directory, including `.new` files from interrupted writes.
 const KNOWN: &[&str] = &[
     IDENTITY,
     "drive.json.new",
@@ -76,7 +75,6 @@ const KNOWN: &[&str] = &[
     "faults.new",
     FsCapabilities::PROBE_FILE,
     RESERVE_FILE,
-    "lost+found",
 ];
 
 /// The most file names listed in a message.
@@ -220,7 +218,10 @@ impl DriveDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DirState::Missing),
             Err(error) => return Err(io("list the directory", path, error)),
         };
-        let names = entries.iter().map(|e| e.name.clone()).filter(|name| !KNOWN.contains(&name.as_str()));
+        let names = entries
+            .iter()
+            .map(|e| e.name.clone())
+            .filter(|name| !KNOWN.contains(&name.as_str()) && !is_housekeeping(name));
         let (generations, unknown): (Vec<String>, Vec<String>) =
             names.partition(|name| generation_dirs::parse_name(name).is_some());
         if entries.iter().any(|entry| entry.name == REPLACED_MARKER) {

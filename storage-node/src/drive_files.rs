@@ -22,7 +22,9 @@ use cairn_core::DriveId;
 use cairn_core::chunk_store::REPLACED_MARKER;
 use cairn_core::lock::Mutex;
 use cairn_journal::files::reserve::RESERVE_FILE;
-use cairn_journal::files::{Detached, DirEntry, File, FileIdentity, FileSystem, SimulatedDelay, Space};
+use cairn_journal::files::{
+    Allocation, DelayPoint, Detached, DirEntry, File, FileIdentity, FileSystem, SimulatedDelay, Space,
+};
 
 use self::file::DriveFile;
 use self::write_counter::WriteCounter;
@@ -393,6 +395,10 @@ impl FileSystem for DriveFiles {
         self.ensure_attached(io::ErrorKind::Other).and(synced)
     }
 
+    fn allocation(&self, dir: &Path) -> io::Result<Allocation> {
+        self.by_path.allocation(dir)
+    }
+
     fn space(&self, path: &Path) -> io::Result<Space> {
         self.ensure_attached(io::ErrorKind::NotFound)?;
         self.directory(path)?.files.space(path)
@@ -406,8 +412,8 @@ impl FileSystem for DriveFiles {
         self.root.files.system_path(path)
     }
 
-    fn simulated_delay(&self, path: &Path) -> Option<SimulatedDelay> {
-        self.by_path.simulated_delay(path)
+    fn simulated_delay(&self, path: &Path, point: DelayPoint) -> Option<SimulatedDelay> {
+        self.by_path.simulated_delay(path, point)
     }
 }
 

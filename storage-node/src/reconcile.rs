@@ -37,8 +37,6 @@ pub struct OpenReport {
     pub duplicates: u64,
     /// Why the index was rebuilt, if it was.
     pub index_rebuilt: Option<String>,
-    /// The filesystem's capabilities, or `None` if the probe failed, for example on a full disk.
-    pub capabilities: Option<FsCapabilities>,
 }
 
 /// How far the opening of a drive is.
@@ -102,14 +100,12 @@ pub(crate) fn open(
     progress: &OpenProgress,
 ) -> Result<Reconciled, OpenError> {
     let drive = dir.identity().drive;
-    let capabilities = probe_file_system(dir);
     let mut rebuilt = None;
     let mut candidate = Candidate::first(dir, kind, &mut rebuilt);
     loop {
         match try_reconcile(drive, dir, options, candidate, progress)? {
             Ok(mut reconciled) => {
                 reconciled.report.index_rebuilt = rebuilt;
-                reconciled.report.capabilities = capabilities;
                 return Ok(reconciled);
             }
             Err(failed) => {
@@ -123,24 +119,13 @@ pub(crate) fn open(
 
 /// Probes the filesystem at each open, because the directory may have been moved. A failed probe is not fatal; the
 /// journal reports any real problem.
-fn probe_file_system(dir: &DriveDir) -> Option<FsCapabilities> {
-    let drive = dir.identity().drive;
-    match FsCapabilities::probe(&**dir.files(), dir.path()) {
-        // The server's startup warning covers all drives.
-        Ok(capabilities) if cairn_platform::is_portable() => Some(capabilities),
-        Ok(capabilities) => {
-            for lacks in capabilities.warnings() {
-                tracing::warn!(%drive, path = %dir.path().display(), lacks, "the filesystem lacks a recommended capability");
-            }
-            Some(capabilities)
+pub(crate) fn probe_file_system(dir: &DriveDir) -> FsCapabilities {
+    FsCapabilities::probe(&**dir.files(), dir.path()).unwrap_or_else(|error| {
+        if !cairn_journal::files::is_full(&error) {
+            tracing::warn!(drive = %dir.identity().drive, %error, "cannot probe the filesystem's capabilities");
         }
-        Err(error) if cairn_journal::files::is_full(&error) => None,
-        Err(error) => {
-            let error = &error as &dyn std::error::Error;
-            tracing::warn!(%drive, error, "cannot probe the filesystem's capabilities");
-            None
-        }
-    }
+        FsCapabilities::assumed(&**dir.files(), dir.path())
+    })
 }
 
 /// An index that has not been reconciled yet.
@@ -227,7 +212,6 @@ fn try_reconcile(
         foreign_records: reconciler.foreign_records,
         duplicates: reconciler.duplicates.len() as u64,
         index_rebuilt: None,
-        capabilities: None,
     };
     let (chunks, live_bytes) = (reconciler.chunks, reconciler.live_bytes);
     Ok(Ok(Reconciled { journal, index: reconciler.candidate.index, chunks, live_bytes, report }))

@@ -258,3 +258,30 @@ async fn disk_that_is_attached_again_cannot_be_abandoned() {
     fs::rename(&disk, &away).unwrap();
     testbed.run_ok("one", &abandon);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_are_known_by_names_that_are_unique() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
+    start(&mut testbed, &["four"]).await;
+    let rename = |testbed: &mut Testbed, machine, name| {
+        let path = testbed.path(machine, "/etc/cairn/node.toml");
+        testbed.stop(machine);
+        fs::write(&path, format!("node_name = '{name}'\n{}", fs::read_to_string(&path).unwrap())).unwrap();
+        testbed.start(machine);
+    };
+    rename(&mut testbed, "four", "shelf");
+    wait_until(&mut testbed, "the name is known", |it| node(it, 4)["name"] == "shelf" && is_healthy(it));
+    for command in
+        ["node ls", "node show shelf", "drive ls", "drive identify shelf:disk-1", "drive identify 10.0.0.4:7000:disk-1"]
+    {
+        assert!(testbed.run_ok("one", &format!("cairn {command}")).contains("shelf"), "{command}");
+    }
+    rename(&mut testbed, "two", "other");
+    testbed.kill("four");
+    testbed.run_until_ok("one", "(cairn status || true) | grep 'node shelf'");
+
+    rename(&mut testbed, "three", "shelf");
+    wait_until(&mut testbed, "the name is ambiguous", |it| node(it, 4)["name"].as_str().unwrap().starts_with("shelf."));
+    testbed.assert_fails("one", "cairn node rm shelf --gone --yes", &["several nodes"]);
+}

@@ -142,7 +142,13 @@ fn move_mirror_to_two_disks(home: &Path) {
     assert_ne!(status_when(&server, |_| true)["verdict"]["level"], "safe", "the object has not moved");
     expect(&server, "drive drain disk-2 --yes --wait", 0, "");
     status_when(&server, |status| status["verdict"]["level"] == "safe");
-    expect(&server, "status", 0, "SAFE: fully redundant\nData ");
+    expect(&server, "status", 0, "SAFE: fully redundant\n");
+    // The disks of this test are usually in memory.
+    let status = server.cli(&["status"]).0;
+    assert!(
+        status.lines().filter(|line| line.starts_with("  - ")).all(|line| line.contains("the filesystem ")),
+        "{status}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -133,9 +133,9 @@ class Image:
 
 
 class Container:
-    """A process with PID 1, a read-only root file system, and an address that no earlier container had."""
+    """A process with PID 1, a read-only root file system or a `layer` of its own, and an address that no earlier container had."""
 
-    def __init__(self, image, host_names, mounts, environment=None, args=None, user=None):
+    def __init__(self, image, host_names, mounts, environment=None, args=None, user=None, layer=False):
         number = next(_numbers)
         self.name, self.host_names, self.address = host_names[0], host_names, f"10.39.0.{number}"
         self.namespace, self.user = f"c{number}", user or image.user
@@ -153,9 +153,13 @@ class Container:
         Path(root, "etc/hosts").write_text(f"127.0.0.1 localhost\n{self.address} {' '.join(host_names)}\n")
         for target in ["/proc", "/dev", *mounts]:
             Path(root + target).mkdir(parents=True, exist_ok=True)
+        how = ["--bind", "-o", "ro", root]
+        if layer:
+            run("mkdir", f"upper-{number}", f"work-{number}")
+            how = ["-t", "overlay", "-o", f"lowerdir={root},upperdir=upper-{number},workdir=work-{number}", "overlay"]
         steps = [
             ["hostname", self.name],
-            ["mount", "--bind", "-o", "ro", root, root],
+            ["mount", *how, root],
             ["mount", "-t", "proc", "proc", f"{root}/proc"],
             ["mount", "--rbind", "/dev", f"{root}/dev"],
             *(["mount", "--bind", str(source), root + target] for target, source in mounts.items()),

@@ -14,7 +14,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from filesystems import Filesystem
+from filesystems import Filesystem, enter_namespaces
 from nodes import HTTP, ROOT_VARIABLES, Node, configure_cluster, report, run, start, wait_until
 from writers import KINDS, Inline, Load, Packed, Writer
 
@@ -341,14 +341,11 @@ def main():
     scenarios = {scenario.__name__: scenario for scenario in SCENARIOS}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=os.path.abspath)
-    parser.add_argument("filesystem", choices=["ext4", "xfs"])
+    parser.add_argument("filesystem", choices=["ext4", "xfs", "btrfs", "ext4-bigalloc"])
     parser.add_argument("--only", nargs="+", choices=scenarios, default=scenarios)
     parser.add_argument("--stride", type=int, default=16, help="with 1, first starts and commands are interrupted at every sync")
     options = parser.parse_args()
-    if not os.environ.get("CAIRN_TEST_NAMESPACE_HOME"):
-        os.environ["CAIRN_TEST_NAMESPACE_HOME"] = str(HOME)
-        isolated = "setpriv --pdeathsig KILL unshare --mount --pid --kill-child --mount-proc sh -c".split()
-        os.execvp("setpriv", [*isolated, f'mount -t tmpfs none {HOME} && exec "$@"', "sh", sys.executable, "-B", *sys.argv])
+    enter_namespaces(HOME)
     seed = int(os.environ.get("CAIRN_SEED", random.getrandbits(32)))
     run("cc", "-shared", "-fPIC", "-o", LIBRARY, Path(__file__).with_name("syncs.c"))
     for name in options.only:

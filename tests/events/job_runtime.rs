@@ -46,6 +46,7 @@ pub fn environment() -> Environment {
         imports: Default::default(),
         faults: Default::default(),
         coding_pool: None,
+        host: Default::default(),
         is_temporary: false,
     }
 }

@@ -2,6 +2,7 @@
 
 mod full;
 mod half_broken;
+mod hard_disks;
 mod healing;
 mod idle;
 mod packing;
@@ -122,6 +123,7 @@ impl World {
             imports: Default::default(),
             faults: Default::default(),
             coding_pool: None,
+            host: Default::default(),
             is_temporary: false,
         }
     }

@@ -25,18 +25,22 @@ x-node: &node
 services:
   cairn-1:
     <<: *node
+    hostname: cairn-1
     build:
       context: ../../..
       dockerfile: deploy/Dockerfile
     volumes: ["data-1:/data"]
   cairn-2:
     <<: *node
+    hostname: cairn-2
     volumes: ["data-2:/data"]
   cairn-3:
     <<: *node
+    hostname: cairn-3
     volumes: ["data-3:/data"]
   cairn-4:
     <<: *node
+    hostname: cairn-4
     volumes: ["data-4:/data"]
 
   load-balancer:

@@ -90,7 +90,9 @@ extraVolumeMounts: []
 resources:
   requests:
     cpu: 500m
-    memory: 1Gi
+    memory: 2Gi
+  limits:
+    memory: 2Gi
 
 podSecurityContext:
   runAsNonRoot: true

@@ -57,6 +57,9 @@ use crate::web::{WebContext, cors, website};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Much longer than a busy hard disk takes for a sync.
+const LOG_WAIT_MAX: Duration = Duration::from_secs(10);
+
 /// The maximum number of times that a GET is re-executed after its response did not fit in the memory budget.
 const REPEATS_MAX: usize = 3;
 
@@ -423,10 +426,14 @@ impl Service {
         self.ready().await
     }
 
-    /// The gateway is ready if it is not shutting down and a linearizable metadata read succeeds.
+    /// The gateway is ready if it is not shutting down, its log does not hang, and a linearizable metadata read succeeds.
     pub async fn ready(&self) -> Result<(), String> {
         if self.shutdown.is_draining() {
             return Err("shutting down".to_owned());
+        }
+        let waited = self.client.log_wait();
+        if waited >= LOG_WAIT_MAX {
+            return Err(format!("a write to the drives has hung for {} s", waited.as_secs()));
         }
         match tokio::time::timeout(READY_TIMEOUT, self.client.read()).await {
             Ok(Ok(_)) => Ok(()),

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::Buffers;
 use cairn_core::fault::FaultKind;
+pub use cairn_platform::device::is_housekeeping;
 pub use cairn_platform::file_identity::FileIdentity;
+pub use cairn_platform::space::Allocation;
 
 mod aligned;
 pub mod capabilities;
@@ -69,6 +71,14 @@ pub struct Space {
 /// The time that a simulated disk takes for one request.
 pub type SimulatedDelay = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// When a task waits for a simulated disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DelayPoint {
+    BeforeCalls,
+    /// Before their results become visible. Only then is it known what they cost.
+    AfterCalls,
+}
+
 /// Path operations. Paths are absolute or relative to the working directory.
 pub trait FileSystem: Send + Sync + Debug + 'static {
     /// Creates a file for reading and writing. Fails with `AlreadyExists` if it exists.
@@ -88,6 +98,9 @@ pub trait FileSystem: Send + Sync + Debug + 'static {
     /// Makes creations, renames and removals in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     fn space(&self, path: &Path) -> io::Result<Space>;
+    fn allocation(&self, _dir: &Path) -> io::Result<Allocation> {
+        Ok(Allocation::InPlace)
+    }
     /// Opens a directory. The result accepts the paths at and below `path`, and resolves them in that directory, wherever it
     /// is moved. Only a filesystem on which drives are opened must support this and the two `identity` methods.
     fn open_dir(&self, _path: &Path) -> io::Result<Arc<dyn FileSystem>> {
@@ -110,8 +123,8 @@ pub trait FileSystem: Send + Sync + Debug + 'static {
         0
     }
     /// A simulation has one thread, so its calls cannot block. In [`WriterMode::Task`](crate::WriterMode::Task), a task awaits
-    /// this before the calls that would otherwise run on a drive's thread.
-    fn simulated_delay(&self, _path: &Path) -> Option<SimulatedDelay> {
+    /// this around the calls that would otherwise run on a drive's thread.
+    fn simulated_delay(&self, _path: &Path, _point: DelayPoint) -> Option<SimulatedDelay> {
         None
     }
 }

@@ -132,6 +132,11 @@ impl JournalHandle {
         Ok(())
     }
 
+    /// Appends copies of records that are about to be deleted. They may use the reserve, or a full drive could free nothing.
+    pub async fn append_copies(&self, copies: Vec<Append>) -> SharedResult<Vec<RecordLocation>> {
+        self.control(|journal| journal.writer.append_copies(copies.into())).await
+    }
+
     /// As [`Journal::punch`](crate::Journal::punch).
     pub async fn punch(&self, location: RecordLocation, expected: RecordName) -> SharedResult<bool> {
         self.control(move |journal| journal.punch(location, &expected)).await

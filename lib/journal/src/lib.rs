@@ -1,6 +1,6 @@
 //! A crash-safe, append-only record store on one drive, and Cairn's filesystem interface.
 //!
-//! A journal is a directory of preallocated segments. It holds a drive's chunks, or the operation log, which is Cairn's
+//! A journal is a directory of segments. It holds a drive's chunks, or the operation log, which is Cairn's
 //! write-ahead log. Its owner appends records, each with a name, a header and a body. Concurrent appends share one
 //! write and sync (group commit), and each returns its [`RecordLocation`] once it is durable. Records are read by
 //! location and deleted by punching holes, without tombstones. Recovery reports the surviving records to the owner.
@@ -66,5 +66,5 @@ pub use punch_batch::{DeleteCandidates, PunchBatch};
 pub use reader::Reader;
 pub use record::{Append, BODY_BYTES_MAX, HEADER_BYTES_MAX, Record, RecordHeader, RecordInfo, body_start};
 pub use recovery::{BodyReader, Damage, DamageKind, RecoveryHandler, RecoveryReport};
-pub use usage::Usage;
+pub use usage::{SparseSegment, Usage};
 pub use writer::{GROUP_BYTES_MAX, GROUP_RECORDS_MAX};

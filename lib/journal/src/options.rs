@@ -6,6 +6,7 @@ use std::sync::Arc;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{Clock, Entropy};
 
+use crate::files::capabilities::FsCapabilities;
 use crate::format::{BLOCK_BYTES, IndexHeader};
 
 /// Identifies the use of a journal. It is stored in every segment, so that chunks are never read as an operation log.
@@ -71,6 +72,7 @@ pub struct Options {
     pub cached_bytes_max: u64,
     /// Whether to keep an index file. A journal that has one must always be opened with it, or the file becomes stale.
     pub index_file: Option<IndexFileOptions>,
+    pub filesystem: FsCapabilities,
     /// Provides record timestamps, which are informational.
     pub clock: Arc<dyn Clock>,
     /// Provides segment nonces, which must be unique.
@@ -93,6 +95,7 @@ impl Options {
             open_files_max: 256,
             cached_bytes_max: 64 * KIB,
             index_file: None,
+            filesystem: FsCapabilities::ALL,
             clock,
             entropy,
         }

@@ -12,14 +12,15 @@ use bytes::Bytes;
 use cairn_core::Buffers;
 
 use crate::error::JournalError;
-use crate::files::File;
+use crate::files::{DelayPoint, File};
 use crate::format::{BLOCK_BYTES, Decoded, Envelope, SegmentKey};
 use crate::location::RecordLocation;
 use crate::name::RecordName;
 use crate::punch_batch;
 use crate::record::{Record, RecordHeader, RecordInfo};
-use crate::segments::Segments;
-use crate::usage::Usage;
+use crate::sealed::read_footer;
+use crate::segments::{SegmentUsage, Segments};
+use crate::usage::{SparseSegment, Usage};
 
 /// Reads a journal's records. Cheap to clone and thread-safe.
 #[derive(Debug, Clone)]
@@ -171,11 +172,46 @@ impl Reader {
         probes.into_iter().flatten().any(is_device_readable)
     }
 
-    /// See [`FileSystem::simulated_delay`](crate::FileSystem::simulated_delay).
-    pub async fn simulated_delay(&self) {
-        if let Some(delay) = self.segments.files.simulated_delay(self.dir()) {
+    /// Makes calls in the time that a [simulated disk](crate::FileSystem::simulated_delay) takes.
+    pub async fn simulate<T>(&self, calls: impl FnOnce() -> T) -> T {
+        if let Some(delay) = self.segments.files.simulated_delay(self.dir(), DelayPoint::BeforeCalls) {
             delay.await;
         }
+        let result = calls();
+        if let Some(delay) = self.segments.files.simulated_delay(self.dir(), DelayPoint::AfterCalls) {
+            delay.await;
+        }
+        result
+    }
+
+    /// The sealed segments from which records were deleted, oldest first.
+    pub fn sparse_segments(&self) -> Vec<SparseSegment> {
+        let sparse = |ordinal| {
+            let counts = self.segments.get(ordinal)?.counts();
+            let SegmentUsage { length, live_bytes, .. } = counts;
+            let dead_bytes = length - live_bytes - if counts.has_own_extents { counts.punched_bytes } else { 0 };
+            (counts.sealed && counts.has_deletes && counts.damaged_bytes == 0).then_some(SparseSegment {
+                dead_bytes,
+                ordinal,
+                length,
+                live_bytes,
+            })
+        };
+        self.segments.ordinals().into_iter().filter_map(sparse).collect()
+    }
+
+    /// The records that a segment had when it was sealed, or none if its footer is damaged.
+    pub fn sealed_records(&self, ordinal: u32) -> Result<Vec<RecordInfo>, JournalError> {
+        let start = RecordLocation { segment: ordinal, offset: 0, length: 0 };
+        let (segment, file) = self.segments.file(start)?;
+        Ok(
+            match read_footer(&*file, ordinal, segment.counts().length)
+                .map_err(|source| self.read_error(start, source))?
+            {
+                Decoded::Valid(footer) => footer.entries.iter().filter_map(|entry| entry.info(ordinal)).collect(),
+                Decoded::Zero | Decoded::Invalid | Decoded::Newer(_) => Vec::new(),
+            },
+        )
     }
 
     pub fn dir(&self) -> &Path {

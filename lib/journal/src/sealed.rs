@@ -69,8 +69,8 @@ impl<'a> PresenceChecker<'a> {
         Self { file, block: None }
     }
 
-    /// Checks whether a record was punched. Large records need only `SEEK_DATA`. For small records, or without hole
-    /// support, the header is read and verified.
+    /// Checks whether a record was punched. A large record that is not in a hole is live. For any other, the header is read and
+    /// verified: a reported hole proves nothing.
     pub fn presence(&mut self, key: &SegmentKey, entry: &Entry, holes: HoleSupport) -> io::Result<Presence> {
         let (Some(info), EntryKind::Record) = (entry.info(key.ordinal), entry.kind) else {
             return Ok(Presence::Deleted);
@@ -78,7 +78,7 @@ impl<'a> PresenceChecker<'a> {
         if holes == HoleSupport::Supported && !is_small(entry.length) {
             match self.file.next_data(entry.offset) {
                 Ok(data) if data.is_some_and(|data| data < entry.offset + BLOCK_BYTES) => return Ok(Presence::Live),
-                Ok(_) => return Ok(Presence::Deleted),
+                Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
                 Err(error) => return Err(error),
             }

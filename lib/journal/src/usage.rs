@@ -23,3 +23,13 @@ impl Usage {
         self.length_bytes - self.punched_bytes
     }
 }
+
+/// A sealed segment from which records were deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SparseSegment {
+    pub ordinal: u32,
+    pub length: u64,
+    pub live_bytes: u64,
+    /// The most that a rewrite can free.
+    pub dead_bytes: u64,
+}

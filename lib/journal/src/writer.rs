@@ -28,10 +28,10 @@ use cairn_core::Clock;
 use cairn_core::fault::Fault;
 
 use crate::error::JournalError;
-use crate::files::{File, is_full};
+use crate::files::{Allocation, File, is_full};
 use crate::format::{
     BLOCK_BYTES, Decoded, DurableEnd, Entry, EntryKind, Envelope, Footer, Frame, Group, SegmentHeader, SegmentKey,
-    Summary, record_offset, round_up_to_block,
+    Summary, is_small, record_offset, round_up_to_block,
 };
 use crate::index_file::IndexFile;
 use crate::location::RecordLocation;
@@ -132,6 +132,7 @@ impl ActiveSegment {
 pub(crate) struct Writer {
     segments: Arc<Segments>,
     options: Options,
+    zero_fill_bytes: u64,
     active: Option<ActiveSegment>,
     next_ordinal: u32,
     next_sequence: u64,
@@ -161,7 +162,10 @@ impl Writer {
         let durable = active
             .as_ref()
             .map_or(DurableEnd::default(), |a| DurableEnd { segment: a.segment.key.ordinal, offset: a.end });
+        // With copy-on-write, only the first write to a block uses its preallocated space.
+        let copies_on_write = matches!(segments.files.allocation(&segments.dir), Ok(Allocation::CopyOnWrite));
         Self {
+            zero_fill_bytes: if copies_on_write { 0 } else { options.zero_fill_bytes() },
             segments,
             options,
             active,
@@ -192,13 +196,17 @@ impl Writer {
     }
 
     /// Commits one group of at least one record from the front of the queue and returns the locations. On error the
-    /// queue is unchanged, unless the write or sync failed; that group's outcome is unknown.
+    /// queue is unchanged, unless the allocation, the write or the sync failed; that group's outcome is unknown.
     pub fn append_some(&mut self, queue: &mut VecDeque<Append>) -> Result<Vec<RecordLocation>, JournalError> {
         self.check_not_poisoned()?;
         let first = queue.front().expect("there is something to append");
         let first_bytes = first.stored_bytes();
         if first_bytes > self.record_bytes_max() {
             return Err(JournalError::TooLarge { length: first.length(), length_max: self.record_bytes_max() });
+        }
+        if !self.options.filesystem.preallocates {
+            // The rest of the segment may have to come out of the reserve by now.
+            self.plan_segment(first_bytes)?;
         }
         let mut count = self.active.as_ref().map_or(0, |active| active.count_fitting(queue));
         if count == 0 {
@@ -210,13 +218,26 @@ impl Writer {
         self.write_group(&appends, false)
     }
 
+    /// Like [`Self::append_some`], with three quarters of the reserve. It writes one group, so it may return fewer locations.
+    pub fn append_copies(&mut self, mut copies: VecDeque<Append>) -> Result<Vec<RecordLocation>, JournalError> {
+        let reserve_bytes = self.options.reserve_bytes;
+        self.options.reserve_bytes /= 4;
+        let appended = self.append_some(&mut copies);
+        self.options.reserve_bytes = reserve_bytes;
+        appended
+    }
+
     /// Writes the clean shutdown marker, or seals the segment if the marker does not fit.
     pub fn close(&mut self) -> Result<(), JournalError> {
         self.sync()?;
         match &self.active {
             Some(active) if !active.clean => {
                 if active.has_space(Group::header_bytes(0), 0) {
-                    self.write_group(&[], true).map(|_| ())
+                    // Without the marker, the next start only verifies more.
+                    match self.write_group(&[], true) {
+                        Err(JournalError::Full { .. }) => Ok(()),
+                        written => written.map(drop),
+                    }
                 } else {
                     self.seal_active()
                 }
@@ -362,6 +383,7 @@ impl Writer {
             index.record_deletes(segment.key.ordinal, locations);
         }
         let counts = self.segments.update(segment, |counts| {
+            counts.has_deletes = true;
             // A record that recovery rejected was never counted, so the counts may be low until the next start.
             counts.live_records = counts.live_records.saturating_sub(locations.len() as u64);
             counts.live_bytes =
@@ -480,7 +502,10 @@ impl Writer {
         parts[0] = Bytes::from(group.encode(&key));
         assert_eq!(group.end(), end, "a group ends where its last record's last block does");
         assert!(end <= active.length(), "the group fits in its segment");
-        let zeroed_end = if clean { None } else { active.zero_fill_end(end, self.options.zero_fill_bytes()) };
+        let large = group.entries.iter().filter(|entry| !is_small(entry.length));
+        self.allocate_extents(large.flat_map(|entry| [entry.offset, entry.end()]).chain([end]))?;
+        let active = self.active.as_mut().expect("the segment is still active");
+        let zeroed_end = if clean { None } else { active.zero_fill_end(end, self.zero_fill_bytes) };
         let cached = end - group.offset <= self.options.cached_bytes_max;
         parts.extend(zeros(zeroed_end.map_or(0, |zeroed_end| zeroed_end - end)));
         let written = match cached {
@@ -515,6 +540,22 @@ impl Writer {
         Ok(locations)
     }
 
+    /// Where segments are not preallocated, allocates from the end of the written part to each of these offsets. Unlike a write, that
+    /// can meet a quota without poisoning the journal. And on btrfs, a record in an extent of its own is freed by its hole.
+    fn allocate_extents(&mut self, ends: impl IntoIterator<Item = u64>) -> Result<(), JournalError> {
+        let Some(active) = self.active.as_ref().filter(|_| !self.options.filesystem.preallocates) else {
+            return Ok(());
+        };
+        let allocated = ends.into_iter().try_fold(active.end, |start, end| {
+            if start < end { active.file.allocate_range(start, end - start).map(|()| end) } else { Ok(start) }
+        });
+        match allocated {
+            Ok(_) => Ok(()),
+            Err(source) if is_full(&source) => Err(self.full(0)),
+            Err(source) => self.poison("allocate", self.segments.path(active.segment.key.ordinal), source),
+        }
+    }
+
     /// Starts a new segment that fits a record of this size. The old one is sealed only if there is space for the new
     /// one, so it can still accept smaller records.
     fn roll(&mut self, record_bytes: u64) -> Result<(), JournalError> {
@@ -539,7 +580,13 @@ impl Writer {
         };
         match self.init_segment(&*file, ordinal, segment_bytes) {
             Ok(key) => {
-                let counts = SegmentUsage { length: segment_bytes, end: BLOCK_BYTES, ..SegmentUsage::default() };
+                let has_own_extents = !self.options.filesystem.preallocates && self.options.filesystem.reports_holes;
+                let counts = SegmentUsage {
+                    length: segment_bytes,
+                    end: BLOCK_BYTES,
+                    has_own_extents,
+                    ..SegmentUsage::default()
+                };
                 let segment = Segment::new(key, counts);
                 self.segments.insert(segment.clone());
                 self.segments.keep_open(ordinal, file.clone());
@@ -569,7 +616,12 @@ impl Writer {
             segment_bytes,
             created: self.options.clock.wall(),
         };
-        file.allocate(segment_bytes).map_err(|source| ("allocate", source))?;
+        let sized = if self.options.filesystem.preallocates {
+            file.allocate(segment_bytes)
+        } else {
+            file.truncate(segment_bytes).and_then(|()| file.allocate(BLOCK_BYTES))
+        };
+        sized.map_err(|source| ("allocate", source))?;
         file.write_all_vectored_at(&[Bytes::from(header.encode())], 0).map_err(|source| ("write", source))?;
         file.sync_data().map_err(|source| ("sync", source))?;
         self.segments.files.sync_dir(&self.segments.dir).map_err(|source| ("sync directory of", source))?;
@@ -578,6 +630,9 @@ impl Writer {
 
     /// Seals the active segment, if there is one, and removes it if all its records are gone.
     pub fn seal_active(&mut self) -> Result<(), JournalError> {
+        self.allocate_extents(
+            self.active.as_ref().map(|active| active.end + Footer::stored_bytes(active.entries_bytes)),
+        )?;
         let Some(active) = self.active.take() else { return Ok(()) };
         let key = active.segment.key;
         // Sync punches first. If the footer survived a crash and they did not, it would list an existing record as

@@ -31,6 +31,27 @@ pub struct Mount {
     pub filesystem: String,
     /// Its device, such as `/dev/sda1`.
     pub device: String,
+    /// The filesystem's own options, such as `nobarrier`.
+    pub options: Vec<String>,
+}
+
+impl Mount {
+    /// The machine that serves a network filesystem. Its address is preferred, because it may have several names.
+    pub fn server(&self) -> Option<&str> {
+        let name = match self.filesystem.as_str() {
+            "nfs" | "nfs4" | "fuse.sshfs" => self.device.rsplit_once(':')?.0.rsplit('@').next(),
+            "cifs" | "smb3" => self.device.trim_start_matches('/').split('/').next(),
+            _ => return None,
+        };
+        self.options.iter().find_map(|option| option.strip_prefix("addr=")).or(name)
+    }
+}
+
+/// Whether a filesystem, a NAS or a file manager creates this entry by itself, so that a directory with it still counts as empty.
+pub fn is_housekeeping(name: &str) -> bool {
+    const NAMES: &str = "lost+found @eaDir @tmp #recycle #snapshot @Recycle @Recently-Snapshot .@__thumb .streams .zfs .snapshot \
+        .snapshots .recycle .Recycle.Bin aquota.user aquota.group .DS_Store .fseventsd .Spotlight-V100 Thumbs.db desktop.ini";
+    name.starts_with(".Trash") || NAMES.split(' ').any(|known| known == name)
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -100,7 +121,14 @@ fn mount_of(mountinfo: &str, path: &Path) -> Option<Mount> {
         let (left, right) = line.split_once(" - ")?;
         let mount_point = PathBuf::from(unescaped(left.split(' ').nth(4)?));
         let mut right = right.split(' ');
-        Some(Mount { mount_point, filesystem: right.next()?.to_owned(), device: unescaped(right.next()?) })
+        let filesystem = right.next()?.to_owned();
+        let device = unescaped(right.next()?);
+        Some(Mount {
+            mount_point,
+            filesystem,
+            device,
+            options: right.flat_map(|all| all.split(',')).map(unescaped).collect(),
+        })
     });
     mounts
         .filter(|mount| path.starts_with(&mount.mount_point))
@@ -156,6 +184,19 @@ fn disks_below(node: &Path, layers: usize, found: &mut Vec<Disk>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn network_volumes_name_their_server() {
+        for (mount, server) in [
+            ("nfs4 nas:/one rw,clientaddr=10.0.0.9,addr=10.0.0.5", Some("10.0.0.5")),
+            ("cifs //nas.example.org/two rw,addr=10.0.0.5", Some("10.0.0.5")),
+            ("nfs [fd00::1]:/three rw", Some("[fd00::1]")),
+            ("fuse.sshfs user@nas:four rw", Some("nas")),
+            ("ext4 /dev/disk/by-path/pci-0:1 rw", None),
+        ] {
+            assert_eq!(mount_of(&format!("1 0 0:1 / /mnt rw - {mount}"), Path::new("/mnt")).unwrap().server(), server);
+        }
+    }
 
     #[test]
     fn deepest_mount_containing_the_path_is_chosen() {

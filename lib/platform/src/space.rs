@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::AsFd;
 
 #[cfg(target_os = "linux")]
 use rustix::{fs::FallocateFlags, fs::SeekFrom, io::Errno};
@@ -44,4 +45,40 @@ pub fn next_data(file: &File, offset: u64) -> io::Result<Option<u64>> {
         }
     }
     Err(io::ErrorKind::Unsupported.into())
+}
+
+/// How a filesystem assigns space. No quick experiment shows that: btrfs updates its free space only every 30 seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Allocation {
+    /// The blocks that a file reports are the blocks that it occupies: ext4, XFS and tmpfs.
+    InPlace,
+    /// Each write takes new blocks, and an extent stays as long as any part of it is in use: btrfs, ZFS and bcachefs.
+    CopyOnWrite,
+    Unknown,
+}
+
+/// The fallback knows no filesystem.
+pub fn allocation(file: impl AsFd) -> io::Result<Allocation> {
+    #[cfg(target_os = "linux")]
+    if !crate::is_portable() {
+        // The magic numbers of statfs(2), in the order of the names above.
+        match rustix::fs::fstatfs(file)?.f_type as u32 {
+            0xef53 | 0x5846_5342 | 0x0102_1994 => return Ok(Allocation::InPlace),
+            0x9123_683e | 0x2fc1_2fc1 | 0xca45_1a4e => return Ok(Allocation::CopyOnWrite),
+            _ => {}
+        }
+    }
+    Ok(Allocation::Unknown)
+}
+
+/// Makes btrfs overwrite an empty file in place, so that its preallocated space can be used repeatedly. Does nothing elsewhere.
+pub fn disable_copy_on_write(file: impl AsFd) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    if allocation(&file)? == Allocation::CopyOnWrite {
+        match rustix::fs::ioctl_setflags(file, rustix::fs::IFlags::NOCOW) {
+            Err(Errno::OPNOTSUPP | Errno::NOTTY | Errno::INVAL | Errno::PERM) => {}
+            result => result?,
+        }
+    }
+    Ok(())
 }

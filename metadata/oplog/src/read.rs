@@ -129,10 +129,7 @@ async fn read_from(
         return check_group(record, name);
     }
     match writer_mode {
-        WriterMode::Task => {
-            reader.simulated_delay().await;
-            read_group(reader, location, name)
-        }
+        WriterMode::Task => reader.simulate(|| read_group(reader, location, name)).await,
         WriterMode::Thread => {
             let reader = reader.clone();
             let read = tokio::task::spawn_blocking(move || read_group(&reader, location, name)).await;

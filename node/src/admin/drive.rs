@@ -240,7 +240,7 @@ async fn locate(drive: DriveId, directory: PathBuf) -> DriveLocation {
     let device::DeviceLocation { problem, mount, disks } = location
         .unwrap_or_else(|error| device::DeviceLocation { problem: Some(error.to_string()), ..Default::default() });
     let mount =
-        mount.map(|device::Mount { mount_point, filesystem, device }| Mount { mount_point, filesystem, device });
+        mount.map(|device::Mount { mount_point, filesystem, device, .. }| Mount { mount_point, filesystem, device });
     let disks = disks.into_iter().map(|device::Disk { name, model, serial, bytes, .. }| PhysicalDisk {
         name,
         model,

@@ -33,7 +33,7 @@ pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<JobLis
     let mut statuses = Vec::new();
     let mut missing_nodes = Vec::new();
     for ((id, row), result) in nodes.into_iter().zip(results) {
-        let node = row.address.unwrap_or_else(|| id.to_string());
+        let node = row.name.or(row.address).unwrap_or_else(|| id.to_string());
         match result {
             Ok(jobs) => statuses.extend(jobs.into_iter().map(|status| NodeJobStatus { node: node.clone(), status })),
             Err(error) => missing_nodes.push(MissingNode { node, reason: error.to_string() }),

@@ -34,7 +34,8 @@ pub(super) async fn get(
     let results = join_all(reads).await;
     let (mut nodes, mut histories) = (Vec::new(), Vec::new());
     for ((id, row), result) in registered.into_iter().zip(results) {
-        let mut node = NodeMetrics { id: id.to_string(), address: row.address, ..NodeMetrics::default() };
+        let mut node =
+            NodeMetrics { id: id.to_string(), address: row.address, name: row.name, ..NodeMetrics::default() };
         match result {
             Ok(history) => {
                 (node.latest, node.used_bytes) = (history.series.latest.traffic(), history.used_bytes);

@@ -151,7 +151,8 @@ impl Tracer {
         let results = join_all(reads.collect::<Vec<_>>()).await;
         let (mut page, mut records) = (TracePage::default(), Vec::new());
         for ((id, row), result) in nodes.into_iter().zip(results) {
-            let mut node = TraceNode { id: id.to_string(), address: row.address, ..TraceNode::default() };
+            let mut node =
+                TraceNode { id: id.to_string(), address: row.address, name: row.name, ..TraceNode::default() };
             match result {
                 Ok(read) => {
                     positions.insert(id, read.next);

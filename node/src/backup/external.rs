@@ -55,6 +55,9 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
         service.relocation.try_lock().map_err(|_| unavailable("another request is changing the backup"))?;
     let may_start_over = request.start_over;
     let change = Change::prepare(&service, request).await?;
+    if let Location::Directory(dir) = &change.location {
+        crate::config::host::require_volume(dir).map_err(invalid)?;
+    }
     let catalog = change.examine_location(&service).await?;
     let Change { before, repository, is_same_place, read_only, .. } = &change;
     let starts_over = *is_same_place && !read_only && before.progress.last.is_some() && catalog.is_blank();

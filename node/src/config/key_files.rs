@@ -68,13 +68,32 @@ pub fn create_directory(dir: &Path, mode: u32) -> io::Result<()> {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{path} is not writable by user {user}: {source}. Change its owner or permissions, or choose another directory (for the key files, with --state)",
+    "{path} is not writable by user {user}: {source}. {remedy}",
+    remedy = ownership_remedy(),
     path = path.display(),
     user = rustix::process::geteuid().as_raw()
 )]
 pub struct NotWritable {
     path: PathBuf,
     source: io::Error,
+}
+
+impl NotWritable {
+    pub fn is_denied(&self) -> bool {
+        self.source.kind() == io::ErrorKind::PermissionDenied
+    }
+}
+
+fn ownership_remedy() -> String {
+    if !crate::config::host::is_image() {
+        return "Change its owner or permissions, or choose another directory (for the key files, with --state)"
+            .to_owned();
+    }
+    let owner = format!("{}:{}", rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    format!(
+        "Mount a writable volume there. For a directory of the host, run `sudo chown -R {owner} DIR` on the host; for a named volume, \
+         `docker run --rm -v VOLUME:/volume busybox chown -R {owner} /volume`"
+    )
 }
 
 /// Refuses a directory in which this process cannot create files. If it does not exist, it must be possible to create it.

@@ -118,6 +118,8 @@ pub struct NodeConfig {
     #[serde(skip_serializing_if = "is_default")]
     pub metadata_cache_only: bool,
     pub state: PathBuf,
+    #[serde(skip_serializing_if = "is_default")]
+    pub persistent_root: bool,
     pub memory: Option<String>,
     pub index_cache_mib: Option<NonZeroU16>,
     #[serde(deserialize_with = "deserialize_listen")]
@@ -148,6 +150,7 @@ pub struct NodeConfig {
     #[serde(deserialize_with = "deserialize_listen")]
     pub peer_listen: Option<SocketAddr>,
     pub advertise: Option<Address>,
+    pub node_name: Option<String>,
     pub zone: String,
     pub roles: BTreeSet<Role>,
     pub cluster_file: Option<PathBuf>,
@@ -203,6 +206,7 @@ impl Default for NodeConfig {
             metadata_drives: Vec::new(),
             metadata_cache_only: false,
             state: DEFAULT_STATE_DIR.into(),
+            persistent_root: false,
             memory: None,
             index_cache_mib: None,
             listen: None,
@@ -222,6 +226,7 @@ impl Default for NodeConfig {
             cluster_secret: None,
             peer_listen: None,
             advertise: None,
+            node_name: None,
             zone: String::new(),
             roles: Role::ALL.into(),
             cluster_file: None,
@@ -274,6 +279,7 @@ pub struct StorageOnlyCreator;
 
 impl NodeConfig {
     /// Validates what the types do not. The error is a key and a reason.
+    #[expect(clippy::too_many_lines, reason = "a table of all rules")]
     pub fn validate(&self) -> Result<(), (&'static str, String)> {
         fn has_duplicate<T: Ord>(items: &[T]) -> bool {
             items.iter().collect::<BTreeSet<_>>().len() < items.len()
@@ -327,6 +333,11 @@ impl NodeConfig {
             (self.connections_max.is_some_and(|count| count < 16), "connections_max", "must be at least 16"),
             (self.roles.is_empty(), "roles", "at least one role is required"),
             (self.import.reserve_percent > Some(100), "import.reserve_percent", "must be at most 100"),
+            (
+                !self.node_name.as_deref().is_none_or(crate::config::host::is_node_name),
+                "node_name",
+                "expected a host name of up to 63 characters, without a port",
+            ),
             (self.zone.len() > 64, "zone", "at most 64 bytes"),
             (!(1..=YEAR).contains(&grace_seconds), "timeouts.grace_seconds", "must be at least 1, and at most a year"),
             (!(4..=86_400).contains(&session_seconds), "timeouts.session_seconds", "must be between 4 and 86400"),

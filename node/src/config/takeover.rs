@@ -14,6 +14,7 @@ use std::{fs, io};
 
 use cairn_admin_api::format::shell::quote;
 use cairn_minio_drives::{CAIRN_DIRECTORY, SYSTEM_DIRECTORY};
+use cairn_platform::device::is_housekeeping;
 use cairn_storage_node::DriveDir;
 
 use crate::config::key_files;
@@ -103,7 +104,9 @@ fn inspect(dir: &Path) -> Contents {
         has_inner_drive: drive_in(dir).is_dir(),
         has_keys: state_in(dir).join(CLUSTER_FILE).exists(),
         is_drive: DriveDir::identity_path(dir).exists(),
-        has_files: dir.read_dir().is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != "lost+found")),
+        has_files: dir
+            .read_dir()
+            .is_ok_and(|entries| entries.flatten().any(|entry| !is_housekeeping(&entry.file_name().to_string_lossy()))),
         hangs: false,
     }
 }
@@ -176,10 +179,7 @@ pub fn refuse_beside_minio(config: &NodeConfig, new_drives: &[PathBuf]) -> Resul
     for drive in others {
         nearby.extend(key_files::resolve(drive).ancestors().map(Path::to_owned));
     }
-    if new_drives == [Path::new(IMAGE_DRIVE)]
-        && std::env::var_os("CAIRN_COMMAND").is_some()
-        && config.import.dirs.is_empty()
-    {
+    if new_drives == [Path::new(IMAGE_DRIVE)] && crate::config::host::is_image() && config.import.dirs.is_empty() {
         nearby.extend(image_volumes());
     }
     nearby

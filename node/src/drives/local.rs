@@ -20,15 +20,17 @@ use cairn_core::idle::IdleTracker;
 use cairn_core::lock::Mutex;
 use cairn_core::task::essential;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex, NodeId, legacy_text};
+use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::{FileSystem, WriterMode};
 use cairn_metadata::MetadataNode;
 use cairn_repair::scan::damage::{DamageRecord, DamageSet};
 use cairn_storage_node::{
-    DamageSink, DirState, Drive, DriveDir, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig,
+    DamageSink, DirState, Drive, DriveDir, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig, device,
 };
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use crate::config::host::MountReport;
 use crate::drives::fullness_log::FullnessLog;
 use crate::drives::locked::LockedDrives;
 use crate::drives::locked::UnusableDir;
@@ -73,6 +75,7 @@ pub struct LocalDrives {
     read_only: Option<ReadOnlyMode>,
     notices: Vec<String>,
     disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
+    mounts: Mutex<BTreeMap<DriveId, MountReport>>,
     failed_since: FailureTimes,
     faults: Arc<FaultRecord>,
     /// Set when the monitors start.
@@ -147,11 +150,6 @@ impl LocalDrives {
         for (dir, opened) in dirs.iter().zip(open_all(env, &dirs, &drive_options(env, dirs.len())).await) {
             match opened {
                 Ok(drive) => {
-                    let warnings =
-                        drive.report().capabilities.map_or_else(Vec::new, |capabilities| capabilities.warnings());
-                    let path = dir.path().display();
-                    notices
-                        .extend(warnings.into_iter().map(|warnings| format!("the filesystem of {path}: {warnings}")));
                     entries.push(OpenDrive {
                         published: drive.clone(),
                         drive,
@@ -173,7 +171,7 @@ impl LocalDrives {
         notices.extend(failed.iter().chain(&unneeded).map(|failed| format!("a drive cannot be used: {failed}")));
         let metadata = locked.metadata().clone();
         notices.extend(metadata.describe().iter().filter_map(MetadataDrive::warning));
-        let drives = Self {
+        let mut drives = Self {
             entries: Mutex::new(entries),
             failed: placeholders,
             sets: Mutex::default(),
@@ -182,6 +180,7 @@ impl LocalDrives {
             metadata,
             notices,
             disks: Mutex::default(),
+            mounts: Mutex::default(),
             failed_since: Arc::default(),
             faults: env.faults.clone(),
             idle: Mutex::default(),
@@ -190,15 +189,30 @@ impl LocalDrives {
             files: env.files.clone(),
             threads: env.backup_context(),
         };
-        drives.opened().iter().for_each(|drive| drives.record_disks(drive.dir(), env));
-        drives.metadata.usable().iter().for_each(|dir| drives.record_disks(dir, env));
+        drives.opened().iter().for_each(|drive| drives.record_disks(drive.dir(), drive.filesystem(), env));
+        drives.metadata.usable().iter().for_each(|dir| drives.record_metadata_disks(dir, env));
+        drives.notices.extend(drives.mounts().notices());
         Ok(drives)
     }
 
+    pub fn mounts(&self) -> MountReport {
+        MountReport::merged(self.mounts.lock().values())
+    }
+
+    pub fn record_metadata_disks(&self, dir: &DriveDir, env: &Environment) {
+        self.record_disks(dir, FsCapabilities::assumed(&**dir.files(), dir.path()), env);
+    }
+
     /// Finds the disks of a drive that has just been opened: later, the disk may hang. A simulated drive has none.
-    pub fn record_disks(&self, dir: &DriveDir, env: &Environment) {
+    fn record_disks(&self, dir: &DriveDir, filesystem: FsCapabilities, env: &Environment) {
         if env.writer_mode == WriterMode::Thread {
-            let names = disk_names(dir);
+            let location = device::locate(dir.identity().drive, dir.path());
+            if let Some(mount) = location.mount.as_ref().filter(|_| !env.is_temporary) {
+                self.mounts
+                    .lock()
+                    .insert(dir.identity().drive, env.host.check(dir.path(), mount, filesystem.preallocates));
+            }
+            let names = disk_names(dir, location);
             self.disks.lock().insert(dir.identity().drive, names);
         }
         if let Some(witness) = &self.witness {
@@ -236,7 +250,16 @@ impl LocalDrives {
         let scrubs = self.opened().into_iter().map(|drive| (drive.drive(), drive.stats().scrub));
         let scrubs =
             scrubs.filter_map(|(drive, scrub)| scrub.map(|scrub| (drive, (scrub.pass, scrub.finished)))).collect();
-        StorageReport { scrubs, disks, fault_texts, log, failed_for_ms, faults, errors: self.faults.errors() }
+        StorageReport {
+            mounts: self.mounts(),
+            scrubs,
+            disks,
+            fault_texts,
+            log,
+            failed_for_ms,
+            faults,
+            errors: self.faults.errors(),
+        }
     }
 
     pub fn witness_problem(&self) -> Option<WitnessProblem> {
@@ -417,7 +440,7 @@ impl LocalDrives {
 
     /// Adds a drive while the process runs.
     pub fn add(&self, drive: Arc<Drive>, env: &Environment) {
-        self.record_disks(drive.dir(), env);
+        self.record_disks(drive.dir(), drive.filesystem(), env);
         self.faults.watch(drive.dir());
         self.publish(drive.clone());
         let scrub = Some(start_scrub(&drive, env));
@@ -452,7 +475,7 @@ impl LocalDrives {
         self.publish(store);
     }
 
-    /// Whether a drive is at this path although it is not read. Only a start opens a drive that has been given up, because it may hang.
+    /// Whether a drive may be at this path although it is not read. Only a start opens a drive that has been given up, because it may hang.
     pub async fn is_attached_but_unread(&self, drive: DriveId, path: &Path) -> bool {
         if self.entries.lock().iter().any(|entry| entry.drive.drive() == drive && !entry.replaced) {
             return false;
@@ -460,7 +483,9 @@ impl LocalDrives {
         let (files, dir) = (self.files.clone(), path.to_owned());
         let inspect = self.threads.run_blocking(path, move || Ok(DriveDir::inspect(&*files, &dir)));
         let found = tokio::time::timeout(REOPEN_CHECK_TIMEOUT, inspect).await;
-        matches!(found, Ok(Ok(Ok(DirState::Drive { identity, .. }))) if identity.drive == drive)
+        // A disk that fails or hangs now may work again.
+        let Ok(Ok(Ok(state))) = found else { return true };
+        matches!(state, DirState::Drive { identity, .. } if identity.drive == drive)
     }
 
     pub fn is_replaced(&self, drive: DriveId) -> bool {
@@ -476,6 +501,7 @@ impl LocalDrives {
         let path = self.opened().iter().find(|open| open.drive() == drive).map(|open| label(open.dir()));
         let Some(path) = path else { return };
         self.retire_path(drive, &path).await;
+        self.mounts.lock().remove(&drive);
         let entry = self.entries.lock().extract_if(.., |entry| entry.drive.drive() == drive).next();
         let Some(OpenDrive { drive, published, scrub, .. }) = entry else { return };
         self.sets.lock().iter().for_each(|set| set.remove_if_same(&published));

@@ -1,6 +1,6 @@
-//! Names of nodes and drives for operators: a node by its address, a drive by its path.
+//! Names of nodes and drives for operators: a node by its name or else its address, a drive by its path.
 //!
-//! A drive of a cluster is `ADDRESS:PATH`, because machines tend to use the same paths. Every name that is printed is accepted as
+//! A drive of a cluster is `NODE:PATH`, because machines tend to use the same paths. Every name that is printed is accepted as
 //! an argument. Addresses and paths are stored in the metadata, so they are known while a node is down.
 
 use std::collections::BTreeMap;
@@ -8,7 +8,6 @@ use std::path::Path;
 
 use cairn_core::{DriveId, NodeId};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource};
 
@@ -17,6 +16,7 @@ const ID_DIGITS: usize = 16;
 #[derive(Debug, Clone, Default)]
 pub struct Names {
     addresses: BTreeMap<NodeId, String>,
+    names: BTreeMap<NodeId, String>,
     drives: BTreeMap<DriveId, DriveRow>,
 }
 
@@ -31,22 +31,29 @@ pub enum FindDriveError {
 
 impl Names {
     pub fn read(rows: &impl RowSource) -> Result<Self, RowError> {
-        let addresses = registered_nodes(rows)?.into_iter().filter_map(|(node, row)| Some((node, row.address?)));
-        Ok(Self { addresses: addresses.collect(), drives: drive_states(rows)? })
+        let nodes = registered_nodes(rows)?;
+        let names = nodes.iter().filter_map(|(node, row)| Some((*node, row.name.clone()?))).collect();
+        let addresses = nodes.into_iter().filter_map(|(node, row)| Some((node, row.address?)));
+        Ok(Self { addresses: addresses.collect(), names, drives: drive_states(rows)? })
     }
 
     pub fn address(&self, node: NodeId) -> Option<&str> {
         self.addresses.get(&node).map(String::as_str)
     }
 
-    pub fn node(&self, node: NodeId) -> String {
-        self.address(node).map_or_else(|| node.to_string(), str::to_owned)
+    /// `None` for a standalone server.
+    pub fn name(&self, node: NodeId) -> Option<&str> {
+        self.names.get(&node).map(String::as_str).or(self.address(node))
     }
 
-    /// The path of a drive, prefixed in a cluster with the address of its node; the id if no path is known.
+    pub fn node(&self, node: NodeId) -> String {
+        self.name(node).map_or_else(|| node.to_string(), str::to_owned)
+    }
+
+    /// The path of a drive, prefixed in a cluster with the name of its node; the id if no path is known.
     pub fn drive(&self, drive: DriveId) -> String {
         let Some(row) = self.drives.get(&drive).filter(|row| !row.label.is_empty()) else { return drive.to_string() };
-        self.address(row.node).map_or_else(|| row.label.clone(), |address| format!("{address}:{}", row.label))
+        self.name(row.node).map_or_else(|| row.label.clone(), |node| format!("{node}:{}", row.label))
     }
 
     /// Replaces the ids of known nodes and drives by their names. For messages from lower layers, which know only ids. Commands in
@@ -55,7 +62,7 @@ impl Names {
         let name = |word: &str| {
             let word = Some(word).filter(|word| word.len() == ID_DIGITS)?;
             let drive = word.parse().ok().filter(|drive| self.drives.contains_key(drive));
-            drive.map(|drive| self.drive(drive)).or_else(|| self.address(word.parse().ok()?).map(str::to_owned))
+            drive.map(|drive| self.drive(drive)).or_else(|| self.name(word.parse().ok()?).map(str::to_owned))
         };
         let is_separator = |character: char| !character.is_ascii_alphanumeric();
         let mut is_command = false;
@@ -68,12 +75,14 @@ impl Names {
         text.split_inclusive(is_separator).map(replace).collect()
     }
 
-    /// Finds a drive by its id, or by its path or the last components of it, optionally prefixed with `ADDRESS:`. Removed drives
+    /// Finds a drive by its id, or by its path or the last components of it, optionally prefixed with `NODE:`. Removed drives
     /// never match; with `node`, only drives of that node do. A lost drive whose path a drive in service on the same node has taken
     /// matches only by id.
     pub fn find_drive(&self, name: &str, node: Option<NodeId>) -> Result<(DriveId, &DriveRow), FindDriveError> {
         let is_match = |drive: &DriveId, row: &DriveRow| {
-            let on_node = self.address(row.node).and_then(|address| name.strip_prefix(address)?.strip_prefix(':'));
+            let on_node = [self.name(row.node), self.address(row.node)]
+                .into_iter()
+                .find_map(|node| name.strip_prefix(node?)?.strip_prefix(':'));
             let path = on_node.unwrap_or(name).trim_start_matches("./");
             let label = Path::new(&row.label);
             let is_named =
@@ -103,12 +112,17 @@ impl Names {
     }
 }
 
+/// A name that several nodes have, as a pod and its replacement do, gets the beginning of the id. If all have the same, they are on
+/// one machine, and are known by their addresses.
 pub fn registered_nodes(rows: &impl RowSource) -> Result<Vec<(NodeId, NodeRow)>, RowError> {
-    let mut nodes = Vec::new();
-    NodeRow::scan(rows, &[Table::Node as u8], |id, row| {
-        nodes.push((id, row));
-        std::ops::ControlFlow::Continue(())
-    })?;
+    let mut nodes = NodeRow::all(rows)?;
+    let mut counts = BTreeMap::<String, usize>::new();
+    nodes.iter().filter_map(|(_, row)| row.name.clone()).for_each(|name| *counts.entry(name).or_default() += 1);
+    for (id, row) in &mut nodes {
+        if let Some(name) = row.name.take_if(|name| counts[name] > 1) {
+            row.name = (counts.len() > 1).then(|| format!("{name}.{:.8}", id.to_string()));
+        }
+    }
     Ok(nodes)
 }
 
@@ -129,6 +143,7 @@ mod tests {
             class: None,
         };
         Names {
+            names: BTreeMap::new(),
             addresses: [(NodeId(11), "10.0.0.1:7000".to_owned()), (NodeId(12), "[::2]:7000".to_owned())].into(),
             drives: BTreeMap::from([
                 (DriveId(1), row(11, "/m1/c", DriveState::Active)),

@@ -200,6 +200,7 @@ impl DriveAdder {
         };
         let others = self.local.opened().into_iter().filter(|open| is_other_in_service(open.dir().identity().drive));
         // The chunk directory, because a drive's own directory may remain on the parent filesystem after an unmount.
+        notes.extend(self.local.mounts().notices());
         notes.extend(shared_device_note(new, others.map(|open| open.dir().chunks())));
         Ok(AddedDrive {
             drive: dir.identity().drive.to_string(),
@@ -302,7 +303,7 @@ impl DriveAdder {
         }
         let dir = Arc::new(metadata_drives::format(&self.env, path, self.cluster, self.node)?);
         dir.use_generation(self.generation)?;
-        self.local.record_disks(&dir, &self.env);
+        self.local.record_metadata_disks(&dir, &self.env);
         self.env.faults.watch(&dir);
         log_drives.add_metadata_drive(dir.clone());
         let error = match self.registry.read_only_reason() {

@@ -11,10 +11,14 @@ use cairn_metadata::{MetadataNode, MetadataStatus};
 use cairn_storage_node::{DriveDir, device};
 use minicbor::{Decode, Encode};
 
+use crate::config::host::MountReport;
 use crate::faults::DriveErrors;
 
 /// The name of every disk on a platform that cannot identify disks. Two filesystems may be on the same one.
 pub(super) const UNKNOWN_DISK: &str = "unknown";
+
+/// All volumes of one file server count as one disk, on all nodes.
+const SERVER_PREFIX: &str = "server:";
 
 /// Several election timeouts, so that one slow sync does not change the verdict.
 const VOTER_SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -46,6 +50,9 @@ pub struct StorageReport {
     #[n(6)]
     #[cbor(default)]
     pub scrubs: BTreeMap<DriveId, (u64, bool)>,
+    #[n(7)]
+    #[cbor(default)]
+    pub mounts: MountReport,
 }
 
 impl StorageReport {
@@ -128,16 +135,20 @@ pub(crate) fn is_silent(status: &MetadataStatus, member: u64, duration: Duration
 
 /// Names the physical disks below a drive, as far as the system exposes them, and last the filesystem or pool that holds
 /// its free space.
-pub(super) fn disk_names(dir: &DriveDir) -> Vec<String> {
-    let names = local_disk_names(device::locate(dir.identity().drive, dir.path()), dir.path());
-    // The names are unique within one running kernel, which several nodes may share.
+pub(super) fn disk_names(dir: &DriveDir, location: device::DeviceLocation) -> Vec<String> {
+    let names = local_disk_names(location, dir.path());
+    // Except for those of servers, the names are unique within one running kernel, which several nodes may share.
     let machine = cairn_platform::device::kernel_id().unwrap_or_else(|| dir.identity().node.to_string());
-    names.iter().map(|name| format!("{machine}/{name}")).collect()
+    names
+        .into_iter()
+        .map(|name| if name.starts_with(SERVER_PREFIX) { name } else { format!("{machine}/{name}") })
+        .collect()
 }
 
 /// Like [`disk_names`], for any directory. The names are unique only on this machine.
 pub(super) fn local_disk_names(location: device::DeviceLocation, path: &Path) -> Vec<String> {
     let mut names: Vec<String> = location.disks.into_iter().map(|disk| disk.name).collect();
+    names.extend(location.mount.as_ref().and_then(|mount| Some(format!("{SERVER_PREFIX}{}", mount.server()?))));
     names.extend(cairn_platform::is_portable().then(|| UNKNOWN_DISK.to_owned()));
     names.extend(std::fs::metadata(path).map(|directory| directory.dev().to_string()));
     // Each ZFS dataset and btrfs subvolume has a device number of its own.

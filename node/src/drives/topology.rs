@@ -211,7 +211,7 @@ pub fn label(dir: &DriveDir) -> String {
     path[path.ceil_char_boundary(path.len().saturating_sub(PATH_BYTES_MAX))..].to_owned()
 }
 
-/// Stores this node's address and the paths of its drives in the metadata, if they have changed since its last start. They are
+/// Stores this node's name, its address and the paths of its drives in the metadata, if they have changed since its last start. They are
 /// only names, so a failure is logged and does not stop the start.
 pub async fn record_location(
     env: &Environment,
@@ -228,9 +228,19 @@ pub async fn record_location(
             registered.get(drive).is_some_and(|row| row.node == node && row.label != *path)
         };
         let drives: Vec<_> = paths.filter(has_moved).collect();
-        let unchanged = drives.is_empty() && NodeRow::get(&view, &node)?.is_some_and(|row| row.address == address);
-        if !unchanged && registry.read_only_reason().is_none() {
-            registry.commit(vec![Operation::SetLocation(Location { node, address, drives })]).await?;
+        let row = NodeRow::get(&view, &node)?;
+        let set = |name| {
+            let location = Location { node, address: address.clone(), drives: drives.clone(), name };
+            let is_known =
+                row.as_ref().is_some_and(|row| (&row.address, &row.name) == (&location.address, &location.name));
+            let is_due = !(is_known && drives.is_empty()) && registry.read_only_reason().is_none();
+            async move { if is_due { registry.commit(vec![Operation::SetLocation(location)]).await } else { Ok(()) } }
+        };
+        let name = env.host.name.clone().filter(|_| address.is_some());
+        match set(name.clone()).await {
+            // A name is refused until the upgrade from release 0.2.0 is finalized.
+            Err(_) if name.is_some() => set(row.as_ref().and_then(|row| row.name.clone())).await?,
+            result => result?,
         }
         anyhow::Ok(retire_unused_paths(env, locked, &registered).await?)
     };

@@ -171,7 +171,11 @@ fn first_failure(replies: &[NodeReply<'_>]) -> Option<String> {
             Err(CallError::Rejected(_, rejection)) => rejection.to_string(),
             Err(_) => "it does not respond".to_owned(),
         };
-        Some(format!("node {} ({}): {reason}", node.id, node.address.as_deref().unwrap_or("address unknown")))
+        Some(format!(
+            "node {} ({}): {reason}",
+            node.id,
+            node.name.as_deref().or(node.address.as_deref()).unwrap_or("address unknown")
+        ))
     })
 }
 

@@ -50,6 +50,10 @@ impl MetricsSource for StorageMetrics {
     }
 
     async fn probe_ready(&self) -> Result<(), String> {
+        let drives = self.local_drives.opened();
+        if !drives.is_empty() && drives.iter().all(|drive| drive.is_hung()) {
+            return Err("all drives of this node hang".to_owned());
+        }
         let reason = "this storage-only node is not registered yet, or is still a Raft member";
         if self.node_info.is_ready() { Ok(()) } else { Err(reason.to_owned()) }
     }

@@ -166,6 +166,9 @@ fn print_banner(process: &Process, runtime: &NodeRuntime, banner: &Banner, safet
         ));
     }
     terminal::print("");
+    if crate::config::host::is_image() {
+        return crate::config::host::image_hints(state).iter().for_each(terminal::print);
+    }
     terminal::print(format_args!("eval \"$(cairn env --dir {dir})\""));
     terminal::print(format_args!("aws --endpoint-url {endpoint} s3 mb s3://stones"));
     terminal::print(format_args!("aws --endpoint-url {endpoint} s3 cp README.md s3://stones/"));

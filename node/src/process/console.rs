@@ -1,7 +1,7 @@
 //! Binds the console's address, and serves the console with a running node.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,7 +89,8 @@ impl ConsoleListener {
     fn url(&self, tls: bool) -> String {
         let mut address = self.address;
         if address.ip().is_unspecified() {
-            address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+            // Such a socket accepts IPv4 too, and a container's ports are often published only for that.
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         self.config.url.as_ref().map_or_else(|| format!("{}/", tls::endpoint(address, tls)), ToString::to_string)
     }

@@ -192,6 +192,7 @@ fn replace_drives(rows: &impl RowSource, stopped: &StoppedNode) -> Result<Vec<Op
             label.truncate(label.floor_char_boundary(PATH_BYTES_MAX));
             operations.push(Operation::SetLocation(operation::Location {
                 node,
+                name: None,
                 address: None,
                 drives: vec![(drive, label)],
             }));

@@ -208,7 +208,7 @@ impl StoppedNode {
 /// Removes what formatting has created. It deletes nothing inside subdirectories, so it fails on a drive that holds anything.
 fn unformat(files: &dyn FileSystem, dir: &Path) -> std::io::Result<()> {
     let mut entries = files.list(dir)?;
-    entries.retain(|entry| entry.name != "lost+found" && !entry.name.starts_with('.'));
+    entries.retain(|entry| !cairn_platform::device::is_housekeeping(&entry.name) && !entry.name.starts_with('.'));
     entries.sort_by_key(|entry| (!entry.is_dir, entry.name == RESTORE_MARKER));
     entries.iter().try_for_each(|entry| files.remove(&dir.join(&entry.name)))
 }

@@ -166,6 +166,7 @@ impl StorageNode {
         assert!(self.admin.drive_adder.set(adder).is_ok(), "the node is already registered");
         self.peers.node_info.set_ready(true);
         notices.extend(self.local_drives.notices().iter().cloned());
+        notices.extend(self.memory.warning().map(|warning| format!("this node {warning}")));
         Ok(notices)
     }
 

@@ -33,7 +33,7 @@ pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &S
 
     let name = |id: String| {
         let node = status.nodes.iter().find(|node| node.id == id);
-        node.and_then(|node| node.address.clone()).unwrap_or(id)
+        node.map_or(id, |node| node.name().to_owned())
     };
     let cluster = ClusterRow::get(rows, &())?;
     let full_nodes: Vec<String> =

@@ -23,7 +23,7 @@ pub fn stats(drive: &Drive) -> EngineStats {
         ("list", latencies.list),
     ];
     let measured = by_name.into_iter().filter(|(_, quantiles)| quantiles.count > 0);
-    let warnings = report.capabilities.map_or_else(Vec::new, |capabilities| capabilities.warnings());
+    let warnings = drive.filesystem().warnings();
     EngineStats {
         chunks,
         live_bytes: accounts.live_bytes,

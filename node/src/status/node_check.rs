@@ -34,7 +34,12 @@ async fn check(
     node: &Node,
     clock: &dyn Clock,
 ) -> NodeCheck {
-    let mut check = NodeCheck { node: node.id.clone(), address: node.address.clone(), ..NodeCheck::default() };
+    let mut check = NodeCheck {
+        node: node.id.clone(),
+        address: node.address.clone(),
+        name: node.name.clone(),
+        ..NodeCheck::default()
+    };
     let other = cluster.zip(node.id.parse::<NodeId>().ok()).filter(|(cluster, id)| *id != cluster.local.node);
     if let Some((cluster, id)) = other {
         let sent_ms = clock.wall().as_millis();

@@ -77,7 +77,8 @@ pub fn read(
             let address = node.address.as_ref().and_then(|address| address.parse::<SocketAddr>().ok());
             (address.map(|address| address.ip()), node.s3.as_ref().map(|s3| (s3.len(), s3.clone())), address)
         };
-        (place(a), &a.id).cmp(&(place(b), &b.id))
+        let name = |node: &Node| node.name.clone().map(|name| (name.len(), name));
+        (name(a), place(a), &a.id).cmp(&(name(b), place(b), &b.id))
     });
     let leader_zone = ClusterRow::get(rows, &())?.and_then(|cluster| cluster.leader_zone);
     Ok((MetadataRedundancy { leader_zone, ..metadata(log, target, leader) }, nodes))
@@ -124,6 +125,7 @@ fn node(
         },
         address: info.map(|info| info.address.to_string()).or(row.address),
         s3: info.and_then(|info| Some(tls::endpoint(info.s3?, info.tls))),
+        name: row.name,
         zone: row.zone,
         storage_only: info.is_some_and(|info| info.storage_only),
         member: member.map(|member| member.member),

@@ -118,7 +118,8 @@ impl LocalState<'_> {
             required: metadata.voters / 2 + 1,
             down: down.iter().map(|(node, _)| node.name().to_owned()).collect(),
         };
-        let name = self.cluster_view.info.address;
+        let own = nodes.iter().find(|node| node.id == self.cluster_view.local.node.to_string());
+        let name = own.and_then(|node| node.name.clone()).unwrap_or_else(|| self.cluster_view.info.address.to_string());
         let list = if down.is_empty() { String::new() } else { format!("; down: {}", quorum.down.join(", ")) };
         let without_log = down.iter().filter(|(_, error)| *error == ProbeError::NoLog);
         let mut advice: Vec<String> = without_log.map(|(node, _)| check_drives(node)).collect();

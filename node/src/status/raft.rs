@@ -20,6 +20,7 @@ pub fn status(node: &MetadataNode) -> RaftStatus {
         member: member.member,
         node: member.node.to_string(),
         address: names.address(member.node).map(str::to_owned),
+        name: names.name(member.node).filter(|name| Some(*name) != names.address(member.node)).map(str::to_owned),
         role: match (status.leader == Some(member.member), member.is_voter) {
             (true, _) => RaftRole::Leader,
             (false, true) => RaftRole::Voter,

@@ -24,6 +24,7 @@ use cairn_metadata::NoWriteQuorum;
 use cairn_repair::margins::{Margin, Margins};
 use cairn_state_machine::rows::profile::ProfileId;
 
+use crate::config::host::MountReport;
 use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
 use crate::drives::witness::WitnessProblem;
@@ -126,11 +127,12 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     check_drives(seen, &mut findings);
     check_profiles(seen, &mut findings);
     check_disks(seen, &mut findings);
+    check_mounts(seen, &mut findings);
     check_spread(seen, &mut findings);
     metadata::check(seen, &mut findings);
     let level = findings.level();
     let Findings(mut findings) = findings;
-    findings.sort_by_key(|finding| Reverse(finding.level));
+    findings.sort_by_key(|finding| Reverse((finding.level, finding.kind == FindingKind::NoVolume)));
     // The reason for being read-only lists drives by id, as `--without` takes them.
     let read_only = seen.read_only.as_ref().map(ToString::to_string);
     for finding in findings.iter_mut().filter(|finding| read_only.as_ref() != Some(&finding.message)) {
@@ -307,9 +309,10 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
     } else {
         (Lost, "too few chunks to be read".to_owned())
     };
-    let is_lost = |drive: &Drive| drive.state == DriveState::Lost && drive.chunks > 0;
-    let unreachable = if seen.status.repair.paused && seen.status.drives.iter().any(is_lost) {
-        "may depend on a lost drive, which is not checked until `cairn repair resume`"
+    let is_attached =
+        |drive: &Drive| drive.state == DriveState::Lost && drive.chunks > 0 && drive.available_bytes.is_some();
+    let unreachable = if seen.status.drives.iter().any(is_attached) {
+        "may depend on a lost drive that repair has not read yet: keep it attached, and let repair run"
     } else {
         "cannot be read, because drives are unreachable"
     };
@@ -462,6 +465,20 @@ fn check_spread(seen: &Observations<'_>, findings: &mut Findings) {
             message,
             "When every node has free space, run `cairn rebalance apply`.",
         );
+    }
+}
+
+fn check_mounts(seen: &Observations<'_>, findings: &mut Findings) {
+    let mounts = MountReport::merged(seen.reports.values().map(|report| &report.mounts));
+    for node in &seen.status.nodes {
+        let Some(warning) = seen.reports.get(&node.id).and_then(|report| report.mounts.transient_warning()) else {
+            continue;
+        };
+        let warning = if node.address.is_some() { format!("on node {}, {warning}", node.name()) } else { warning };
+        findings.add_with_remedy(FindingKind::NoVolume, Unprotected, warning, MountReport::TRANSIENT_REMEDY.to_owned());
+    }
+    for weakness in mounts.weaknesses {
+        findings.add(FindingKind::WeakFilesystem, Safe, weakness);
     }
 }
 

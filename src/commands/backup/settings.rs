@@ -220,6 +220,7 @@ fn create_key_if_missing(path: &Path) -> anyhow::Result<bool> {
     if !path.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
         return Ok(false);
     }
+    cairn_node::config::host::require_volume(path)?;
     let mut key = [0; 32];
     SystemEntropy.fill(&mut key);
     let written = key_files::write_temporary(path, (BackupKey::from_bytes(key).to_hex() + "\n").as_bytes());

@@ -67,6 +67,7 @@ mod tests {
 
     fn node(id: u64, clock_offset_ms: i64) -> NodeCheck {
         NodeCheck {
+            name: None,
             node: format!("node-{id}"),
             address: Some(format!("10.0.0.{id}:7000")),
             version: Some("1.0".to_owned()),

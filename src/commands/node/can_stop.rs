@@ -24,7 +24,7 @@ const UNRESOLVED_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub struct CanStopArgs {
-    /// The node: one of its addresses, its id or a prefix of its id [default: the node on this machine]
+    /// The node: its name, one of its addresses, its id or a prefix of its id [default: the node on this machine]
     node: Option<String>,
     /// Wait until the node can be stopped
     #[arg(long)]

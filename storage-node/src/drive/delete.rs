@@ -135,7 +135,7 @@ impl DriveInner {
     }
 
     /// A failed punch counts as a fault, but does not make the drive read-only unless it poisoned the journal.
-    fn punch_error(&self, name: ChunkName, error: &JournalError) -> ChunkError {
+    pub(super) fn punch_error(&self, name: ChunkName, error: &JournalError) -> ChunkError {
         if let (JournalError::Io { .. }, None) = (error, self.journal.poisoned()) {
             self.faults.record_fault(Some(name), error.fault());
             return self.unavailable(error.to_string());

@@ -33,6 +33,9 @@ const FIXED_HEADER_BYTES_MAX: u64 = 256;
 /// Longer chunks rarely hold small objects.
 const SHARED_CHUNK_BYTES: u64 = 2 * 1024 * 1024;
 
+/// A chunk rarely moves twice, but concurrent readers can put its old location back into the cache.
+const MOVES_PER_READ_MAX: usize = 32;
+
 /// Where a read may get its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReadMode {
@@ -93,7 +96,9 @@ impl DriveInner {
     }
 
     pub(super) async fn head(self: &Arc<Self>, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
-        let locate = move |inner: &Self, mode| inner.locate(name, &(0..0), mode).map(|(entry, _)| entry.head);
+        let locate = move |inner: &Self, mode| {
+            inner.following_move(name, || inner.locate(name, &(0..0), mode)).map(|(entry, _)| entry.head)
+        };
         match locate(self, ReadMode::CacheOnly) {
             Ok(head) => Ok(head),
             Err(ReadMiss::Failed(error)) => Err(error),
@@ -104,7 +109,9 @@ impl DriveInner {
     }
 
     pub(super) async fn read_back(self: &Arc<Self>, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
-        let verified = self.run_blocking(move |inner| inner.verify_on_device(name)).await;
+        let verified = self
+            .run_blocking(move |inner| expect_hit(inner.following_move(name, || Ok(inner.verify_on_device(name)?))))
+            .await;
         if let Err(ChunkError::Damaged { .. }) = verified
             && self.faults.record_damaged(name)
         {
@@ -130,7 +137,23 @@ impl DriveInner {
         .await
     }
 
+    /// Repeats a read that missed a chunk because its segment was being rewritten.
+    fn following_move<T>(&self, name: ChunkName, read: impl Fn() -> Result<T, ReadMiss>) -> Result<T, ReadMiss> {
+        for _ in 0..MOVES_PER_READ_MAX {
+            match read() {
+                Err(ReadMiss::Failed(ChunkError::NotFound(..)))
+                    if !self.filesystem.punches && self.lookup(&name)?.is_some() => {}
+                result => return result,
+            }
+        }
+        Err(ChunkError::Busy(self.id).into())
+    }
+
     fn read_slice(&self, name: ChunkName, range: &Range<u32>, mode: ReadMode) -> Result<ChunkSlice, ReadMiss> {
+        self.following_move(name, || self.try_read_slice(name, range, mode))
+    }
+
+    fn try_read_slice(&self, name: ChunkName, range: &Range<u32>, mode: ReadMode) -> Result<ChunkSlice, ReadMiss> {
         let deletes = self.deletes.load(Ordering::SeqCst);
         let (CachedHead { location, head }, front) = self.locate(name, range, mode)?;
         if range.start > range.end || range.end > head.length() {
@@ -153,7 +176,8 @@ impl DriveInner {
             };
             read.map_err(|error| self.read_error(name, location, &error))?
         };
-        if self.deletes.load(Ordering::SeqCst) != deletes {
+        // Where chunks move, any cached location may be stale. The index changes before the old record is deleted.
+        if !self.filesystem.punches || self.deletes.load(Ordering::SeqCst) != deletes {
             self.ensure_not_deleted(name, location)?;
         }
         Ok(ChunkSlice::new(head, range.clone(), blocks))
@@ -196,7 +220,7 @@ impl DriveInner {
         Ok((entry, body))
     }
 
-    /// Returns `NotFound` if the chunk was deleted during a read.
+    /// Returns `NotFound` if the chunk was deleted or moved during a read.
     fn ensure_not_deleted(&self, name: ChunkName, location: RecordLocation) -> Result<(), ChunkError> {
         if self.lookup(&name)? == Some(location) {
             return Ok(());
@@ -243,7 +267,7 @@ impl DriveInner {
         }
     }
 
-    fn read_on_device(&self, name: ChunkName, location: RecordLocation) -> Result<Record, JournalError> {
+    pub(super) fn read_on_device(&self, name: ChunkName, location: RecordLocation) -> Result<Record, JournalError> {
         match self.reader().read_record_direct(location, &record_name(&name)) {
             Err(JournalError::Io { source, .. }) if source.kind() == io::ErrorKind::Unsupported => {
                 // The filesystem does not support direct I/O, as in some containers. This was logged when the drive
@@ -292,8 +316,7 @@ impl DriveInner {
         read: impl FnOnce(&Self) -> Result<T, ChunkError> + Send + 'static,
     ) -> Result<T, ChunkError> {
         if self.writer_mode == WriterMode::Task {
-            self.reader().simulated_delay().await;
-            return read(self);
+            return self.reader().simulate(|| read(self)).await;
         }
         let inner = self.clone();
         let reading = |slot| {

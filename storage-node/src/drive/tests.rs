@@ -6,6 +6,7 @@ mod indexes;
 mod long_reads;
 mod model;
 mod races;
+mod rewrites;
 mod stalls;
 mod suite;
 

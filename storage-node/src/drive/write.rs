@@ -17,6 +17,9 @@ use crate::verify::record_name;
 /// A healthy disk writes one group, at most 64 MiB, in far less time.
 const WRITE_HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Only another write shows whether a quota has been raised.
+const QUOTA_MEMORY: Duration = Duration::from_secs(120);
+
 impl DriveInner {
     pub(super) async fn put(self: &Arc<Self>, chunk: ChunkRecord) -> Result<(), ChunkError> {
         let body_bytes: usize = chunk.body.iter().map(bytes::Bytes::len).sum();
@@ -75,6 +78,7 @@ impl DriveInner {
     pub(super) fn add_to_totals(&self, location: RecordLocation) {
         let mut totals = self.totals.lock();
         totals.chunks += 1;
+        totals.added_bytes += location.stored_bytes();
         totals.live_bytes += location.stored_bytes();
     }
 
@@ -87,6 +91,12 @@ impl DriveInner {
         self.dir.dropped().cloned().map_or(Ok(()), Err)?;
         let hung = |busy: Duration| Fault::new(FaultKind::Hung, format!("a write has hung for {} s", busy.as_secs()));
         self.hung_for().map(hung).map_or(Ok(()), Err)
+    }
+
+    /// The live bytes that a quota is known to allow. The drive then counts as full, and its garbage is collected at once.
+    pub(super) fn quota_bytes(&self) -> u64 {
+        let recent = self.quota_reached.lock().filter(|(at, _)| self.clock.elapsed().since(*at) < QUOTA_MEMORY);
+        recent.map_or(u64::MAX, |(_, live_bytes)| live_bytes)
     }
 
     pub(super) fn hung_for(&self) -> Option<Duration> {
@@ -107,7 +117,18 @@ impl DriveInner {
             return ChunkError::Unavailable(self.id, reason);
         }
         match error {
-            JournalError::Full { .. } => ChunkError::Full(self.id),
+            JournalError::Full { required_bytes, .. } => {
+                if self
+                    .dir
+                    .files()
+                    .space(&self.dir.chunks())
+                    .is_ok_and(|space| space.available_bytes / 2 > *required_bytes)
+                {
+                    let live_bytes = self.totals.lock().live_bytes;
+                    *self.quota_reached.lock() = Some((self.clock.elapsed(), live_bytes));
+                }
+                ChunkError::Full(self.id)
+            }
             JournalError::Busy => ChunkError::Busy(self.id),
             JournalError::Closed | JournalError::TooLarge { .. } => self.unavailable(error.to_string()),
             JournalError::Poisoned(reason) => {

@@ -69,10 +69,11 @@ fn formatted_drive_can_be_marked_formed_and_reopened() {
 fn only_missing_and_empty_directories_are_formatted() {
     over_both(|files, base| {
         let path = base.join("empty");
-        files.create_dir_all(&path.join("lost+found")).unwrap();
+        let housekeeping = ["#recycle", "@eaDir", "lost+found"];
+        housekeeping.iter().for_each(|name| files.create_dir_all(&path.join(name)).unwrap());
         assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Empty);
         assert!(matches!(DriveDir::open(files.clone(), &path), Err(DirError::NotADrive(_))));
-        assert_eq!(names(&*files, &path), ["lost+found"], "no lock file is created");
+        assert_eq!(names(&*files, &path), housekeeping, "no lock file is created");
         drop(DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap());
         let again = DriveDir::format(files.clone(), &path, identity(1, 2));
         assert!(matches!(again, Err(DirError::AlreadyADrive { drive: DriveId(1), .. })), "{again:?}");

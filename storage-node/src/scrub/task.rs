@@ -12,6 +12,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{DamageSink, Position, ScrubConfig, ScrubPacer, ScrubProgress};
 use crate::drive::Drive;
+use crate::drive::rewrite::SegmentRewriter;
 
 const PAGE: usize = 256;
 
@@ -21,7 +22,7 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The delay after the drive fails to list its chunks. That failure is reported elsewhere.
 const FAILURE_RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// A drive's scrubber. It runs until it is stopped or dropped.
+/// A drive's scrubber, and the rewriting of its segments where that is needed. They run until this is stopped or dropped.
 #[derive(Debug)]
 pub struct Scrub {
     runner: Runner,
@@ -69,6 +70,10 @@ impl Scrub {
         clock: Arc<dyn Clock>,
     ) -> Self {
         let runner = Runner::local(jobs);
+        if !drive.filesystem().punches {
+            let sink = sink.clone();
+            runner.spawn(catalog::GARBAGE_COLLECTION, &drive, move |drive| SegmentRewriter::new(&drive, sink.clone()));
+        }
         let cx = runner.register(catalog::SCRUB);
         let (progress, requests) = (drive.scrub_progress(), drive.scrub_requests());
         let task = ScrubTask {

@@ -153,6 +153,7 @@ impl Server {
             webhooks: Some(Arc::new(Webhook)),
             s3_transport: Some(Arc::new(super::remote::Remote)),
             coding_pool: None,
+            host: Default::default(),
             is_temporary: false,
         };
         let secret = ClusterSecret::from_bytes(SECRET);

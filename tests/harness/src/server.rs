@@ -64,6 +64,8 @@ impl Launch {
         };
         command.args(["--listen", "127.0.0.1:0"]).args(&self.args);
         command.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY");
+        // The tests expect the same status in a container as outside of one.
+        command.env("CAIRN_PERSISTENT_ROOT", "true");
         // The sizes of the buffers must not depend on the machine.
         command.env("CAIRN_MEMORY", "8GiB").envs([RARE_BACKUPS]);
         command.envs(self.env.iter().map(|(name, value)| (name, value)));

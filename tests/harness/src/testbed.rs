@@ -241,6 +241,8 @@ impl Testbed {
             .stdout(Stdio::piped())
             .stderr(errors);
         command.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY");
+        // The tests expect the same status in a container as outside of one.
+        command.env("CAIRN_PERSISTENT_ROOT", "true");
         command.envs([RARE_BACKUPS]).envs(self.env.clone()).spawn().expect("the program starts")
     }
 

@@ -37,6 +37,10 @@ impl Disks {
         self.lock().insert(at.to_owned(), Disk { files, is_attached: false });
     }
 
+    pub fn unmount(&self, at: &Path) {
+        self.lock().remove(at);
+    }
+
     /// Fails the disk, including across reboots.
     pub fn fail(&self, at: &Path) {
         let mut disks = self.lock();

@@ -506,6 +506,7 @@ impl Machine {
             webhooks: Some(self.env.webhook.clone()),
             s3_transport: Some(self.env.remote_site.clone()),
             coding_pool: None,
+            host: Default::default(),
             is_temporary: false,
         }
     }

@@ -10,7 +10,7 @@ use cairn_cluster::Network;
 use cairn_cluster::network::{Acceptor, BoxStream};
 use cairn_journal::FileSystem;
 use cairn_journal::files::faulty::FaultyFs;
-use cairn_journal::files::{DirEntry, File, FileIdentity, SimulatedDelay, Space};
+use cairn_journal::files::{DelayPoint, DirEntry, File, FileIdentity, SimulatedDelay, Space};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -98,8 +98,12 @@ impl FileSystem for PoweredFiles {
         self.at(path)?.identity(path)
     }
 
-    fn simulated_delay(&self, path: &Path) -> Option<SimulatedDelay> {
-        if self.power.is_off() || self.disks.disk_for(path).is_some() { None } else { self.latency.delay(&self.power) }
+    fn simulated_delay(&self, path: &Path, point: DelayPoint) -> Option<SimulatedDelay> {
+        if point == DelayPoint::AfterCalls || self.power.is_off() || self.disks.disk_for(path).is_some() {
+            None
+        } else {
+            self.latency.delay(&self.power)
+        }
     }
 }
 

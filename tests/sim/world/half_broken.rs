@@ -281,7 +281,7 @@ fn simulate(seed: u64) -> Vec<String> {
         assert_eq!(machine.check_unreadable(client).await, unreadable, "after a restart");
         if let Some(stranded) = status(client).await.drives.iter().find(|drive| drive.stranded) {
             // A disk that is attached cannot be abandoned.
-            (1..=lost).for_each(|number| machine.disks.fail(&disk(number)));
+            (1..=lost).for_each(|number| machine.disks.unmount(&disk(number)));
             post(client, "drives/abandon", json!({ "drive": stranded.id })).await;
         }
         machine.delete(client, unreadable).await;
@@ -407,6 +407,23 @@ fn dropped_drive_supplies_a_block_that_the_other_has_lost() {
 }
 
 #[test]
+fn block_that_a_dropped_drive_has_lost_too_stays_lost_during_a_pause() {
+    with_shared_stripes(2, |machine| {
+        (0..2).for_each(|_| machine.run_with_errors(2, 1.0));
+        machine.boot(async |machine, client| {
+            until(client, "the loss", |status| state(status, 2) == Some(DriveState::Lost)).await;
+            let lost = BTreeSet::from([1, 2].map(|number| machine.damage_object(number, 7, false)));
+            scrub(client).await;
+            until(client, "the verdict", |status| status.verdict().level == SafetyLevel::Lost).await;
+            post(client, "repair", json!({ "action": "pause" })).await;
+            sleep(Duration::from_secs(60)).await;
+            assert_eq!(status(client).await.verdict().level, SafetyLevel::Lost);
+            assert_eq!(machine.check_unreadable(client).await, lost);
+        });
+    });
+}
+
+#[test]
 fn replaced_drive_cannot_be_abandoned_before_a_restart_has_read_it() {
     with_shared_stripes(2, |machine| {
         (0..2).for_each(|_| machine.run_with_errors(2, 1.0));
@@ -417,7 +434,10 @@ fn replaced_drive_cannot_be_abandoned_before_a_restart_has_read_it() {
             post(client, "drives", json!({ "replaces": disk(2), "path": disk(3) })).await;
             until(client, "the end of the rebuild", |status| drive(status, 2).stranded).await;
             let abandon = json!({ "drive": disk(2) }).to_string();
-            assert_eq!(client.send("POST", "/.cairn/v1/drives/abandon", "", abandon.into()).await.0, 409);
+            for read_error in [1.0, 0.0] {
+                machine.files(2).set_plan(FaultPlan { read_error, ..FaultPlan::default() });
+                assert_eq!(client.send("POST", "/.cairn/v1/drives/abandon", "", abandon.clone().into()).await.0, 409);
+            }
         });
         machine.boot(async |machine, client| {
             until(client, "full redundancy", |status| status.fully_redundant).await;

@@ -1,5 +1,5 @@
 //! Drives: state, statistics, addition, scrubs and physical identification. Requests name a drive by its path,
-//! `ADDRESS:PATH` or its id.
+//! `NODE:PATH` or its id.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub struct Drive {
     /// The drive id.
     pub id: String,
-    /// Its name in messages and commands: the path, in a cluster as `ADDRESS:PATH`.
+    /// Its name in messages and commands: the path, in a cluster as `NODE:PATH`.
     pub label: String,
     /// Its directory at the last start of its node.
     pub path: String,
@@ -74,6 +74,11 @@ pub struct Drive {
 }
 
 impl Drive {
+    /// The name or the address of its node; `None` on a standalone server.
+    pub fn node_name(&self) -> Option<&str> {
+        self.label.strip_suffix(&self.path).and_then(|prefix| prefix.strip_suffix(':')).or(self.address.as_deref())
+    }
+
     /// The failed verifications of its chunks and of its metadata.
     pub fn checksum_errors(&self) -> u64 {
         self.damaged_chunks + self.damaged_metadata

@@ -99,6 +99,8 @@ pub struct NodeMetrics {
     pub id: String,
     /// Its peer address; null for a standalone server.
     pub address: Option<String>,
+    /// The node's name, if it has one that is unique.
+    pub name: Option<String>,
     /// Why its history is not included.
     pub error: Option<String>,
     /// Its latest sample.
@@ -144,7 +146,7 @@ impl Space {
 
 impl NodeMetrics {
     pub fn name(&self) -> &str {
-        self.address.as_ref().unwrap_or(&self.id)
+        self.name.as_ref().or(self.address.as_ref()).unwrap_or(&self.id)
     }
 }
 

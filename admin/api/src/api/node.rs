@@ -18,6 +18,8 @@ pub struct Node {
     pub down_since_ms: Option<u64>,
     /// The address that other nodes connect to, if known.
     pub address: Option<String>,
+    /// The node's name, if it has one that is unique.
+    pub name: Option<String>,
     /// Its S3 endpoint, if known.
     pub s3: Option<String>,
     /// Its failure domain; empty if none is set.
@@ -84,6 +86,8 @@ pub struct NodeCheck {
     pub node: String,
     /// The address that other nodes connect to.
     pub address: Option<String>,
+    /// The node's name, if it has one that is unique.
+    pub name: Option<String>,
     /// Its release; null if it did not respond.
     pub version: Option<String>,
     /// How far its wall clock is ahead of the reporting node's, in milliseconds.
@@ -197,16 +201,16 @@ impl Node {
         matches!(self.liveness, Liveness::Alive | Liveness::NotReady)
     }
 
-    /// Its name in messages: the address, or else the id.
+    /// Its name in messages, or else its address or its id.
     pub fn name(&self) -> &str {
-        self.address.as_deref().unwrap_or(&self.id)
+        self.name.as_ref().or(self.address.as_ref()).unwrap_or(&self.id)
     }
 }
 
 impl NodeCheck {
-    /// The node's address, or else its id.
+    /// The node's name or address, or else its id.
     pub fn name(&self) -> &str {
-        self.address.as_deref().unwrap_or(&self.node)
+        self.name.as_ref().or(self.address.as_ref()).unwrap_or(&self.node)
     }
 }
 
@@ -221,14 +225,22 @@ pub enum FindNodeError {
     Ambiguous(String, Vec<String>),
 }
 
-/// Finds a node by a prefix of its id, by its address, or by its S3 endpoint. The scheme and the port are optional.
+/// Finds a node by its name, by a prefix of its id, by its address, or by its S3 endpoint. The scheme and the port are optional.
 pub fn find_node<'n>(nodes: &'n [Node], name: &str) -> Result<&'n Node, FindNodeError> {
+    if let Some(node) = nodes.iter().find(|node| node.name.as_deref() == Some(name)) {
+        return Ok(node);
+    }
     let is_address = |address: &String| {
         let authority = address.split_once("://").map_or(address.as_str(), |(_, rest)| rest);
         let is_host = |host: &str| host == name || host.trim_matches(['[', ']']) == name;
         address == name || authority == name || authority.rsplit_once(':').is_some_and(|(host, _)| is_host(host))
     };
-    let is_match = |node: &&Node| node.id.starts_with(name) || node.s3.iter().chain(&node.address).any(is_address);
+    let is_short_name = |full: &String| full.strip_prefix(name).is_some_and(|rest| rest.starts_with('.'));
+    let is_match = |node: &&Node| {
+        node.id.starts_with(name)
+            || node.name.iter().any(is_short_name)
+            || node.s3.iter().chain(&node.address).any(is_address)
+    };
     let found: Vec<&Node> = nodes.iter().filter(|node| !name.is_empty() && is_match(node)).collect();
     match found[..] {
         [] => Err(FindNodeError::Unknown(name.to_owned())),
@@ -244,6 +256,12 @@ mod tests {
     fn node(id: &str, port: u16) -> Node {
         let (address, s3) = (Some(format!("10.0.0.1:{port}")), Some(format!("http://10.0.0.1:{}", port + 1)));
         Node { id: id.to_owned(), address, s3, ..Node::default() }
+    }
+
+    #[test]
+    fn name_takes_precedence_over_the_prefix_of_an_id() {
+        let nodes = [node("db12", 1), Node { name: Some("db1".to_owned()), ..node("ab34", 3) }];
+        assert_eq!(find_node(&nodes, "db1").unwrap().id, "ab34");
     }
 
     #[test]

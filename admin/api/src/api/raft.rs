@@ -44,6 +44,8 @@ pub struct RaftMember {
     pub node: String,
     /// The address of the node, if known.
     pub address: Option<String>,
+    /// The node's name, if it has one that is unique.
+    pub name: Option<String>,
     /// Its role.
     pub role: RaftRole,
     /// The last index known to be replicated to it.
@@ -139,9 +141,11 @@ impl RaftStatus {
         self.leader == Some(self.member)
     }
 
-    /// Finds a member by its id, or by the address or id of its node.
+    /// Finds a member by its id, or by the name, address or id of its node.
     pub fn find(&self, name: &str) -> Result<u64, FindMemberError> {
-        let is_match = |member: &&RaftMember| member.node == name || member.address.as_deref() == Some(name);
+        let is_match = |member: &&RaftMember| {
+            member.node == name || member.name.iter().chain(&member.address).any(|known| known == name)
+        };
         let found: Vec<u64> = self.members.iter().filter(is_match).map(|member| member.member).collect();
         match (&found[..], name.parse()) {
             (&[member], _) | (&[], Ok(member)) => Ok(member),

@@ -43,6 +43,8 @@ pub struct TraceNode {
     pub id: String,
     /// Its peer address; null for a standalone server.
     pub address: Option<String>,
+    /// The node's name, if it has one that is unique.
+    pub name: Option<String>,
     /// Why it is missing from this page, if it is.
     pub error: Option<String>,
     /// How many records were overwritten before this poll could read them. They may not have matched the filters.

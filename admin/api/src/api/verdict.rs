@@ -147,6 +147,10 @@ pub enum FindingKind {
     NoParity,
     /// Drives share a physical disk.
     SharedDisk,
+    /// Drives or keys are in a container's own layer.
+    NoVolume,
+    /// A filesystem cannot keep one of Cairn's promises.
+    WeakFilesystem,
     /// Stripes would survive the loss of a node or a zone if they were rebalanced.
     TooFewNodes,
     /// The metadata survives fewer drive failures than the data, although nothing has failed.

@@ -239,17 +239,6 @@ pub fn for_stranded(drive: &Drive) -> String {
     )
 }
 
-/// Weaknesses of the drives that are not failures.
-pub fn drive_advice(status: &ClusterStatus) -> Vec<String> {
-    let mut advice = Vec::new();
-    let drives: Vec<&Drive> = status.drives.iter().filter(|drive| drive.state != DriveState::Lost).collect();
-    for drive in &drives {
-        let warnings = drive.engine.iter().flat_map(|engine| &engine.filesystem_warnings);
-        advice.extend(warnings.map(|warning| format!("the filesystem of {}: {warning}", drive.label)));
-    }
-    advice
-}
-
 /// Where the nodes keep their metadata.
 pub fn metadata_locations(status: &ClusterStatus) -> Vec<String> {
     by_node(status, |location| Some(location.summary()))

@@ -44,6 +44,7 @@ fn redundancy_headline(verdict: &Verdict) -> String {
 
 fn limitation(verdict: &Verdict) -> &'static str {
     match verdict.findings.first().map(|finding| finding.kind) {
+        Some(FindingKind::NoVolume) => "NOT ON A VOLUME: data or keys will be lost with the container",
         Some(FindingKind::NoParity) => "without redundancy: the data has no parity",
         Some(FindingKind::SharedDisk) => "not protected against a disk failure",
         Some(FindingKind::WeakMetadata) => "the metadata has less redundancy than the data",

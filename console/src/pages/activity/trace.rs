@@ -148,7 +148,7 @@ pub async fn poll(cx: &Context<'_>) -> Result<Reply> {
 }
 
 fn node_name(node: &TraceNode) -> &str {
-    node.address.as_ref().unwrap_or(&node.id)
+    node.name.as_ref().or(node.address.as_ref()).unwrap_or(&node.id)
 }
 
 fn gap(node: &TraceNode) -> Option<String> {

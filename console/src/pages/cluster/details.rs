@@ -42,7 +42,7 @@ pub async fn drive(cx: &Context<'_>) -> Result<Reply> {
         @if let Some(problem) = &drive.problem { (ui::notice(state.tone, text(problem))) }
         dl.properties {
             dt { "Path" } dd.mono { (text(&drive.path)) }
-            @if let Some(address) = &drive.address { dt { "Node" } dd { (text(address)) } }
+            @if let Some(node) = drive.node_name() { dt { "Node" } dd { (text(node)) } }
             dt { "Id" } dd.mono { (drive.id) }
             @if let Some(class) = &drive.class { dt { "Class" } dd { (text(class)) } }
             dt { "Data" } dd { (bytes(drive.bytes)) " in " (counted(drive.chunks, "chunk")) }
@@ -158,7 +158,10 @@ pub async fn node(cx: &Context<'_>) -> Result<Reply> {
         @if !drives.is_empty() { (ui::table("Drives", &["Drive", "State", "Data|number", "Free|number wide"], rows)) }
         @if status.nodes.len() > 1 { (node_actions(cx, node, drives)) }
     };
-    Ok(Reply::dialog(node.address.as_ref().map_or_else(|| node_name(node).to_owned(), |it| format!("Node {it}")), body))
+    Ok(Reply::dialog(
+        node.address.as_ref().map_or_else(|| node_name(node).to_owned(), |_| format!("Node {}", node.name())),
+        body,
+    ))
 }
 
 fn node_actions(cx: &Context<'_>, node: &Node, drives: &[&Drive]) -> Markup {

@@ -182,7 +182,7 @@ impl<'a> Map<'a> {
 
 /// A standalone server has no address.
 pub fn node_name(node: &Node) -> &str {
-    node.address.as_deref().unwrap_or("This server")
+    node.name.as_deref().or(node.address.as_deref()).unwrap_or("This server")
 }
 
 /// The last component of its path that the other paths of its node do not have, or else the whole path.

@@ -101,15 +101,15 @@ fn addition_form(node: &Node, old: Option<&Drive>) -> Markup {
     let form = match old {
         Some(old) => {
             let command = Command::new("cairn drive replace").arg(&old.id).field("", "path");
-            let command = node.address.iter().fold(command, |command, address| command.words("--node").arg(address));
+            let command = node.address.iter().fold(command, |command, _| command.words("--node").arg(node.name()));
             Form::new(action, "Replace the drive", command).dangerous()
         }
         None => Form::new(action, "Add the drive", Command::new("cairn drive add").field("", "path")),
     };
     form.fields(html! {
-        @if let (Some(address), None) = (&node.address, old) {
+        @if node.address.is_some() && old.is_none() {
             (ui::notice(Tone::Info, html! {
-                "The drive is added to node " strong { (text(address)) } ", which serves this console. "
+                "The drive is added to node " strong { (text(node.name())) } ", which serves this console. "
                 "For another node, run the command with --node."
             }))
         }

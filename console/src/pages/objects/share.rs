@@ -47,6 +47,9 @@ pub async fn create(cx: &Context<'_>) -> Result<Reply> {
             "The link works until " strong { (ui::time(now + 1000 * seconds)) }
             @if seconds < requested { ", when your credentials expire" } "."
         }
+        @if cx.site.config.s3_url.is_none() {
+            p.muted { "If S3 is published at another host or port than this link has, start the server with " code { "--s3-url" } "." }
+        }
         p.muted {
             "It is signed with the access key " code { (cx.login.key().0) } ". It stops working earlier if that key is "
             "disabled or loses its permission to read the object. Logging out does not end it."

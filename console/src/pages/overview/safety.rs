@@ -29,8 +29,7 @@ pub fn banner(status: &ClusterStatus) -> Markup {
     };
     let improvements =
         verdict.caveats().filter(|_| verdict.level.is_healthy()).filter_map(|caveat| caveat.remedy.clone());
-    let recommendations: Vec<String> =
-        improvements.chain(status.advice.iter().cloned()).chain(advice::drive_advice(status)).collect();
+    let recommendations: Vec<String> = improvements.chain(status.advice.iter().cloned()).collect();
     html! {
         section.card.safety.(tone.class()) {
             div.safety-summary {

@@ -51,6 +51,7 @@ impl Node {
             webhooks: None,
             s3_transport: Some(s3_transport),
             coding_pool: None,
+            host: Default::default(),
             is_temporary: false,
         };
         let dir = Path::new("/model");

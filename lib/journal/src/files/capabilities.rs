@@ -1,29 +1,32 @@
 //! Probes the capabilities of a filesystem with a small temporary file.
 //!
-//! The filesystem type is not a reliable guide: hole punching, for example, depends on the kernel, container layers and
-//! network mounts. Cairn works without these capabilities, less efficiently, so a missing one is only reported.
+//! Hole punching depends on the kernel, the block size and the mount, so it is tried. The result counts only on the types of
+//! filesystem whose files report their true size (ADR 0149). Cairn works without these capabilities, less efficiently.
 
 use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
 
-use super::{File, FileSystem};
+use super::{Allocation, File, FileSystem};
+use crate::format::BLOCK_BYTES;
 
 /// The optional filesystem features that a journal uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FsCapabilities {
     /// Preallocation reserves space.
     pub preallocates: bool,
-    /// Hole punching frees space, and holes read as zeros.
+    /// A hole of one journal block is certain to free its space.
     pub punches: bool,
-    /// `SEEK_DATA` finds holes.
+    /// `SEEK_DATA` finds such a hole.
     pub reports_holes: bool,
     /// Direct reads work.
     pub reads_device: bool,
 }
 
 impl FsCapabilities {
+    pub const ALL: Self = Self { preallocates: true, punches: true, reports_holes: true, reads_device: true };
+
     /// The name of the temporary file. A leftover from a crash is removed by the next probe.
     pub const PROBE_FILE: &str = "fitness.probe";
 
@@ -38,15 +41,27 @@ impl FsCapabilities {
             _ => {}
         }
         let file = files.create(&path)?;
-        let found = Self::probe_file(&*file);
+        let found = Self::probe_file(&*file, Self::assumed(files, dir));
         files.remove(&path)?;
         found
     }
 
-    fn probe_file(file: &dyn File) -> io::Result<Self> {
+    /// What the type of the filesystem suggests, for one that is too full for a probe.
+    pub fn assumed(files: &dyn FileSystem, dir: &Path) -> Self {
+        let allocation = files.allocation(dir).unwrap_or(Allocation::Unknown);
+        let punches = allocation == Allocation::InPlace;
+        Self {
+            preallocates: allocation != Allocation::CopyOnWrite,
+            punches,
+            reports_holes: punches,
+            reads_device: true,
+        }
+    }
+
+    fn probe_file(file: &dyn File, assumed: Self) -> io::Result<Self> {
         let step = Self::STEP_BYTES as u64;
         file.allocate(4 * step)?;
-        let preallocates = file.allocated_bytes()? >= 4 * step;
+        let preallocates = assumed.preallocates && file.allocated_bytes()? >= 4 * step;
         file.write_all_vectored_at(&[Bytes::from(vec![1; 3 * Self::STEP_BYTES])], 0)?;
         file.sync_data()?;
         let mut block = vec![0; Self::STEP_BYTES];
@@ -54,15 +69,11 @@ impl FsCapabilities {
         let reads_device =
             supported(file.read_exact_at_direct(&mut block, step))? && block.iter().all(|&byte| byte == 1);
         let before = file.allocated_bytes()?;
-        let punches = if supported(file.punch(step, step))? {
-            file.sync_data()?;
-            file.read_exact_at(&mut block, step)?;
-            block.iter().all(|&byte| byte == 0) && file.allocated_bytes()? < before
-        } else {
-            false
-        };
+        let has_hole = supported(file.punch(step, BLOCK_BYTES))?;
+        file.sync_data()?;
+        let punches = assumed.punches && has_hole && file.allocated_bytes()? < before;
         let reports_holes = match file.next_data(step) {
-            Ok(data) => punches && data == Some(2 * step),
+            Ok(data) => has_hole && data == Some(step + BLOCK_BYTES),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => false,
             Err(error) => return Err(error),
         };
@@ -73,11 +84,12 @@ impl FsCapabilities {
     pub fn warnings(&self) -> Vec<&'static str> {
         let mut warnings = Vec::new();
         if !self.preallocates {
-            warnings.push("preallocation is not supported: writes may fail unexpectedly when the disk is nearly full");
+            warnings.push(
+                "preallocation reserves no space: if other files or snapshots fill the disk, the server may stop",
+            );
         }
         if !self.punches {
-            warnings
-                .push("hole punching is not supported: space is reclaimed only when a whole segment has been deleted");
+            warnings.push("hole punching may free no space: segments are rewritten where it does not");
         }
         if self.punches && !self.reports_holes {
             warnings.push("SEEK_DATA is not supported: startup is slower");
@@ -113,7 +125,7 @@ mod tests {
 
     #[test]
     fn missing_capabilities_are_reported() {
-        let all = FsCapabilities { preallocates: true, punches: true, reports_holes: true, reads_device: true };
+        let all = FsCapabilities::ALL;
         assert_eq!(probe(FaultPlan::default()).1.unwrap(), all);
         assert_eq!(all.warnings(), [""; 0]);
         let unpunched = probe(FaultPlan { punches: false, ..FaultPlan::default() }).1.unwrap();
@@ -139,8 +151,7 @@ mod tests {
     fn real_filesystem_can_be_probed() {
         let dir = tempfile::tempdir().unwrap();
         let found = FsCapabilities::probe(&RealFs, dir.path()).unwrap();
-        // On any filesystem, finding a hole requires punching one.
-        assert!(found.punches || !found.reports_holes, "{found:?}");
+        assert!(!found.punches || RealFs.allocation(dir.path()).unwrap() == Allocation::InPlace, "{found:?}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

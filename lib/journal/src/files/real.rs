@@ -82,6 +82,10 @@ impl FileSystem for RealFs {
         fs::File::open(path)?.sync_all()
     }
 
+    fn allocation(&self, dir: &Path) -> io::Result<space::Allocation> {
+        space::allocation(fs::File::open(dir)?)
+    }
+
     fn space(&self, path: &Path) -> io::Result<Space> {
         Ok(space_of(&rustix::fs::statvfs(path)?))
     }

@@ -191,8 +191,12 @@ impl FileSystem for Reserve {
         self.store.free_bytes()
     }
 
-    fn simulated_delay(&self, path: &Path) -> Option<super::SimulatedDelay> {
-        self.files.simulated_delay(path)
+    fn allocation(&self, dir: &Path) -> io::Result<super::Allocation> {
+        self.files.allocation(dir)
+    }
+
+    fn simulated_delay(&self, path: &Path, point: super::DelayPoint) -> Option<super::SimulatedDelay> {
+        self.files.simulated_delay(path, point)
     }
 }
 

@@ -175,6 +175,10 @@ impl FileSystem for TimeoutFs {
         self.at(path, path, FileSystem::sync_dir)
     }
 
+    fn allocation(&self, dir: &Path) -> io::Result<super::Allocation> {
+        self.at(dir, dir, FileSystem::allocation)
+    }
+
     fn space(&self, path: &Path) -> io::Result<Space> {
         self.at(path, path, FileSystem::space)
     }

@@ -130,6 +130,7 @@ impl Drop for PanicGuard {
 struct Batch {
     appends: VecDeque<Append>,
     waiting: VecDeque<Completion>,
+    results: Vec<SharedResult<RecordLocation>>,
     controls: Vec<Control>,
     bytes: u64,
     closing: Option<oneshot::Sender<SharedResult<()>>>,
@@ -180,9 +181,9 @@ impl Worker {
     pub fn run_blocking(mut self) {
         self.can_linger = true;
         while let Some(first) = self.queue.blocking_recv() {
-            match self.process_batch(first) {
-                ControlFlow::Continue(()) => {}
-                ControlFlow::Break(done) => return self.close(done),
+            let batch = self.write_batch(first);
+            if let ControlFlow::Break(done) = self.finish_batch(batch) {
+                return self.close(done);
             }
         }
     }
@@ -190,30 +191,41 @@ impl Worker {
     pub async fn run(mut self) {
         while let Some(first) = self.queue.recv().await {
             *self.busy.since() = Some(self.now());
-            self.journal.reader().clone().simulated_delay().await;
-            match self.process_batch(first) {
-                ControlFlow::Continue(()) => {}
-                ControlFlow::Break(done) => return self.close(done),
+            let batch = self.journal.reader().clone().simulate(|| self.write_batch(first)).await;
+            if let ControlFlow::Break(done) = self.finish_batch(batch) {
+                return self.close(done);
             }
         }
     }
 
-    /// Processes up to one group of queued commands. Appends go first, because callers wait for them. Reordering is
+    /// Takes up to one group of queued commands. Appends go first, because callers wait for them. Reordering is
     /// safe: a control command can refer only to records that were already acknowledged.
-    fn process_batch(&mut self, first: Command) -> ControlFlow<oneshot::Sender<SharedResult<()>>> {
+    fn write_batch(&mut self, first: Command) -> Batch {
         let mut batch = Batch::default();
         batch.add(first);
         self.drain(&mut batch);
         if self.can_linger && !self.previous.is_enough(batch.appends.len()) {
             self.linger(&mut batch);
         }
-        let Batch { appends, waiting, controls, closing, .. } = batch;
-        let (size, started) = (appends.len(), self.now());
+        let (size, started) = (batch.appends.len(), self.now());
         *self.busy.since() = Some(started);
-        if size > 0 {
-            self.append(appends, waiting);
+        while batch.results.len() < size {
+            match self.journal.writer.append_some(&mut batch.appends) {
+                Ok(locations) => batch.results.extend(locations.into_iter().map(Ok)),
+                Err(error) => batch.results.resize(size, Err(Arc::new(error))),
+            }
             self.previous = PreviousGroup { size, duration: self.now().since(started) };
         }
+        batch
+    }
+
+    /// Completes the appends, and runs the control commands.
+    fn finish_batch(&mut self, batch: Batch) -> ControlFlow<oneshot::Sender<SharedResult<()>>> {
+        let Batch { waiting, results, controls, closing, .. } = batch;
+        assert_eq!(waiting.len(), results.len(), "every append has a result");
+        // Publish the poison first, so that a caller that sees the error also sees the cause.
+        self.publish_poison();
+        waiting.into_iter().zip(results).for_each(|(done, result)| done.complete(result));
         for action in controls {
             action(&mut self.journal);
         }
@@ -250,25 +262,6 @@ impl Worker {
 
     fn now(&self) -> MonotonicTime {
         self.journal.writer.clock().elapsed()
-    }
-
-    fn append(&mut self, mut appends: VecDeque<Append>, mut waiting: VecDeque<Completion>) {
-        while !appends.is_empty() {
-            match self.journal.writer.append_some(&mut appends) {
-                Ok(locations) => {
-                    assert!(locations.len() <= waiting.len(), "every append has a completion");
-                    let completed = waiting.drain(..locations.len());
-                    completed.zip(locations).for_each(|(done, location)| done.complete(Ok(location)));
-                }
-                Err(error) => {
-                    // Publish the poison first, so that a caller that sees the error also sees the cause.
-                    self.publish_poison();
-                    let error = Arc::new(error);
-                    return waiting.into_iter().for_each(|done| done.complete(Err(error.clone())));
-                }
-            }
-        }
-        assert!(waiting.is_empty(), "every append was completed");
     }
 
     fn publish_poison(&self) {

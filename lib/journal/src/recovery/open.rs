@@ -13,6 +13,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairn_core::units::MIB;
+
 use super::plan::{Finding, SegmentPlan, durable_end, plan_segment};
 use super::scan::{KeySearch, ScanError, find_key, scan};
 use super::source::{ReadMode, Source};
@@ -82,6 +84,8 @@ pub(crate) fn open(
     let names = prepare(&*files, dir)?;
     let segments = Arc::new(Segments::new(files, dir.to_owned(), options.open_files_max));
     let recovery = RecoveryReport { clean: true, ..RecoveryReport::default() };
+    // A hole that is smaller than the filesystem's blocks is not reported.
+    let holes = (!options.filesystem.reports_holes).then_some(HoleSupport::Unsupported);
     let mut opener = Opener {
         segments,
         options,
@@ -90,7 +94,7 @@ pub(crate) fn open(
         next_sequence: 0,
         last_ordinal: None,
         active: None,
-        holes: None,
+        holes,
         loaded: None,
         index: None,
     };
@@ -312,6 +316,8 @@ impl Opener<'_> {
             live_bytes,
             punched_bytes,
             damaged_bytes: 0,
+            has_own_extents: false,
+            has_deletes: live_records < u64::from(records),
             sealed: true,
         };
         let findings: Vec<Finding> =
@@ -512,7 +518,7 @@ fn counts(entries: &[Entry], file: &dyn File, holes: HoleSupport) -> SegmentUsag
                     counts.live_bytes += entry.stored_bytes();
                 }
                 EntryKind::Damaged => counts.damaged_bytes += entry.stored_bytes(),
-                EntryKind::Gone => {}
+                EntryKind::Gone => counts.has_deletes = true,
             }
         }
         if holes == HoleSupport::Supported && sharing.iter().all(|entry| entry.kind == EntryKind::Gone) {
@@ -557,13 +563,10 @@ fn sync_kept(file: &dyn File, path: &Path) -> Result<(), JournalError> {
 }
 
 fn is_zero_after_header(source: &Source<'_>) -> io::Result<bool> {
-    let mut at = BLOCK_BYTES;
-    while let Some(block_at) = source.next_block(at)? {
-        let length = (1024 * 1024).min(source.end - block_at);
-        if source.read(block_at, length)?.iter().any(|&byte| byte != 0) {
+    for at in (BLOCK_BYTES..source.end).step_by(MIB as usize) {
+        if source.read(at, MIB.min(source.end - at))?.iter().any(|&byte| byte != 0) {
             return Ok(false);
         }
-        at = block_at + length;
     }
     Ok(true)
 }

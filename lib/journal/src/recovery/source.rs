@@ -46,7 +46,8 @@ impl<'a> Source<'a> {
         Ok(Bytes::from(bytes))
     }
 
-    /// The next block that is not in a hole. Without `SEEK_DATA`, that is every block.
+    /// The next block that is not in a hole. Without `SEEK_DATA`, that is every block. ZFS has reported holes where there was data, so
+    /// a block at which the caller expects something is skipped only if it reads as zeros.
     pub fn next_block(&self, at: u64) -> io::Result<Option<u64>> {
         if at >= self.end {
             return Ok(None);
@@ -56,6 +57,9 @@ impl<'a> Source<'a> {
             result => result?,
         };
         let block = data.map(|data| data - data % BLOCK_BYTES);
+        if block != Some(at) && !self.read(at, BLOCK_BYTES).is_ok_and(|bytes| bytes.iter().all(|&byte| byte == 0)) {
+            return Ok(Some(at));
+        }
         Ok(block.filter(|&block| block < self.end))
     }
 }

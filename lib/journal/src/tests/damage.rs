@@ -287,3 +287,20 @@ fn interrupted_sync_forgets_no_punch() {
     assert_eq!(recorder.found.len(), locations.len() - PUNCHED.len());
     assert!(PUNCHED.iter().all(|&number| !recorder.found.contains_key(&name(number))));
 }
+
+#[test]
+fn false_holes_lose_no_record() {
+    let files = disk(1);
+    let (mut journal, ..) = open(&files);
+    let mut locations = Vec::new();
+    // They fill one segment, and leave another unsealed.
+    for number in 0..15 {
+        locations.extend(journal.append_group(vec![append(number, 100_000)]).unwrap());
+    }
+    journal.punch(locations[0], &name(0)).unwrap();
+    drop(journal);
+    files.set_plan(FaultPlan { false_holes: true, ..FaultPlan::default() });
+    let (journal, report, _) = open(&files);
+    assert_eq!(report.records, 14);
+    (1..15).for_each(|number| check_record(&journal, locations[number], number as u64, 100_000));
+}

@@ -39,7 +39,14 @@ pub(crate) fn bootstrap(
     rows.put(&(), row)?;
     rows.put(
         node,
-        NodeRow { zone: zone.clone(), joined: context.time, voter: Some(*voter), no_vote_since: None, address: None },
+        NodeRow {
+            zone: zone.clone(),
+            joined: context.time,
+            voter: Some(*voter),
+            no_vote_since: None,
+            address: None,
+            name: None,
+        },
     )?;
     rows.put(voter, topology::NO_CHECKPOINT)?;
     topology::add_drives(rows, context, *node, drives)?;

@@ -44,8 +44,14 @@ pub(crate) fn register_node(
         if rows.first::<NodeRow>(&[Table::Node as u8], DRIVES_MAX)?.len() >= DRIVES_MAX {
             return Err(Rejection::TooLarge.into());
         }
-        let row =
-            NodeRow { zone: zone.to_owned(), joined: context.time, voter: None, no_vote_since: None, address: None };
+        let row = NodeRow {
+            zone: zone.to_owned(),
+            joined: context.time,
+            voter: None,
+            no_vote_since: None,
+            address: None,
+            name: None,
+        };
         rows.put(&node, row)?;
     }
     adapting_standard(rows, |rows| add_drives(rows, context, node, drives))?;

@@ -177,14 +177,14 @@ pub(crate) fn move_drive(
 /// Changes names only: nothing that placement or repair depends on.
 pub(crate) fn set_location(
     rows: &mut Transaction<'_>,
-    Location { node, address, drives }: &Location,
+    Location { node, address, drives, name }: &Location,
 ) -> Result<Outcome, Stop> {
-    let mut names = address.iter().chain(drives.iter().map(|(_, path)| path));
+    let mut names = address.iter().chain(name).chain(drives.iter().map(|(_, path)| path));
     if drives.len() > DRIVES_MAX || names.any(|name| name.len() > NAME_BYTES_MAX) {
         return Err(malformed("too many drives, or an address or path that is too long"));
     }
     let row = rows.get::<NodeRow>(node)?.ok_or_else(|| unknown("node"))?;
-    rows.put(node, NodeRow { address: address.clone(), ..(*row).clone() })?;
+    rows.put(node, NodeRow { address: address.clone(), name: name.clone(), ..(*row).clone() })?;
     for (drive, path) in drives {
         let row = rows.get::<DriveRow>(drive)?.ok_or_else(|| unknown("drive"))?;
         if row.node != *node {

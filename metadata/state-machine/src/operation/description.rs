@@ -94,7 +94,7 @@ impl Operation {
             Self::SetVoterEligibility(node, eligible) => {
                 plain("SetVoterEligibility", format!("node={node} eligible={eligible}"))
             }
-            Self::SetLocation(Location { node, address, drives }) => {
+            Self::SetLocation(Location { node, address, drives, .. }) => {
                 let address = address.as_deref().unwrap_or("-");
                 plain("SetLocation", format!("node={node} address={address} drives={}", drives.len()))
             }

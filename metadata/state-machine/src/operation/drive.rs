@@ -36,4 +36,7 @@ pub struct Location {
     /// Drives of this node and their paths. Drives that are not listed keep their paths.
     #[n(2)]
     pub drives: Vec<(DriveId, String)>,
+    /// The node's name, from version 12.
+    #[n(3)]
+    pub name: Option<String>,
 }

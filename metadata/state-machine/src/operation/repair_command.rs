@@ -13,7 +13,7 @@ pub enum RepairCommand {
         /// `None` means unlimited. Zero is rejected.
         #[n(0)]
         bytes_per_second: Option<u64>,
-        /// Disables the adaptive throttle that yields to client traffic.
+        /// Disables the throttle that yields to client traffic.
         #[n(1)]
         ignore_client_load: bool,
     },

@@ -23,6 +23,7 @@ impl Operation {
             {
                 RELEASE_0_3_VERSION
             }
+            Self::SetLocation(location) if location.name.is_some() => RELEASE_0_3_VERSION,
             Self::BeginRecovery(start) if start.drill.is_some() => RELEASE_0_3_VERSION,
             Self::Profile(ProfileChange::RenameClass { .. })
             | Self::AbandonDrive(..)

@@ -15,7 +15,7 @@ pub struct RepairSettingsRow {
     /// The rate limit; `None` means unlimited.
     #[n(1)]
     pub bytes_per_second: Option<u64>,
-    /// Disables the adaptive throttle that yields to client traffic.
+    /// Disables the throttle that yields to client traffic.
     #[n(2)]
     pub ignore_client_load: bool,
     /// The log index at which the current rebalance was requested, if any.

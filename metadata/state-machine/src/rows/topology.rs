@@ -23,6 +23,9 @@ pub struct NodeRow {
     /// diagnostics while it is down. Replication and chunk traffic use the address from gossip.
     #[n(4)]
     pub address: Option<String>,
+    /// From version 12. It need not be unique.
+    #[n(5)]
+    pub name: Option<String>,
 }
 
 impl Row for NodeRow {
@@ -30,7 +33,7 @@ impl Row for NodeRow {
     type Key = NodeId;
 
     fn weight(&self) -> usize {
-        48 + self.zone.len() + self.address.as_ref().map_or(0, String::len)
+        48 + self.zone.len() + self.address.iter().chain(&self.name).map(String::len).sum::<usize>()
     }
 
     cbor_row!();

@@ -233,7 +233,14 @@ fn every_row(on: &mut impl Examples) {
         &ProfileId::STANDARD,
         ProfileRow { class: "STANDARD".into(), geometry, drive_class: None, remote: None },
     );
-    let node = NodeRow { zone: "east".into(), joined: WallTime(2), voter: Some(1), no_vote_since: None, address: None };
+    let node = NodeRow {
+        zone: "east".into(),
+        joined: WallTime(2),
+        voter: Some(1),
+        no_vote_since: None,
+        address: None,
+        name: None,
+    };
     on.row("node", &NodeId(10), node.clone());
     on.row("node_with_address", &NodeId(12), NodeRow { address: Some("10.0.0.1:7000".into()), ..node.clone() });
     on.row("node_without_vote", &NodeId(11), NodeRow { voter: None, no_vote_since: Some(LogIndex(62)), ..node });

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_journal::files::{DirEntry, File, FileIdentity, FileSystem, Space};
+use cairn_journal::files::{Allocation, DirEntry, File, FileIdentity, FileSystem, Space};
 
 use super::{Watchdog, WatchedDrive, abandoned};
 
@@ -85,6 +85,10 @@ impl FileSystem for WatchedFs {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.at(path, FileSystem::sync_dir)
+    }
+
+    fn allocation(&self, dir: &Path) -> io::Result<Allocation> {
+        self.at(dir, FileSystem::allocation)
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {

@@ -312,6 +312,9 @@ fn announce_ready(process: &Process, runtime: &NodeRuntime, advertised: SocketAd
     announce(&process.config, running, Some(runtime.credentials()), &serves)?;
     let console = process.listeners.console.as_ref().map(|console| console.banner_line(process.config.tls.is_some()));
     print_notices(console.into_iter().chain([runtime.memory().banner_line()]), runtime.notices());
+    if crate::config::host::is_image() {
+        print_notices(crate::config::host::image_hints(&process.config.state), &[]);
+    }
     Ok(())
 }
 

@@ -150,7 +150,10 @@ impl DirectoryStore {
             (entries, _) => entries.map_err(self.failed("list it"))?,
         };
         let is_foreign = |name: &str| {
-            FileName::parse(name).is_none() && !name.starts_with('.') && !["lost+found", PACK_DIRECTORY].contains(&name)
+            FileName::parse(name).is_none()
+                && !name.starts_with('.')
+                && name != PACK_DIRECTORY
+                && !cairn_journal::files::is_housekeeping(name)
         };
         if entries.iter().all(|entry| entry.name != LABEL_NAME) && entries.iter().any(|entry| is_foreign(&entry.name)) {
             return Err(unavailable(&self.path, "use it", "it contains other files; choose an empty or new directory"));

@@ -37,7 +37,7 @@ pub struct Drives {
 
 /// No bucket's name begins with a dot, which excludes MinIO's and Cairn's own files.
 pub(crate) fn check_bucket_name(bucket: &str) -> Result<()> {
-    let is_valid = is_name(bucket) && !bucket.starts_with('.') && bucket != "lost+found";
+    let is_valid = is_name(bucket) && !bucket.starts_with(['.', '@', '#']) && bucket != "lost+found";
     if is_valid { Ok(()) } else { Err(Error::NoSuchBucket(bucket.to_owned())) }
 }
 

@@ -189,7 +189,10 @@ impl World {
     async fn read(&self, drive: &Drive, name: ChunkName, length: usize) -> Result<(), ChunkError> {
         let mut result = self.read_once(drive, name, length).await;
         for _ in 0..3 {
-            if matches!(result, Err(ChunkError::Unavailable(..))) && !self.is_powered_off() {
+            // Two injected errors in a row look like a bad block, but the next read must succeed.
+            let has_failed_twice = self.reads_failed >= 2
+                && matches!(&result, Err(ChunkError::Damaged { reason, .. }) if reason.starts_with("it cannot be read"));
+            if (has_failed_twice || matches!(result, Err(ChunkError::Unavailable(..)))) && !self.is_powered_off() {
                 result = self.read_once(drive, name, length).await;
             }
         }
@@ -443,6 +446,7 @@ proptest! {
 fn regression_histories() {
     use Step::{Close, Delete, Fail, Flip, Get, PowerOff, Put, PutAgain};
     let read = || Fail(FileOperation::Read);
+    run(13_509_239_064_291_801_551, &[Put(vec![1]), Get(0), Step::Kill, read(), read(), Get(0)]);
     // A corrupt, deleted chunk whose punch was lost, recovered once without the footer and once with it.
     let hidden_by_corruption = [
         Fail(FileOperation::Write),

@@ -313,7 +313,7 @@ impl Disk {
 
     pub fn next_data(&mut self, id: FileId, offset: u64) -> io::Result<Option<u64>> {
         self.check_power()?;
-        Ok(self.inode(id).visible.next_data(offset))
+        Ok(self.inode(id).visible.next_data(offset).filter(|_| !self.plan.false_holes))
     }
 
     pub fn len(&mut self, id: FileId) -> io::Result<u64> {

@@ -41,6 +41,8 @@ pub struct FaultPlan {
     pub punches: bool,
     /// Whether a power failure can leave a hole partly punched. Filesystems punch large holes in several steps.
     pub tears_holes: bool,
+    /// Whether `SEEK_DATA` finds no data anywhere.
+    pub false_holes: bool,
 }
 
 impl Default for FaultPlan {
@@ -57,6 +59,7 @@ impl Default for FaultPlan {
             device_reads: true,
             punches: true,
             tears_holes: false,
+            false_holes: false,
         }
     }
 }

@@ -50,7 +50,12 @@ impl RealDirectory {
 
 impl FileSystem for RealDirectory {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.file(path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)
+        let file = self.file(path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
+        // Other files keep the checksums of btrfs, which this turns off.
+        if path.ends_with(crate::files::reserve::RESERVE_FILE) {
+            cairn_platform::space::disable_copy_on_write(self.descriptor_of(path, OFlags::RDWR)?)?;
+        }
+        Ok(file)
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {

@@ -226,6 +226,7 @@ fn set_location_renames_only_the_drives_of_its_own_node() {
         let drives = vec![(drive, path.to_owned())];
         Operation::SetLocation(cairn_state_machine::operation::Location {
             node: OTHER,
+            name: None,
             address: address.clone(),
             drives,
         })

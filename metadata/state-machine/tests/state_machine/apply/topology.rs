@@ -174,6 +174,7 @@ fn garbage_waits_for_voter_majority_and_all_sessions() {
                 voter: Some(voter),
                 no_vote_since: None,
                 address: None,
+                name: None,
             };
             let node = if voter == VOTER { NODE } else { NodeId(voter) };
             let checkpoint = VoterRow { checkpoint_index: LogIndex(checkpoint), node: None };
@@ -201,7 +202,14 @@ fn garbage_waits_for_voter_majority_and_all_sessions() {
         assert_eq!(due_until(&harness.rows).unwrap(), LogIndex(passed + 1), "{checkpoints:?}");
     }
     // Non-voters are ignored.
-    let row = NodeRow { zone: String::new(), joined: WallTime(0), voter: None, no_vote_since: None, address: None };
+    let row = NodeRow {
+        zone: String::new(),
+        joined: WallTime(0),
+        voter: None,
+        no_vote_since: None,
+        address: None,
+        name: None,
+    };
     harness.rows.apply([(NodeRow::key(&NodeId(70)), Some(row.encode()))]);
     voters(&mut harness, &[4]);
     assert_eq!(due_until(&harness.rows).unwrap(), LogIndex(5));

@@ -35,6 +35,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
             "set_location",
             Operation::SetLocation(Location {
                 node: NodeId(11),
+                name: None,
                 address: Some("10.0.0.1:7000".into()),
                 drives: vec![(DriveId(1), "/mnt/a".into())],
             }),

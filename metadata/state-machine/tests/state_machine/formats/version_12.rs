@@ -83,6 +83,15 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
             "pack_skip",
             Operation::Backup(BackupChange::Pack { configured: LogIndex(9), change: PackChange::Skip(vec![extent()]) }),
         ),
+        (
+            "set_location_with_name",
+            Operation::SetLocation(cairn_state_machine::operation::Location {
+                node: cairn_core::NodeId(11),
+                address: Some("10.0.0.1:7000".into()),
+                drives: Vec::new(),
+                name: Some("cairn-1".into()),
+            }),
+        ),
         ("abandon_drive", Operation::AbandonDrive(DriveId(3), LogIndex(9))),
     ]
 }

@@ -33,7 +33,11 @@ fn cluster(chunks: u64) -> MapRows {
     }
     put(&mut rows, &Lease::Repair, LeaseRow { holder: LEADER, since: NOW });
     let (zone, joined) = (String::new(), WallTime(0));
-    put(&mut rows, &NodeId(1), NodeRow { zone, joined, voter: Some(1), no_vote_since: None, address: None });
+    put(
+        &mut rows,
+        &NodeId(1),
+        NodeRow { zone, joined, voter: Some(1), no_vote_since: None, address: None, name: None },
+    );
     put(&mut rows, &1, VoterRow { checkpoint_index: NOW, node: None });
     for id in [10, 20, 21, 22, 30, 40] {
         let (drive, state) = (DriveId(id), if id == 22 { DriveState::Lost } else { DriveState::Active });

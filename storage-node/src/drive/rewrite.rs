@@ -1,0 +1,276 @@
+//! Frees the space of deleted chunks where holes may not, by copying the other chunks out of their segment (ADR 0149).
+//!
+//! ```text
+//! lock name -> read and verify -> append the copy (write, sync) -> read it back -> index -> delete the old record
+//! ```
+//!
+//! The journal removes a segment with its last record. A crash leaves at most both records, and the next start keeps the later one.
+//!
+//! Rewriting gains nothing where the holes have worked, and loses space where a snapshot keeps the old segment. So each round
+//! is also a probe: it is followed by a larger one if the free space has grown, and otherwise by a growing pause.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::units::MIB;
+use cairn_core::{ChunkError, ChunkName};
+use cairn_jobs::{Context, Job, JobError, Step};
+use cairn_journal::files::Space;
+use cairn_journal::{Append, JournalError, Record, RecordInfo, RecordLocation};
+use tokio::time::{Instant, sleep};
+
+use super::{Drive, DriveInner};
+use crate::scrub::DamageSink;
+use crate::verify;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// btrfs and ZFS show freed space only after their next commit, which takes up to 30 seconds by default.
+const SETTLE_SECONDS: u32 = 40;
+
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
+
+/// Bounds the bytes that are copied for each one that is freed.
+const THRESHOLD_PERCENT_MIN: u64 = 5;
+
+/// Bounds the space that is lost if a snapshot has just been taken.
+const ROUND_SEGMENTS_MAX: usize = 16;
+
+/// Other writes wait for a batch. It is exceeded by at most one chunk.
+const BATCH_BYTES: u64 = 4 * MIB;
+
+/// The share of a segment, in percent, from which its deleted records are worth a rewrite. It follows the free share of the disk.
+fn threshold_percent(space: Space, headroom_bytes: u64) -> u64 {
+    (space.available_bytes.saturating_sub(headroom_bytes) / (space.total_bytes / 100).max(1))
+        .clamp(THRESHOLD_PERCENT_MIN, 50)
+}
+
+/// The state of the drive after a round without a gain.
+struct Paused {
+    until: Instant,
+    live_bytes: u64,
+    available_bytes: u64,
+}
+
+pub(crate) struct SegmentRewriter {
+    drive: Arc<DriveInner>,
+    sink: Arc<dyn DamageSink>,
+    round_segments: usize,
+    pause: Duration,
+    paused: Option<Paused>,
+    /// Segments with a chunk that could not be copied, and their live bytes. Repair deletes that chunk, which changes the count.
+    stuck: BTreeSet<(u32, u64)>,
+}
+
+impl Job for SegmentRewriter {
+    type Cursor = ();
+
+    const STOPS_MID_STEP: bool = true;
+
+    async fn step(&mut self, cx: &Context, (): &mut ()) -> Result<Step, JobError> {
+        let mut segments = self.drive.reader().sparse_segments();
+        self.stuck =
+            segments.iter().map(|it| (it.ordinal, it.live_bytes)).filter(|it| self.stuck.contains(it)).collect();
+        segments.retain(|it| !self.stuck.contains(&(it.ordinal, it.live_bytes)));
+        if segments.is_empty() || self.drive.write_status().is_err() {
+            return Ok(Step::Idle);
+        }
+        let space = self.drive.space().await?;
+        let threshold = threshold_percent(space, self.drive.headroom_bytes);
+        segments.retain(|it| it.dead_bytes * 100 >= it.length * threshold);
+        if segments.is_empty() || self.is_paused(space, threshold) {
+            return Ok(Step::Idle);
+        }
+        cx.report(&Step::More);
+        // The emptiest need the least space to copy. Among similar ones the oldest go first: release 0.2.0 preallocated on btrfs.
+        segments.sort_by_key(|it| it.live_bytes * 4 / it.length);
+        let before = space.available_bytes + self.drive.appended_bytes();
+        let mut expected_bytes = 0;
+        for segment in segments.iter().take(self.round_segments) {
+            match self.rewrite(segment.ordinal).await {
+                // The space of the previous segments may still be on its way.
+                Err(ChunkError::Full(_)) => break,
+                result => result?,
+            }
+            expected_bytes += segment.length * threshold / 200;
+        }
+        for _ in 0..SETTLE_SECONDS {
+            if self.drive.space().await?.available_bytes + self.drive.appended_bytes() > before + expected_bytes {
+                self.round_segments = (self.round_segments * 4).min(ROUND_SEGMENTS_MAX);
+                self.pause = CHECK_INTERVAL;
+                self.paused = None;
+                return Ok(Step::More);
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+        self.round_segments = 1;
+        self.pause = (self.pause * 4).min(PAUSE_MAX);
+        let available_bytes = self.drive.space().await?.available_bytes;
+        self.paused = Some(Paused {
+            until: Instant::now() + self.pause,
+            live_bytes: self.drive.totals.lock().live_bytes,
+            available_bytes,
+        });
+        Ok(Step::Idle)
+    }
+
+    async fn wait(&mut self) {
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+impl SegmentRewriter {
+    pub fn new(drive: &Drive, sink: Arc<dyn DamageSink>) -> Self {
+        Self {
+            drive: drive.inner.clone(),
+            sink,
+            round_segments: 1,
+            pause: CHECK_INTERVAL,
+            paused: None,
+            stuck: BTreeSet::new(),
+        }
+    }
+
+    /// A pause ends early if the free space has changed by a quarter, as it does when a snapshot is deleted. The longest one lasts
+    /// while the drive is unchanged and not full, so that it can spin down.
+    fn is_paused(&self, space: Space, threshold: u64) -> bool {
+        self.paused.as_ref().is_some_and(|paused| {
+            let is_idle = self.pause == PAUSE_MAX
+                && threshold > THRESHOLD_PERCENT_MIN
+                && paused.live_bytes == self.drive.totals.lock().live_bytes;
+            space.available_bytes.abs_diff(paused.available_bytes) <= paused.available_bytes / 4
+                && (Instant::now() < paused.until || is_idle)
+        })
+    }
+
+    async fn rewrite(&mut self, ordinal: u32) -> Result<(), ChunkError> {
+        let drive = &self.drive;
+        let mut records = match drive.run_blocking(move |drive| Ok(drive.reader().sealed_records(ordinal))).await? {
+            Ok(records) => VecDeque::from(records),
+            Err(JournalError::Gone(_)) => return Ok(()),
+            Err(error) => {
+                tracing::warn!(drive = %drive.id, %error, "cannot list the chunks of a segment, so it is not rewritten");
+                VecDeque::new()
+            }
+        };
+        while !records.is_empty() {
+            let started = Instant::now();
+            // In a task of its own, so that a stop cannot leave a copy that is missing from the index.
+            records = drive.join_result(tokio::spawn(drive.clone().move_batch(records, self.sink.clone())).await)??;
+            // Clients get at least half of the disk's time.
+            sleep(started.elapsed()).await;
+        }
+        let left = drive.reader().sparse_segments().into_iter().find(|segment| segment.ordinal == ordinal);
+        self.stuck.extend(left.map(|segment| (ordinal, segment.live_bytes)));
+        Ok(())
+    }
+}
+
+impl DriveInner {
+    async fn space(self: &Arc<Self>) -> Result<Space, ChunkError> {
+        self.run_blocking(|drive| {
+            drive.dir.files().space(&drive.dir.chunks()).map_err(|error| drive.unavailable(error.to_string()))
+        })
+        .await
+    }
+
+    /// Grows with the space that new chunks and preallocation take, which says nothing about a round.
+    fn appended_bytes(&self) -> u64 {
+        let unused_bytes = if self.filesystem.preallocates { self.journal.usage().unused_bytes } else { 0 };
+        self.totals.lock().added_bytes + unused_bytes
+    }
+
+    /// Moves the first of these records that still exist, and returns the rest.
+    async fn move_batch(
+        self: Arc<Self>,
+        mut records: VecDeque<RecordInfo>,
+        sink: Arc<dyn DamageSink>,
+    ) -> Result<VecDeque<RecordInfo>, ChunkError> {
+        self.ensure_writable()?;
+        let mut sources = Vec::new();
+        let mut copies = Vec::new();
+        let mut bytes = 0;
+        while bytes < BATCH_BYTES
+            && let Some(record) = records.pop_front()
+        {
+            let Some(name) = verify::chunk_name(&record.name) else { continue };
+            // No other task waits for a name while it holds one.
+            let held = self.names.lock(name).await;
+            if self.lookup(&name)? != Some(record.location) {
+                continue;
+            }
+            if let Some(read) = self.read_intact(name, record.location).await? {
+                bytes += record.location.stored_bytes();
+                copies.push(Append::new(record.name, read.header.header, vec![read.body]));
+                sources.push((name, record, held));
+            } else if let Err(error) = self.read_back(name).await {
+                sink.damaged(name, self.id, &error);
+            }
+        }
+        if copies.is_empty() {
+            return Ok(records);
+        }
+        let locations = self.journal.append_copies(copies).await.map_err(|error| self.write_error(&error))?;
+        sources.drain(locations.len()..).rev().for_each(|(_, record, _)| records.push_front(record));
+        let mut result = Ok(records);
+        for ((name, record, _held), copy) in sources.into_iter().zip(locations) {
+            result = self.keep_one(name, &record, copy).await.and(result);
+        }
+        result
+    }
+
+    /// Deletes the original if the device returns the copy, and otherwise the copy.
+    async fn keep_one(
+        self: &Arc<Self>,
+        name: ChunkName,
+        original: &RecordInfo,
+        copy: RecordLocation,
+    ) -> Result<(), ChunkError> {
+        let read = self.read_intact(name, copy).await;
+        if let Ok(None) = read {
+            self.dir.errors().count_damaged_chunk();
+        }
+        let is_intact = matches!(read, Ok(Some(_)));
+        if is_intact {
+            self.index.insert(&name, copy).map_err(|error| self.index_error(&error))?;
+            self.heads.remove(&name);
+        }
+        let obsolete = if is_intact { original.location } else { copy };
+        self.journal.punch(obsolete, original.name).await.map_err(|error| self.punch_error(name, &error))?;
+        if !is_intact {
+            // The next start would prefer the copy.
+            self.journal.sync().await.map_err(|error| self.write_error(&error))?;
+        }
+        Ok(())
+    }
+
+    async fn read_intact(
+        self: &Arc<Self>,
+        name: ChunkName,
+        location: RecordLocation,
+    ) -> Result<Option<Record>, ChunkError> {
+        let is_intact = |record: &Record| {
+            let read = |range: std::ops::Range<u64>| Ok(record.body.slice(range.start as usize..range.end as usize));
+            verify::chunk_head(&record.header).and_then(|head| verify::body(&head, read)).is_ok()
+        };
+        let record =
+            self.run_blocking(move |drive| Ok(drive.read_on_device(name, location).ok().filter(is_intact))).await?;
+        if record.is_none() {
+            tracing::warn!(drive = %self.id, %name, %location, "a record is damaged or unreadable, so its chunk is not moved");
+        }
+        Ok(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn threshold_follows_the_free_share() {
+        for (available_bytes, percent) in [(0, 5), (120, 5), (300, 20), (1000, 50)] {
+            assert_eq!(threshold_percent(Space { available_bytes, total_bytes: 1000 }, 100), percent);
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! The main loads on simulated hard disks. With `--nocapture`, the tests print the figures of docs/design/measurements.md.
+
+mod model;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::Clock as _;
+use cairn_core::clock::SimulatedClock;
+use cairn_erasure::testing::seeded_bytes;
+use cairn_node::environment::Environment;
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt as _, stream};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use self::model::{BYTES_PER_SECOND, HardDisks};
+use super::healing::{disk, post, start_server, status};
+use super::{BUCKET, Client, World};
+use crate::cluster::disks::Disks;
+use crate::cluster::latency::Latency;
+use crate::cluster::power::{Power, PoweredFiles};
+use crate::seeds::with_large_stack;
+
+const LARGE_BYTES: usize = 128 << 20;
+const SMALL_BYTES: usize = 16 << 10;
+const SMALL_OBJECTS: usize = 4000;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+struct Machine {
+    world: World,
+    disks: Disks,
+    paths: Vec<PathBuf>,
+}
+
+struct Server {
+    client: Client,
+    disks: HardDisks,
+}
+
+impl Machine {
+    /// Starts with an empty page cache, runs `work` and stops.
+    fn boot<T>(&mut self, work: impl AsyncFnOnce(&Server) -> T) -> T {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        runtime.block_on(async {
+            let clock = SimulatedClock::at(self.world.wall);
+            let files = PoweredFiles {
+                files: self.world.files.clone(),
+                disks: self.disks.clone(),
+                latency: Latency::new(0),
+                power: Power::default(),
+            };
+            let disks = HardDisks::new(Arc::new(files));
+            let mut env = Environment {
+                files: Arc::new(disks.clone()),
+                backup: Default::default(),
+                ..self.world.environment(clock.clone())
+            };
+            // Most rows are then in runs.
+            env.memory.memtable = 256 << 10;
+            let is_new = !std::mem::replace(&mut self.world.has_bucket, true);
+            let (node, client) =
+                disks.charge(Box::pin(start_server(env, &self.paths, is_new, Default::default()))).await;
+            println!("  start, one disk after another: {:.1?}; seeks {:?}", clock.elapsed().0, disks.take_seeks());
+            sleep(Duration::from_secs(15)).await;
+            let result = work(&Server { client, disks }).await;
+            node.stop().await.unwrap();
+            self.world.wall = clock.wall();
+            result
+        })
+    }
+
+    /// Replaces the last disk. Returns the rate of its rebuild.
+    fn rebuild(&mut self, requests_per_second: u32, automatic: bool) -> f64 {
+        self.boot(async |server| _ = post(&server.client, "repair", json!({ "action": "pause" })).await);
+        let old = self.paths.pop().unwrap();
+        let new = disk(100 + u64::from(requests_per_second) + u64::from(automatic));
+        self.disks.mount(&new, 0);
+        let rate = self.boot(async |server| {
+            let client = &server.client;
+            post(client, "repair", json!({ "action": "throttle", "automatic": automatic })).await;
+            post(client, "drives", json!({ "path": new, "replaces": old })).await;
+            sleep(Duration::from_secs(60)).await;
+            let before = server.beside_requests(requests_per_second, 0, sleep(Duration::from_secs(5))).await.1;
+            post(client, "repair", json!({ "action": "resume" })).await;
+            let rebuilt_bytes = async || status(client).await.repair.bytes_rebuilt as usize;
+            while rebuilt_bytes().await == 0 {
+                sleep(POLL_INTERVAL).await;
+            }
+            let rebuild = async {
+                let before = rebuilt_bytes().await;
+                while status(client).await.drives.iter().any(|it| old.as_os_str() == &*it.path && it.chunks > 0) {
+                    sleep(10 * POLL_INTERVAL).await;
+                }
+                rebuilt_bytes().await - before
+            };
+            let what = format!("rebuild beside {requests_per_second} requests/s, throttle {automatic}");
+            let (rate, during) =
+                server.beside_requests(requests_per_second, 1000, server.measure(&what, rebuild)).await;
+            println!("  p99 of the clients: {during:.0?}, and before it {before:.0?}");
+            sleep(Duration::from_secs(60)).await;
+            rate
+        });
+        self.paths.push(new);
+        rate
+    }
+}
+
+impl Server {
+    /// Returns the bytes that were transferred.
+    async fn send(&self, method: &str, key: String, query: &str, bytes: usize) -> usize {
+        let body = if bytes == 0 { Bytes::new() } else { seeded_bytes(0, bytes) };
+        let (status, body) =
+            self.disks.charge(Box::pin(self.client.send(method, &format!("/{BUCKET}/{key}"), query, body))).await;
+        assert_eq!(status, 200, "{method} {key}: {body:?}");
+        bytes + body.len()
+    }
+
+    /// Returns the rate of `work`, which returns its bytes, as a multiple of the sequential rate of one disk.
+    async fn measure(&self, what: &str, work: impl Future<Output = usize>) -> f64 {
+        self.disks.take_seeks();
+        let started = Instant::now();
+        let rate = work.await as f64 / started.elapsed().as_secs_f64();
+        println!("{what}: {:.1?}, {:.1} MB/s; seeks {:?}", started.elapsed(), rate / 1e6, self.disks.take_seeks());
+        rate / BYTES_PER_SECOND
+    }
+
+    /// Visits the objects out of order.
+    async fn load(&self, method: &str, prefix: &str, count: usize, clients: usize, bytes: usize) -> f64 {
+        let requests = stream::iter(0..count).map(|number| {
+            self.send(method, format!("{prefix}-{}", if bytes == 0 { number * 997 % count } else { number }), "", bytes)
+        });
+        let total = requests.buffer_unordered(clients).fold(0, async |sum, bytes| sum + bytes);
+        self.measure(&format!("{count} {prefix} {method}s by {clients} clients"), total).await
+    }
+
+    /// Runs `work` beside as many writes as cold reads, at a fixed rate. Also returns their 99th percentile.
+    async fn beside_requests<T>(&self, per_second: u32, first: usize, work: impl Future<Output = T>) -> (T, Duration) {
+        let request = async |number: usize| {
+            let started = Instant::now();
+            match number % 2 {
+                0 => self.send("PUT", format!("new-{number}"), "", SMALL_BYTES).await,
+                _ => self.send("GET", format!("small-{}", number * 997 % SMALL_OBJECTS), "", 0).await,
+            };
+            started.elapsed()
+        };
+        let mut work = Box::pin(work);
+        let mut ticker = tokio::time::interval(Duration::from_secs(1) / per_second.max(1));
+        let mut running = FuturesUnordered::new();
+        let mut latencies = Vec::new();
+        let result = loop {
+            tokio::select! {
+                biased;
+                result = &mut work => break result,
+                Some(latency) = running.next() => latencies.push(latency),
+                _ = ticker.tick(), if per_second > 0 => running.push(request(first + latencies.len() + running.len())),
+            }
+        };
+        latencies.extend(running.collect::<Vec<_>>().await);
+        latencies.sort();
+        (result, latencies.get(latencies.len() * 99 / 100).copied().unwrap_or_default())
+    }
+
+    /// Returns the bytes of one disk.
+    async fn scrub(&self) -> usize {
+        post(&self.client, "scrub", json!({ "bytes_per_second": 1_u64 << 40 })).await;
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let reports: serde_json::Value =
+                serde_json::from_slice(&self.client.send("GET", "/.cairn/v1/scrub", "", Bytes::new()).await.1).unwrap();
+            if reports["drives"].as_array().unwrap().iter().all(|drive| drive["scrub"]["finished"] == true) {
+                return reports["drives"][0]["live_bytes"].as_u64().unwrap() as usize;
+            }
+        }
+    }
+}
+
+fn run_loads(data_disks: usize, all_disks: u64) {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    with_large_stack(|| {
+        let mut machine =
+            Machine { world: World::new(1), disks: Disks::default(), paths: (1..=all_disks).map(disk).collect() };
+        machine.paths.iter().for_each(|path| machine.disks.mount(path, 0));
+        machine.boot(async |server| {
+            assert!(status(&server.client).await.standard.starts_with(&format!("{data_disks}+")));
+            server.send("PUT", String::new(), "", 0).await;
+            server.load("PUT", "small", SMALL_OBJECTS, 32, SMALL_BYTES).await;
+            server.load("PUT", "large", data_disks, 1, LARGE_BYTES).await;
+            server.load("PUT", "interleaved", data_disks, 4, LARGE_BYTES).await;
+            sleep(Duration::from_secs(600)).await;
+        });
+        let (read, scrub) = machine.boot(async |server| {
+            server.measure("listing", server.send("GET", String::new(), "list-type=2", 0)).await;
+            server.load("GET", "small", 500, 32, 0).await;
+            server.load("GET", "interleaved", data_disks, 4, 0).await;
+            (server.load("GET", "large", data_disks, 1, 0).await, server.measure("scrub", server.scrub()).await)
+        });
+        machine.rebuild(0, true);
+        let shares = [20, 100].map(|rate| machine.rebuild(rate, true) / machine.rebuild(rate, false));
+        assert!(shares.iter().all(|share| *share >= 0.4), "{shares:?}");
+        // The heads pass over the parity, so only the data disks count.
+        assert!(read / data_disks as f64 >= 0.7 && scrub >= 0.7, "reads {read:.2}, scrub {scrub:.2}");
+    });
+}
+
+#[test]
+fn six_disks_keep_their_rates() {
+    run_loads(4, 6);
+}
+
+#[test]
+fn twelve_disks_keep_their_rates() {
+    run_loads(8, 12);
+}
+
+#[test]
+fn server_is_not_ready_while_its_only_disk_hangs() {
+    with_large_stack(|| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        runtime.block_on(async {
+            let world = World::new(1);
+            let latency = Latency::new(0);
+            let files = PoweredFiles {
+                files: world.files.clone(),
+                disks: Disks::default(),
+                latency: latency.clone(),
+                power: Power::default(),
+            };
+            let env = Environment { files: Arc::new(files), ..world.environment(SimulatedClock::at(world.wall)) };
+            let (_node, client) = start_server(env, &[disk(1)], true, Default::default()).await;
+            latency.hang_until(Instant::now() + Duration::from_secs(45));
+            for is_ready in [false, true] {
+                sleep(Duration::from_secs(35)).await;
+                assert_eq!(client.gateway.ready().await.is_ok(), is_ready);
+            }
+        });
+    });
+}
