@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use cairn_core::DriveId;
+use cairn_node::config::host::is_image;
 use cairn_node::config::key_files::{NotWritable, require_writable};
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::sources::Settings;
@@ -81,17 +82,14 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     }
     let options = ServerOptions { form, accept_new_secret, without, accept_loss, truncate_log, state_machine_version };
     let served = super::serve(&config.log, server::run(config.clone(), options));
-    // A volume of another user is the commonest cause, and only this error has the remedy.
-    if served.is_err() && cairn_node::config::host::is_image() {
-        config
-            .drives
-            .iter()
-            .chain([&config.state])
-            .filter_map(|dir| require_writable(dir).err())
-            .find(NotWritable::is_denied)
-            .map_or(Ok(()), Err)?;
-    }
-    served
+    // A volume of another user is a common cause, and the error of a read does not have the remedy.
+    served.map_err(|error| {
+        let dirs = config.drives.iter().chain([&config.state]).filter(|_| is_image() && !error.is::<NotWritable>());
+        match dirs.filter_map(|dir| require_writable(dir).err()).find(NotWritable::is_denied) {
+            Some(denied) => anyhow::anyhow!("{error:#}. Also, {denied}"),
+            None => error,
+        }
+    })
 }
 
 pub fn run_node(config: NodeConfig, options: NodeOptions) -> anyhow::Result<ExitCode> {

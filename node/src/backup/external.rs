@@ -55,7 +55,10 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
         service.relocation.try_lock().map_err(|_| unavailable("another request is changing the backup"))?;
     let may_start_over = request.start_over;
     let change = Change::prepare(&service, request).await?;
-    if let Location::Directory(dir) = &change.location {
+    if let Location::Directory(dir) = &change.location
+        && !change.is_same_place
+        && !change.read_only
+    {
         crate::config::host::require_volume(dir).map_err(invalid)?;
     }
     let catalog = change.examine_location(&service).await?;

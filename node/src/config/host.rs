@@ -48,7 +48,8 @@ pub struct NoVolume(PathBuf);
 
 /// In the image, refuses a place for a backup or its key that does not outlast the container.
 pub fn require_volume(path: &Path) -> Result<(), NoVolume> {
-    if is_image() && is_on_no_volume(path) { Err(NoVolume(resolve(path))) } else { Ok(()) }
+    let is_exempt = std::env::var("CAIRN_PERSISTENT_ROOT").is_ok_and(|value| value == "true");
+    if is_image() && !is_exempt && is_on_no_volume(path) { Err(NoVolume(resolve(path))) } else { Ok(()) }
 }
 
 /// The end of a startup banner in the image.
@@ -93,7 +94,10 @@ impl Host {
         let weaknesses = [
             (is_in_memory, "is in memory, so its drives are empty after a reboot"),
             (skips_syncs, "is mounted with nobarrier or volatile, so a power failure can lose acknowledged writes"),
-            (!preallocates, "cannot reserve space, so the server may stop if other files or snapshots fill the disk"),
+            (
+                !preallocates,
+                "cannot reserve space, so the server may stop if other files or snapshots fill the disk, or if a quota on its folder is reached",
+            ),
         ];
         let found = weaknesses.iter().filter(|(applies, _)| *applies);
         let drive = (self.has_transient_root && is_root(mount)).then(|| format!("the drive {}", dir.display()));

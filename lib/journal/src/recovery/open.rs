@@ -20,7 +20,7 @@ use super::scan::{KeySearch, ScanError, find_key, scan};
 use super::source::{ReadMode, Source};
 use super::{Damage, DamageKind, RecoveryHandler, RecoveryReport, redo_deletes};
 use crate::error::JournalError;
-use crate::files::{DirEntry, File, FileSystem};
+use crate::files::{DirEntry, File, FileSystem, is_full};
 use crate::format::{
     BLOCK_BYTES, Decoded, Entry, EntryKind, Footer, Frame, SegmentHeader, SegmentKey, Summary, block_start,
     segment_ordinal,
@@ -418,7 +418,7 @@ impl Opener<'_> {
             let (end, entries) = (plan.end, &plan.entries);
             match seal(&*file, key, self.options.owner, end, plan.next_sequence, entries) {
                 Ok(length) => Some(length),
-                Err(source) if source.kind() == io::ErrorKind::StorageFull => None,
+                Err(source) if is_full(&source) => None,
                 Err(source) => return Err(JournalError::io("seal", &path, source)),
             }
         };
