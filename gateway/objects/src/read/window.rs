@@ -50,9 +50,6 @@ const SHORT_WAIT_STEPS: u64 = 4;
 /// this multiple of what it received.
 const GROWTH_STEPS: u64 = 8;
 
-/// Such a wait suggests hard disks. It adds about a stripe, so that the other disks seek at the same time, and not one after another.
-const SEEK_WAIT_MIN: Duration = Duration::from_millis(8);
-
 /// A client that needs this long for a step is slow.
 const SLOW_STEP_MIN: Duration = Duration::from_millis(80);
 
@@ -272,7 +269,7 @@ impl Window {
         self.window_bytes = match self.waiting_since.take() {
             Some(since) if since.elapsed() >= LONG_WAIT_MIN => {
                 self.was_discarded = false;
-                self.grown_window(since.elapsed())
+                self.grown_window()
             }
             Some(_) => window.max(SHORT_WAIT_STEPS * step),
             None if self.is_full && self.is_client_slow() => window.saturating_sub(self.delivered - start).max(step),
@@ -284,14 +281,10 @@ impl Window {
         parts
     }
 
-    fn grown_window(&self, waited: Duration) -> u64 {
+    fn grown_window(&self) -> u64 {
         let affordable = self.reader.budget.suggested_size(WINDOW_SHARES, self.step_bytes, WINDOW_BYTES_MAX);
         // With long requests the client waits less often, so each wait must add more.
-        let steps = match (self.prefers_long_requests, waited >= SEEK_WAIT_MIN) {
-            (false, _) => GROWTH_STEPS,
-            (true, false) => 2 * GROWTH_STEPS,
-            (true, true) => 8 * GROWTH_STEPS,
-        };
+        let steps = if self.prefers_long_requests { 2 * GROWTH_STEPS } else { GROWTH_STEPS };
         (self.window_bytes + steps * self.step_bytes).min(affordable)
     }
 
@@ -351,7 +344,7 @@ impl Window {
         let length = range.end - range.start;
         if !self.is_started {
             // The client is certain to wait.
-            self.window_bytes = self.grown_window(Duration::ZERO);
+            self.window_bytes = self.grown_window();
         }
         self.prefers_long_requests = true;
         if length <= self.step_bytes || (!self.is_started && length > FIRST_REQUEST_STEPS_MAX * self.step_bytes) {

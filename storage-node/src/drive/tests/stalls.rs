@@ -211,7 +211,11 @@ fn writes_resume_after_full_disk_is_freed() {
         one_thread().block_on(async {
             // A full drive can be opened, read and deleted from.
             let drive = disk.open(seed + 10);
-            assert_eq!(drive.filesystem(), FsCapabilities::ALL, "a full filesystem cannot be probed, so its type decides");
+            assert_eq!(
+                drive.filesystem(),
+                FsCapabilities::ALL,
+                "a full filesystem cannot be probed, so its type decides"
+            );
             assert_holds(&*drive, &record(name(seed * 1000, 0), 5000)).await;
             assert!(drive.delete(name(seed * 1000, 0)).await.unwrap());
             assert_eq!(drive.health().writable, Ok(()));
