@@ -195,6 +195,7 @@ fn run_loads(data_disks: usize, all_disks: u64, read_share_min: f64) {
             sleep(Duration::from_secs(600)).await;
         });
         let (read, scrub) = machine.boot(async |server| {
+            server.disks.evict_runs();
             server.measure("listing", server.send("GET", String::new(), "list-type=2", 0)).await;
             server.load("GET", "small", 500, 32, 0).await;
             server.load("GET", "interleaved", data_disks, 4, 0).await;

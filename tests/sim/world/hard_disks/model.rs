@@ -107,6 +107,16 @@ impl HardDisks {
         Self { files, state: Arc::default() }
     }
 
+    /// The jobs that follow a start read most rows of so small a store.
+    pub fn evict_runs(&self) {
+        let mut state = self.state.lock();
+        state
+            .cache
+            .iter_mut()
+            .filter(|(path, _)| path.iter().any(|name| name == "runs"))
+            .for_each(|(_, file)| file.pages.clear());
+    }
+
     pub fn take_seeks(&self) -> BTreeMap<String, u64> {
         std::mem::take(&mut self.state.lock().seeks)
     }
