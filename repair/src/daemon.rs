@@ -411,6 +411,7 @@ impl MainLoop {
         scan.redundancy.as_of_index = Some(index);
         scan.redundancy.as_of = Some(deps.clock.wall());
         scan.unavailable.truncated |= deps.damage.is_truncated();
+        scan.relied_on.drain(..).for_each(|position| deps.faults.add(position));
         self.watched = std::mem::take(&mut scan.broken.watched);
         Ok(Some(scan))
     }

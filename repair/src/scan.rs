@@ -123,6 +123,8 @@ pub struct ScanResult {
     /// The margins of all stripes that are due to be re-encoded.
     reshape_margins: BTreeSet<u8>,
     pub(crate) broken: BrokenStripes,
+    /// The chunks on lost drives on which the health of a damaged stripe rests. They should be verified even if repair is paused.
+    pub(crate) relied_on: Vec<damage::Position>,
 }
 
 #[derive(Debug)]
@@ -461,6 +463,13 @@ impl ScanResult {
             return;
         }
         self.redundancy.count(geometry, &missing, &unreachable, health);
+        if !missing.is_empty()
+            && !geometry.is_decodable(missing.iter().copied())
+            && self.relied_on.len() < faults::WAITING_MAX
+        {
+            let supplied = self.unavailable.supplied_by_lost_drives(id, row, &missing);
+            self.relied_on.extend(supplied.into_iter().map(|position| (id, position)));
+        }
         for &position in missing.iter().filter(|&&at| !matches!(contents[on[usize::from(at)]], RangeContents::Lost)) {
             let placed = row.positions[usize::from(position)];
             self.redundancy.damage.add(placed.drive, ChunkName { stripe: id, position, write: placed.write });

@@ -309,16 +309,15 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
     } else {
         (Lost, "too few chunks to be read".to_owned())
     };
-    let is_attached =
-        |drive: &Drive| drive.state == DriveState::Lost && drive.chunks > 0 && drive.available_bytes.is_some();
-    let unreachable = if seen.status.drives.iter().any(is_attached) {
-        "may depend on a lost drive that repair has not read yet: keep it attached, and let repair run"
-    } else {
-        "cannot be read, because drives are unreachable"
-    };
     let counts = [
         (loss, scan.stripes_lost, "stripe has", "stripes have", lack.as_str()),
-        (MayBeUnreadable, scan.stripes_unreachable, "stripe", "stripes", unreachable),
+        (
+            MayBeUnreadable,
+            scan.stripes_unreachable,
+            "stripe",
+            "stripes",
+            "cannot be read, because drives are unreachable",
+        ),
         (Degraded, degraded, "stripe is", "stripes are", "degraded"),
         (
             Degraded,

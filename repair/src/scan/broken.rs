@@ -69,6 +69,8 @@ impl BrokenStripes {
 /// Whether the chunks that are gone entirely leave no room for a readable extent. That settles most stripes of a large loss.
 fn is_plainly_stranded(unavailable: &Unavailable, id: StripeId, row: &StripeRow, live: StripeLiveRow) -> bool {
     let (mut gone, _) = unavailable.positions(id, row);
+    let supplied = unavailable.supplied_by_lost_drives(id, row, &gone);
+    gone.retain(|position| !supplied.contains(position));
     gone.retain(|&position| unavailable.bad_blocks(id, row, position) == Some(&BadBlocks::All));
     let losses =
         Losses { shape: row.shape, chunks: gone.into_iter().map(|position| (position, &BadBlocks::All)).collect() };

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use crate::scan::damage::Position;
 
 /// Maximum number of queued reports: a few hundred KiB at about 40 bytes each.
-const WAITING_MAX: usize = 8 * 1024;
+pub(super) const WAITING_MAX: usize = 8 * 1024;
 
 /// Unverified fault reports, shared by all readers.
 #[derive(Debug, Default)]

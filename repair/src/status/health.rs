@@ -175,14 +175,9 @@ impl Unavailable {
         }
         let mut losses = Losses { shape: row.shape, chunks: Vec::new() };
         let mut unknown = unresponsive.to_vec();
-        let drive = |position: u8| &row.positions[usize::from(position)].drive;
-        let has_damage = missing.iter().any(|&position| !self.drives.contains_key(drive(position)));
-        for &position in missing {
-            // The rebuild of a damaged stripe reads such a chunk. It then either succeeds, or the chunk is surveyed.
-            let is_unread = has_damage
-                && self.attached_drives.contains(drive(position))
-                && row.chunk(id, position).is_some_and(|chunk| !self.damaged.contains_key(&chunk));
-            match self.bad_blocks(id, row, position).filter(|_| !is_unread) {
+        let supplied = self.supplied_by_lost_drives(id, row, missing);
+        for &position in missing.iter().filter(|position| !supplied.contains(position)) {
+            match self.bad_blocks(id, row, position) {
                 Some(blocks) => losses.chunks.push((position, blocks)),
                 None => unknown.push(position),
             }
@@ -192,6 +187,19 @@ impl Unavailable {
         }
         losses.chunks.extend(unknown.into_iter().map(|position| (position, &BadBlocks::All)));
         if survives(&losses) { Health::Degraded(0) } else { Health::Unreachable }
+    }
+
+    /// The missing positions of a damaged stripe that readers still get from a lost drive. Like any other chunk, each counts as
+    /// intact until damage is found in it.
+    pub(crate) fn supplied_by_lost_drives(&self, id: StripeId, row: &StripeRow, missing: &[u8]) -> Vec<u8> {
+        let drive = |position: u8| &row.positions[usize::from(position)].drive;
+        let has_damage = missing.iter().any(|&position| !self.drives.contains_key(drive(position)));
+        let is_supplied = |&position: &u8| {
+            has_damage
+                && self.attached_drives.contains(drive(position))
+                && row.chunk(id, position).is_some_and(|chunk| !self.damaged.contains_key(&chunk))
+        };
+        missing.iter().copied().filter(is_supplied).collect()
     }
 
     /// The bad blocks of a missing position, or `None` if its survey has not finished.

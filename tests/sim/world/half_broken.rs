@@ -398,24 +398,25 @@ fn dropped_drive_supplies_a_block_that_the_other_has_lost() {
             post(client, "repair", json!({ "action": "pause" })).await;
             machine.damage_object(1, 7, false);
             scrub(client).await;
-            assert_eq!(status(client).await.verdict().level, SafetyLevel::MayBeUnreadable);
+            assert_eq!(status(client).await.verdict().level, SafetyLevel::AtRisk);
+            assert_eq!(machine.check_unreadable(client).await, BTreeSet::new());
             post(client, "repair", json!({ "action": "resume" })).await;
-            until(client, "the repair", |status| status.verdict().level <= SafetyLevel::AtRisk).await;
+            until(client, "the repair", |status| drive(status, 2).chunks == 0).await;
             assert_eq!(machine.check_unreadable(client).await, BTreeSet::new());
         });
     });
 }
 
 #[test]
-fn block_that_a_dropped_drive_has_lost_too_stays_lost_during_a_pause() {
+fn block_that_a_dropped_drive_has_lost_too_is_lost_during_a_pause() {
     with_shared_stripes(2, |machine| {
         (0..2).for_each(|_| machine.run_with_errors(2, 1.0));
         machine.boot(async |machine, client| {
             until(client, "the loss", |status| state(status, 2) == Some(DriveState::Lost)).await;
+            post(client, "repair", json!({ "action": "pause" })).await;
             let lost = BTreeSet::from([1, 2].map(|number| machine.damage_object(number, 7, false)));
             scrub(client).await;
             until(client, "the verdict", |status| status.verdict().level == SafetyLevel::Lost).await;
-            post(client, "repair", json!({ "action": "pause" })).await;
             sleep(Duration::from_secs(60)).await;
             assert_eq!(status(client).await.verdict().level, SafetyLevel::Lost);
             assert_eq!(machine.check_unreadable(client).await, lost);
