@@ -18,15 +18,13 @@ mod write;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::fault::Fault;
 use cairn_core::latency::{Histogram, Latencies};
 use cairn_core::lock::Mutex;
-use cairn_core::{
-    ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, Clock, DriveId, Entropy, MonotonicTime,
-};
+use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, Clock, DriveId, Entropy};
 use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::{
     IndexFileOptions, JournalError, JournalHandle, Options, OwnerKind, Reader, RecordLocation, WriterMode,
@@ -65,8 +63,9 @@ struct DriveInner {
     /// The space that chunks must leave free in the filesystem.
     headroom_bytes: u64,
     filesystem: FsCapabilities,
-    /// When a write last met a quota that the free space does not show, and the live bytes then.
-    quota_reached: Mutex<Option<(MonotonicTime, u64)>>,
+    /// A write has met a quota that the free space does not show, and no probe has found room since.
+    is_over_quota: AtomicBool,
+    quota_probe: Mutex<()>,
     heads: HeadCache,
     history: ReadHistory,
     /// Whether a read without waiting has ever succeeded. Some filesystems fail them all, even for cached data.
@@ -147,7 +146,8 @@ impl Drive {
             journal,
             headroom_bytes,
             filesystem: journal_options.filesystem,
-            quota_reached: Mutex::default(),
+            is_over_quota: AtomicBool::new(false),
+            quota_probe: Mutex::default(),
             index,
             heads: HeadCache::new(options.head_cache_bytes),
             history: ReadHistory::new(options.page_cache_bytes),
@@ -226,6 +226,15 @@ impl Drive {
         self.inner.scrub_requests.send_replace(Some(bytes_per_second.max(1)));
     }
 
+    pub(crate) fn segments(&self) -> Vec<u32> {
+        self.inner.reader().segments()
+    }
+
+    /// The chunks of a segment, in their order on the disk.
+    pub(crate) async fn chunks_in(&self, segment: u32) -> Result<Vec<(ChunkName, RecordLocation)>, ChunkError> {
+        self.inner.run_blocking(move |inner| inner.chunks_in(segment).map_err(|error| inner.index_error(&error))).await
+    }
+
     pub(crate) fn scrub_requests(&self) -> watch::Receiver<Option<u64>> {
         self.inner.scrub_requests.subscribe()
     }
@@ -278,10 +287,10 @@ impl Drive {
     async fn check_dir(&self) {
         let checking = self.inner.run_blocking(|inner| {
             inner.dir.check();
-            Ok(())
+            inner.ensure_within_quota()
         });
         if let Err(error) = checking.await {
-            tracing::debug!(%error, "skipped a check of a drive's files");
+            tracing::debug!(%error, "a check of a drive's files failed");
         }
     }
 
@@ -421,8 +430,7 @@ impl ChunkStore for Drive {
                 .available_bytes
                 .saturating_add(if inner.filesystem.preallocates { usage.unused_bytes } else { 0 })
                 .saturating_sub(inner.headroom_bytes)
-                .min(space.total_bytes)
-                .min(inner.quota_bytes().saturating_sub(totals.live_bytes)),
+                .min(if inner.is_over_quota.load(Ordering::Relaxed) { 0 } else { space.total_bytes }),
             total_bytes: space.total_bytes,
             errors: inner.faults.errors(),
         }

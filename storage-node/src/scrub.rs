@@ -1,13 +1,13 @@
 //! The scrubber, which periodically reads every chunk from the device to detect latent corruption.
 //!
 //! ```text
-//! durable position -> page of names -> read and verify each block -> report damage to repair
+//! durable position -> one segment   -> read and verify each block -> report damage to repair
 //!        ^                                        |
 //!        +--- every few minutes, and at the end --+      rate-limited to finish within half of the period
 //! ```
 //!
-//! A pass visits chunks in name order. Chunks added before the current position are left to the next pass, and deleted
-//! ones are skipped. After a restart the pass resumes from the last saved position, repeating at most a few minutes of
+//! A pass visits chunks in their order on the disk. Segments that are added meanwhile are left to the next pass, and deleted
+//! chunks are skipped. After a restart the pass resumes from the last saved position, repeating at most a few minutes of
 //! work. If the pass had found damage before the restart, another follows immediately, because damage reports are kept
 //! only in memory.
 //!
@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use cairn_core::units::MIB;
 use cairn_core::{ChunkError, ChunkName, DriveId, WallTime};
+use cairn_journal::RecordLocation;
 
 pub(crate) use self::position::Position;
 pub use self::task::Scrub;
@@ -112,7 +113,7 @@ pub struct ScrubProgress {
     pub started: Option<WallTime>,
     pub finished: bool,
     /// The last chunk checked. `None` at the start and at the end of a pass.
-    pub after: Option<ChunkName>,
+    pub after: Option<RecordLocation>,
     pub chunks: u64,
     pub bytes: u64,
     /// The number of chunks in this pass that were corrupt or unreadable.

@@ -5,6 +5,7 @@ The script needs root, and runs in private mount and PID namespaces.
 
 import argparse
 import itertools
+import json
 import os
 import random
 from concurrent.futures import ThreadPoolExecutor
@@ -51,12 +52,19 @@ def preallocate(drive):
         run("sync", "--file-system", segment)
 
 
+# Cairn sees the quota of its own subvolume, and not that of a group above it.
+QUOTAS = {
+    "quota": ["quota enable", "quota rescan -w", "qgroup limit 500M"],
+    "hidden-quota": ["quota enable", "qgroup create 1/1", "qgroup assign 0/5 1/1", "quota rescan -w", "qgroup limit 500M 1/1"],
+}
+
+
 def check(program, kind, variant):
     home = HOME / variant
     home.mkdir()
     with Filesystem(kind, home / "disk", 1 << 30), Node(program, home / "state", [home / "disk"], home / "node.log") as node:
         (home / "disk/@eaDir").mkdir()
-        for command in ["quota enable", "quota rescan -w", "qgroup limit 500M"] if variant == "quota" else []:
+        for command in QUOTAS.get(variant, []):
             run("btrfs", *command.split(), home / "disk")
         start(node)
         assert node.cli("status", codes=(0, 3)).count("cannot reserve space") == (kind == "btrfs"), node.cli("status")
@@ -64,6 +72,8 @@ def check(program, kind, variant):
         numbers = itertools.count()
         keys = fill(node, numbers)
         assert "full" in node.cli("status", codes=(0, 3)).lower()
+        if variant == "quota":
+            assert json.loads(node.cli("status --json", codes=(0, 3)))["drives"][0]["total_bytes"] == 500 << 20
         if variant == "preallocated":
             node.stop()
             preallocate(home / "disk")
@@ -99,7 +109,7 @@ def main():
     parser.add_argument("filesystem", choices=MKFS)
     options = parser.parse_args()
     enter_namespaces(HOME)
-    for variant in ["plain", "preallocated", "quota"] if options.filesystem == "btrfs" else ["plain"]:
+    for variant in ["plain", "preallocated", *QUOTAS] if options.filesystem == "btrfs" else ["plain"]:
         check(options.program, options.filesystem, variant)
     report("all checks passed")
 

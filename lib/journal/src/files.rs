@@ -15,7 +15,7 @@ use cairn_core::Buffers;
 use cairn_core::fault::FaultKind;
 pub use cairn_platform::device::is_housekeeping;
 pub use cairn_platform::file_identity::FileIdentity;
-pub use cairn_platform::space::Allocation;
+pub use cairn_platform::space::{Allocation, Space};
 
 mod aligned;
 pub mod capabilities;
@@ -59,13 +59,6 @@ fn relative_to<'a>(dir: &Path, path: &'a Path) -> io::Result<&'a Path> {
 pub struct DirEntry {
     pub name: String,
     pub is_dir: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Space {
-    /// Bytes available to this process.
-    pub available_bytes: u64,
-    pub total_bytes: u64,
 }
 
 /// The time that a simulated disk takes for one request.

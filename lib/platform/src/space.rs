@@ -3,9 +3,62 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
+use std::path::Path;
 
+use rustix::fs::{StatFs, StatVfs};
 #[cfg(target_os = "linux")]
 use rustix::{fs::FallocateFlags, fs::SeekFrom, io::Errno};
+
+#[cfg(target_os = "linux")]
+const BTRFS_MAGIC: u32 = 0x9123_683e;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Space {
+    /// Bytes available to this process.
+    pub available_bytes: u64,
+    pub total_bytes: u64,
+}
+
+/// The space of a file's filesystem, within the quota of its directory. Only btrfs does not apply such a quota to `statvfs`.
+pub fn space(file: impl AsFd) -> io::Result<Space> {
+    Ok(space_of(&rustix::fs::fstatvfs(&file)?, &rustix::fs::fstatfs(&file)?))
+}
+
+/// Like [`space`], without opening the file.
+pub fn space_at(path: &Path) -> io::Result<Space> {
+    Ok(space_of(&rustix::fs::statvfs(path)?, &rustix::fs::statfs(path)?))
+}
+
+fn space_of(stat: &StatVfs, filesystem: &StatFs) -> Space {
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+    let space = Space { available_bytes: bytes(stat.f_bavail), total_bytes: bytes(stat.f_blocks) };
+    #[cfg(target_os = "linux")]
+    if filesystem.f_type as u32 == BTRFS_MAGIC {
+        return within_subvolume_quota(space, stat.f_fsid).unwrap_or(space);
+    }
+    space
+}
+
+/// Returns `None` if quotas are off, or if sysfs does not show them, as before Linux 5.9.
+#[cfg(target_os = "linux")]
+fn within_subvolume_quota(mut space: Space, fsid: u64) -> Option<Space> {
+    // btrfs forms the fsid by XOR of both halves of its UUID and the number of the subvolume.
+    let group = std::fs::read_dir("/sys/fs/btrfs").ok()?.flatten().find_map(|entry| {
+        let uuid = u128::from_str_radix(&entry.file_name().to_str()?.replace('-', ""), 16).ok()?;
+        let subvolume = u32::try_from((uuid >> 64) as u64 ^ uuid as u64 ^ fsid.rotate_left(32)).ok()?;
+        Some(entry.path().join(format!("qgroups/0_{subvolume}")))
+    })?;
+    let read = |name| std::fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
+    for (limit, used) in [(read("max_referenced")?, "referenced"), (read("max_exclusive")?, "exclusive")] {
+        if limit > 0 {
+            // Data counts as reserved until the next commit.
+            let left = limit.saturating_sub(read("rsv_data")?).saturating_sub(read(used)?);
+            space.available_bytes = space.available_bytes.min(left);
+            space.total_bytes = space.total_bytes.min(limit);
+        }
+    }
+    Some(space)
+}
 
 /// Preallocates a range, extending the file with zeros if necessary. The fallback only extends the file, so a later write
 /// may fail for lack of space.
@@ -64,7 +117,7 @@ pub fn allocation(file: impl AsFd) -> io::Result<Allocation> {
         // The magic numbers of statfs(2), in the order of the names above.
         match rustix::fs::fstatfs(file)?.f_type as u32 {
             0xef53 | 0x5846_5342 | 0x0102_1994 => return Ok(Allocation::InPlace),
-            0x9123_683e | 0x2fc1_2fc1 | 0xca45_1a4e => return Ok(Allocation::CopyOnWrite),
+            BTRFS_MAGIC | 0x2fc1_2fc1 | 0xca45_1a4e => return Ok(Allocation::CopyOnWrite),
             _ => {}
         }
     }

@@ -21,6 +21,7 @@ use super::DriveInner;
 use super::read_history::{EarlierReads, LONG_READ_BYTES_MIN};
 use crate::admission::QueueFull;
 use crate::head_cache::CachedHead;
+use crate::index::IndexError;
 use crate::verify::{self, VerifyError, record_name};
 
 /// Longer reads use a blocking thread even if they are cached. The copy would stall the async thread, and costs much
@@ -35,6 +36,8 @@ const SHARED_CHUNK_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A chunk rarely moves twice, but concurrent readers can put its old location back into the cache.
 const MOVES_PER_READ_MAX: usize = 32;
+
+const INDEX_PAGE: usize = 1024;
 
 /// Where a read may get its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,6 +138,29 @@ impl DriveInner {
             Ok(page.into_iter().map(stat).collect())
         })
         .await
+    }
+
+    pub(super) fn chunks_in(&self, segment: u32) -> Result<Vec<(ChunkName, RecordLocation)>, IndexError> {
+        let mut chunks = Vec::new();
+        match self.reader().sealed_records(segment) {
+            Ok(records) if !records.is_empty() => {
+                for name in records.iter().filter_map(|record| verify::chunk_name(&record.name)) {
+                    chunks.extend(self.index.get(&name)?.filter(|at| at.segment == segment).map(|at| (name, at)));
+                }
+            }
+            Err(JournalError::Gone(_)) if !self.reader().segments().contains(&segment) => {}
+            // The segment is still being written, or its footer is unreadable.
+            _ => {
+                let mut page = self.index.page(None, INDEX_PAGE)?;
+                while let Some(&(last, _)) = page.last() {
+                    chunks.extend(page.into_iter().filter(|(_, at)| at.segment == segment));
+                    page = self.index.page(Some(&last), INDEX_PAGE)?;
+                }
+            }
+        }
+        chunks.sort_unstable_by_key(|(_, location)| *location);
+        chunks.dedup();
+        Ok(chunks)
     }
 
     /// Repeats a read that missed a chunk because its segment was being rewritten.

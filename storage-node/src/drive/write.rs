@@ -1,10 +1,13 @@
 //! Chunk writes, and the check of whether a drive is writable.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord};
+use cairn_journal::files::capabilities::FsCapabilities;
+use cairn_journal::files::is_full;
 use cairn_journal::{Append, JournalError, RecordLocation};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -17,8 +20,8 @@ use crate::verify::record_name;
 /// A healthy disk writes one group, at most 64 MiB, in far less time.
 const WRITE_HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Only another write shows whether a quota has been raised.
-const QUOTA_MEMORY: Duration = Duration::from_secs(120);
+/// The room that a drive must find before it accepts chunks again, after it has met a quota.
+const QUOTA_ROOM_BYTES: u64 = 32 << 20;
 
 impl DriveInner {
     pub(super) async fn put(self: &Arc<Self>, chunk: ChunkRecord) -> Result<(), ChunkError> {
@@ -29,6 +32,9 @@ impl DriveInner {
         let held = self.names.lock(name).await;
         if self.lookup(&name)?.is_some() {
             return self.check_retry(name, &chunk.header).await;
+        }
+        if self.is_over_quota.load(Ordering::Relaxed) {
+            self.run_blocking(Self::ensure_within_quota).await?;
         }
         let head_bytes = chunk.header.encode();
         let append = Append::new(record_name(&name), head_bytes.clone(), chunk.body);
@@ -93,10 +99,18 @@ impl DriveInner {
         self.hung_for().map(hung).map_or(Ok(()), Err)
     }
 
-    /// The live bytes that a quota is known to allow. The drive then counts as full, and its garbage is collected at once.
-    pub(super) fn quota_bytes(&self) -> u64 {
-        let recent = self.quota_reached.lock().filter(|(at, _)| self.clock.elapsed().since(*at) < QUOTA_MEMORY);
-        recent.map_or(u64::MAX, |(_, live_bytes)| live_bytes)
+    /// Only an allocation shows whether such a quota has room again. Until then, what is left of it is kept for the metadata.
+    pub(super) fn ensure_within_quota(&self) -> Result<(), ChunkError> {
+        let _probing = self.quota_probe.lock();
+        if self.is_over_quota.load(Ordering::Relaxed) {
+            let bytes = QUOTA_ROOM_BYTES.min(self.headroom_bytes).max(1);
+            FsCapabilities::with_probe_file(&**self.dir.files(), self.dir.path(), |file| file.allocate(bytes))
+                .map_err(|error| {
+                    if is_full(&error) { ChunkError::Full(self.id) } else { self.unavailable(error.to_string()) }
+                })?;
+            self.is_over_quota.store(false, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     pub(super) fn hung_for(&self) -> Option<Duration> {
@@ -118,14 +132,9 @@ impl DriveInner {
         }
         match error {
             JournalError::Full { required_bytes, .. } => {
-                if self
-                    .dir
-                    .files()
-                    .space(&self.dir.chunks())
-                    .is_ok_and(|space| space.available_bytes / 2 > *required_bytes)
-                {
-                    let live_bytes = self.totals.lock().live_bytes;
-                    *self.quota_reached.lock() = Some((self.clock.elapsed(), live_bytes));
+                let space = self.dir.files().space(&self.dir.chunks());
+                if space.is_ok_and(|space| space.available_bytes / 2 > *required_bytes) {
+                    self.is_over_quota.store(true, Ordering::Relaxed);
                 }
                 ChunkError::Full(self.id)
             }

@@ -4,7 +4,8 @@
 
 use std::io;
 
-use cairn_core::{ChunkName, WallTime};
+use cairn_core::WallTime;
+use cairn_journal::RecordLocation;
 
 use super::ScrubProgress;
 use crate::drive_dir::DriveDir;
@@ -38,9 +39,10 @@ impl Position {
         let mut bytes = Vec::with_capacity(BYTES);
         bytes.extend_from_slice(&MAGIC);
         let flags =
-            u8::from(self.finished) | u8::from(self.after.is_some()) << 1 | u8::from(self.started.is_some()) << 2;
+            u8::from(self.finished) | u8::from(self.after.is_some()) << 3 | u8::from(self.started.is_some()) << 2;
         bytes.extend_from_slice(&[VERSION, flags, 0, 0, 0, 0, 0]);
-        bytes.extend_from_slice(&self.after.map_or([0; ChunkName::BYTES], ChunkName::to_bytes));
+        bytes.extend_from_slice(&self.after.map_or([0; RecordLocation::BYTES], RecordLocation::to_bytes));
+        bytes.resize(48, 0);
         for number in [self.pass, self.started.map_or(0, WallTime::as_millis), self.chunks, self.bytes, self.damaged] {
             bytes.extend_from_slice(&number.to_be_bytes());
         }
@@ -56,15 +58,19 @@ impl Position {
         }
         let (covered, sum) = bytes.split_at(CHECKSUM_AT);
         let flags = bytes[9];
-        if checksum(covered) != *sum || flags > 7 || bytes[10..15] != [0; 5] {
+        if checksum(covered) != *sum || flags > 15 || bytes[10..15] != [0; 5] {
             return None;
         }
         let number = |at: usize| bytes[at..at + 8].try_into().ok().map(u64::from_be_bytes);
+        if flags & 2 != 0 {
+            // Release 0.2.0 went by name, so its unfinished pass starts again.
+            return Some(Self { pass: number(48)?, ..Self::default() });
+        }
         Some(Self {
             pass: number(48)?,
             started: (flags & 4 != 0).then_some(WallTime(number(56)?)),
             finished: flags & 1 != 0,
-            after: if flags & 2 != 0 { Some(ChunkName::from_slice(&bytes[15..48])?) } else { None },
+            after: if flags & 8 != 0 { Some(RecordLocation::from_slice(&bytes[15..35])?) } else { None },
             chunks: number(64)?,
             bytes: number(72)?,
             damaged: number(80)?,

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::chunk_store::ChunkStat;
 use cairn_core::lock::Mutex;
-use cairn_core::{ChunkError, ChunkStore as _, Clock};
+use cairn_core::{ChunkError, ChunkName, ChunkStore as _, Clock};
 use cairn_jobs::{Context, Jobs, Runner, Step, catalog};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -13,8 +12,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{DamageSink, Position, ScrubConfig, ScrubPacer, ScrubProgress};
 use crate::drive::Drive;
 use crate::drive::rewrite::SegmentRewriter;
-
-const PAGE: usize = 256;
 
 /// The delay before retrying a read that the drive rejected as busy.
 const BUSY_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -150,9 +147,10 @@ impl ScrubTask {
         let rate = self.manual_rate.unwrap_or(scheduled);
         let mut limiter = ScrubPacer::new(self.clock.elapsed().0);
         let mut last_saved = self.clock.elapsed();
-        loop {
-            let page = match self.drive.list(position.after, PAGE).await {
-                Ok(page) => page,
+        let resumed = position.after;
+        for segment in self.drive.segments().into_iter().filter(|&it| resumed.is_none_or(|after| it >= after.segment)) {
+            let chunks = match self.drive.chunks_in(segment).await {
+                Ok(chunks) => chunks,
                 Err(error) => {
                     tracing::warn!(drive = %self.drive.drive(), %error, "scrub paused: cannot list chunks");
                     self.cx.count_failure(&error.to_string());
@@ -160,16 +158,16 @@ impl ScrubTask {
                 }
             };
             self.cx.report(&Step::More);
-            for stat in &page {
-                match self.verify_chunk(stat, position).await {
+            for (name, location) in chunks.into_iter().filter(|(_, location)| Some(*location) > resumed) {
+                match self.verify_chunk(name, position).await {
                     Ok(intact) => position.damaged += u64::from(!intact),
                     Err(end) => return end,
                 }
-                position.after = Some(stat.name);
+                position.after = Some(location);
                 position.chunks += 1;
-                position.bytes += stat.stored_bytes;
+                position.bytes += location.stored_bytes();
                 self.publish(position);
-                let wait = limiter.delay_after(stat.stored_bytes, rate, self.clock.elapsed().0);
+                let wait = limiter.delay_after(location.stored_bytes(), rate, self.clock.elapsed().0);
                 if let Err(end) = self.pause(wait).await {
                     return end;
                 }
@@ -178,17 +176,15 @@ impl ScrubTask {
                     self.save_position(position).await;
                 }
             }
-            if page.len() < PAGE {
-                return PassEnd::Done;
-            }
         }
+        PassEnd::Done
     }
 
     /// Returns whether the chunk is intact or deleted, and reports it otherwise. Retries while the drive is busy, so
     /// that no chunk is skipped.
-    async fn verify_chunk(&mut self, stat: &ChunkStat, position: &Position) -> Result<bool, PassEnd> {
+    async fn verify_chunk(&mut self, name: ChunkName, position: &Position) -> Result<bool, PassEnd> {
         let error = loop {
-            match self.drive.read_back(stat.name).await {
+            match self.drive.read_back(name).await {
                 // A chunk that is not found was deleted since it was listed.
                 Ok(_) | Err(ChunkError::NotFound(..)) => return Ok(true),
                 Err(ChunkError::Busy(_)) => {}
@@ -197,7 +193,7 @@ impl ScrubTask {
             self.pause(BUSY_RETRY_DELAY).await?;
         };
         tracing::warn!(pass = position.pass, %error, "scrub found a damaged chunk");
-        self.sink.damaged(stat.name, self.drive.drive(), &error);
+        self.sink.damaged(name, self.drive.drive(), &error);
         Ok(false)
     }
 

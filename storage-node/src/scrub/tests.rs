@@ -156,6 +156,27 @@ fn each_pass_reports_damage_at_configured_rate() {
 }
 
 #[test]
+fn pass_follows_the_order_on_the_disk_also_without_a_footer() {
+    let files = disk();
+    paused().block_on(async {
+        let drive = open(&files, 1);
+        let names: Vec<_> = (0..40).map(|number| name(number * 7 % 40, 0)).collect();
+        for name in &names {
+            drive.put(record(*name, 90_000)).await.unwrap();
+        }
+        names.iter().for_each(|name| corrupt_chunk(&files, name, 90_000));
+        let segment = path().join("chunks/0000000002.segment");
+        let length = files.open(&segment).unwrap().len().unwrap();
+        files.set_unreadable(&segment, length - 4096..length).unwrap();
+        let (sink, _reports) = RecordingSink::new();
+        let clock = Arc::new(Paused(tokio::time::Instant::now()));
+        let _scrub = Scrub::start(&Jobs::default(), drive.clone(), config(), sink.clone(), clock);
+        wait_until(&drive, |progress| progress.finished).await;
+        assert_eq!(*sink.1.lock().unwrap(), names);
+    });
+}
+
+#[test]
 fn pass_resumes_after_restart() {
     let files = disk();
     paused().block_on(async {
@@ -390,7 +411,7 @@ proptest! {
         pass: u64, started: Option<u64>, finished: bool, after: Option<u64>, figures: [u64; 3], cut in 0usize..104, bit in 0usize..832,
     ) {
         let [chunks, bytes, damaged] = figures;
-        let after = after.map(|counter| name(counter, 3));
+        let after = after.map(|offset| cairn_journal::RecordLocation { segment: 3, offset, length: 5 });
         let position = Position { pass, started: started.map(WallTime), finished, after, chunks, bytes, damaged };
         let mut encoded = position.encode();
         prop_assert_eq!(Position::decode(&encoded), Some(position));

@@ -35,13 +35,22 @@ impl FsCapabilities {
 
     /// Probes an existing directory, blocking for a few milliseconds. Fails on I/O errors and on a full filesystem.
     pub fn probe(files: &dyn FileSystem, dir: &Path) -> io::Result<Self> {
+        Self::with_probe_file(files, dir, |file| Self::probe_file(file, Self::assumed(files, dir)))
+    }
+
+    /// Calls `probe` with a new, temporary file. Calls for one directory must not overlap.
+    pub fn with_probe_file<T>(
+        files: &dyn FileSystem,
+        dir: &Path,
+        probe: impl FnOnce(&dyn File) -> io::Result<T>,
+    ) -> io::Result<T> {
         let path = dir.join(Self::PROBE_FILE);
         match files.remove(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         let file = files.create(&path)?;
-        let found = Self::probe_file(&*file, Self::assumed(files, dir));
+        let found = probe(&*file);
         files.remove(&path)?;
         found
     }

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use cairn_platform::file_identity::identity_at;
 use cairn_platform::{page_cache, space};
-use rustix::fs::{AtFlags, CWD, FlockOperation, StatVfs};
+use rustix::fs::{AtFlags, CWD, FlockOperation};
 use rustix::io::Errno;
 
 use self::directory::RealDirectory;
@@ -87,7 +87,7 @@ impl FileSystem for RealFs {
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
-        Ok(space_of(&rustix::fs::statvfs(path)?))
+        space::space_at(path)
     }
 
     fn open_dir(&self, path: &Path) -> io::Result<Arc<dyn FileSystem>> {
@@ -109,11 +109,6 @@ fn remove_at(base: impl AsFd, name: &Path) -> io::Result<()> {
         },
         removed => Ok(removed?),
     }
-}
-
-fn space_of(stat: &StatVfs) -> Space {
-    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-    Space { available_bytes: bytes(stat.f_bavail), total_bytes: bytes(stat.f_blocks) }
 }
 
 /// IOV_MAX on Linux and macOS.

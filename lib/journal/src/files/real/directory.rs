@@ -8,10 +8,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use cairn_platform::file_identity::{descriptor_path, identity_at};
+use cairn_platform::space::{disable_copy_on_write, space};
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-use super::{FILE_MODE, RealFile, SYNCS, remove_at, space_of};
+use super::{FILE_MODE, RealFile, SYNCS, remove_at};
 use crate::files::{DirEntry, File, FileIdentity, FileSystem, Space, relative_to};
 
 /// Resolves the paths at and below `path` through the descriptor.
@@ -53,7 +54,7 @@ impl FileSystem for RealDirectory {
         let file = self.file(path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
         // Other files keep the checksums of btrfs, which this turns off.
         if path.ends_with(crate::files::reserve::RESERVE_FILE) {
-            cairn_platform::space::disable_copy_on_write(self.descriptor_of(path, OFlags::RDWR)?)?;
+            disable_copy_on_write(self.descriptor_of(path, OFlags::RDWR)?)?;
         }
         Ok(file)
     }
@@ -110,10 +111,10 @@ impl FileSystem for RealDirectory {
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
-        Ok(space_of(&match path == self.path {
-            true => rustix::fs::fstatvfs(&self.descriptor)?,
-            false => rustix::fs::fstatvfs(self.descriptor_of(path, OFlags::RDONLY)?)?,
-        }))
+        match path == self.path {
+            true => space(&self.descriptor),
+            false => space(self.descriptor_of(path, OFlags::RDONLY)?),
+        }
     }
 
     fn open_dir(&self, path: &Path) -> io::Result<Arc<dyn FileSystem>> {
