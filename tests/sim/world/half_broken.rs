@@ -401,7 +401,8 @@ fn dropped_drive_supplies_a_block_that_the_other_has_lost() {
             assert_eq!(status(client).await.verdict().level, SafetyLevel::AtRisk);
             assert_eq!(machine.check_unreadable(client).await, BTreeSet::new());
             post(client, "repair", json!({ "action": "resume" })).await;
-            until(client, "the repair", |status| drive(status, 2).chunks == 0).await;
+            sleep(Duration::from_secs(120)).await;
+            machine.files(2).set_plan(FaultPlan { read_error: 1.0, ..FaultPlan::default() });
             assert_eq!(machine.check_unreadable(client).await, BTreeSet::new());
         });
     });
