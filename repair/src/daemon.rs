@@ -7,7 +7,7 @@
 mod packing;
 pub(crate) mod settings_watcher;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ use crate::plan::{self, PLAN_ORPHANS_MAX, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::recovery::adoption::Adopter;
 use crate::scan::broken::Rescue;
-use crate::scan::damage::DamageSet;
+use crate::scan::damage::{DamageSet, Position};
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::scan::faults::FaultQueue;
 use crate::scan::reshapes::ReshapeCursor;
@@ -142,6 +142,7 @@ impl RepairDaemon {
             scan_duration: Duration::ZERO,
             has_more_orphans: false,
             watched: Vec::new(),
+            relied_on: BTreeSet::new(),
         };
         runner.supervise(main_loop.cx.clone(), main_loop, MainLoop::run);
         Self { wake, runner, context }
@@ -235,6 +236,8 @@ struct MainLoop {
     has_more_orphans: bool,
     /// Lost stripes of the last scan, with their numbers of live extents.
     watched: Vec<(StripeId, u32)>,
+    /// The chunks on lost drives that the verifier has been given. A failing disk should not be read again at each scan.
+    relied_on: BTreeSet<Position>,
 }
 
 #[derive(Debug)]
@@ -411,7 +414,9 @@ impl MainLoop {
         scan.redundancy.as_of_index = Some(index);
         scan.redundancy.as_of = Some(deps.clock.wall());
         scan.unavailable.truncated |= deps.damage.is_truncated();
-        scan.relied_on.drain(..).for_each(|position| deps.faults.add(position));
+        let relied_on: BTreeSet<_> = scan.relied_on.drain(..).collect();
+        relied_on.difference(&self.relied_on).for_each(|position| deps.faults.add(*position));
+        self.relied_on = relied_on;
         self.watched = std::mem::take(&mut scan.broken.watched);
         Ok(Some(scan))
     }

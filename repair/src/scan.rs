@@ -123,7 +123,7 @@ pub struct ScanResult {
     /// The margins of all stripes that are due to be re-encoded.
     reshape_margins: BTreeSet<u8>,
     pub(crate) broken: BrokenStripes,
-    /// The chunks on lost drives on which the health of a damaged stripe rests. They should be verified even if repair is paused.
+    /// The chunks on lost drives on which the health of a stripe rests. They should be verified even if repair is paused.
     pub(crate) relied_on: Vec<damage::Position>,
 }
 
@@ -214,9 +214,7 @@ where
             // A drive may have been added or have returned, and hold positions of this range.
             slot => {
                 (scanners, policy) = (scanners_for(&states, &scanners), None);
-                if !input.damaged.is_empty() {
-                    result.unavailable.attached_drives = readable_lost_drives(&states, &input).await;
-                }
+                result.unavailable.attached_drives = readable_lost_drives(&states, &input).await;
                 slot.insert(ScanState::new(rows, states, &input)?)
             }
         };
@@ -263,10 +261,12 @@ where
     Ok(result)
 }
 
+/// A lost drive that works is not among them, because it returns to service.
 async fn readable_lost_drives(states: &BTreeMap<DriveId, DriveRow>, input: &ScanInput<'_>) -> BTreeSet<DriveId> {
     let mut readable = BTreeSet::new();
     for (&drive, row) in states {
         if row.state == DriveState::Lost
+            && input.drives.get(drive).is_ok_and(|store| store.has_failed() && !store.is_detached())
             && probe::is_attached(input.drives, drive)
             && !probe::is_dead(input.drives, drive, input.config.drive_timeout).await
         {
@@ -464,7 +464,7 @@ impl ScanResult {
         }
         self.redundancy.count(geometry, &missing, &unreachable, health);
         if !missing.is_empty()
-            && !geometry.is_decodable(missing.iter().copied())
+            && !geometry.is_decodable(missing.iter().chain(&unreachable).copied())
             && self.relied_on.len() < faults::WAITING_MAX
         {
             let supplied = self.unavailable.supplied_by_lost_drives(id, row, &missing);

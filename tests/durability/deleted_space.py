@@ -69,11 +69,11 @@ def check(program, kind, variant):
         start(node)
         assert node.cli("status", codes=(0, 3)).count("cannot reserve space") == (kind == "btrfs"), node.cli("status")
         node.client().create_bucket(Bucket="space")
+        if variant == "quota":
+            assert json.loads(node.cli("status --json", codes=(0, 3)))["drives"][0]["available_bytes"] < 500 << 20
         numbers = itertools.count()
         keys = fill(node, numbers)
         assert "full" in node.cli("status", codes=(0, 3)).lower()
-        if variant == "quota":
-            assert json.loads(node.cli("status --json", codes=(0, 3)))["drives"][0]["total_bytes"] == 500 << 20
         if variant == "preallocated":
             node.stop()
             preallocate(home / "disk")

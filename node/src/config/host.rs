@@ -96,7 +96,7 @@ impl Host {
             (skips_syncs, "is mounted with nobarrier or volatile, so a power failure can lose acknowledged writes"),
             (
                 !preallocates,
-                "cannot reserve space, so the server may stop if other files or snapshots fill the disk, or at a quota that `cairn drive ls` does not show as its size",
+                "cannot reserve space, so the server may stop if other files or snapshots fill the disk, or at a quota that its free space does not reflect",
             ),
         ];
         let found = weaknesses.iter().filter(|(applies, _)| *applies);

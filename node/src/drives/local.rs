@@ -92,7 +92,7 @@ type FailureTimes = Arc<Mutex<BTreeMap<DriveId, Instant>>>;
 #[derive(Debug)]
 struct OpenDrive {
     drive: Arc<Drive>,
-    /// What the drive sets hold: the drive itself or, once it has been replaced, a placeholder.
+    /// What the drive sets hold: the drive itself or, if it was replaced and could resume, a placeholder.
     published: Arc<dyn ChunkStore>,
     scrub: Option<Scrub>,
     added: bool,
@@ -112,7 +112,7 @@ pub struct TooManyFailed {
 /// Why the errors of a drive were not cleared.
 #[derive(Debug, thiserror::Error)]
 pub enum ClearError {
-    #[error("the drive has been replaced, and is not read until its server restarts")]
+    #[error("the drive has been replaced, so its errors cannot be cleared")]
     Replaced,
     #[error(
         "taking the drive back opens all drives of its node again, but {0} is detached or cannot be read. Nothing was changed: \
@@ -466,8 +466,8 @@ impl LocalDrives {
         let mut entries = self.entries.lock();
         if let Some(entry) = entries.iter_mut().find(|entry| entry.drive.drive() == store.drive()) {
             entry.replaced = true;
-            // A detached drive cannot return to service, and repair may need its open files.
-            if entry.drive.is_detached() {
+            // A drive that has failed for good cannot return to service, and may have the only good copy of a block.
+            if entry.drive.is_detached() || (entry.drive.has_failed() && !entry.drive.is_hung()) {
                 return;
             }
             entry.published = store.clone();

@@ -349,7 +349,7 @@ fn unavailable(error: impl std::fmt::Display) -> AddDriveError {
     AddDriveError::Unavailable(error.to_string())
 }
 
-/// A replaced drive is no longer read, unless it is detached.
+/// A drive that stripes need must not be declared lost while it can be read, unless it is detached.
 async fn must_be_drained(
     registry: &dyn DriveRegistry,
     store: &dyn ChunkStore,

@@ -46,7 +46,7 @@ pub struct RepairReport {
     unresponsive: BTreeSet<DriveId>,
     faults_waiting: usize,
     healing: Option<HealingReport>,
-    /// Whether there are damaged chunks, and the last scan knew their bad blocks and the present states of the drives.
+    /// Whether the last scan found damaged chunks, and knew all bad blocks and the present states of the drives.
     #[serde(default)]
     has_scanned_blocks: bool,
 }
@@ -57,9 +57,9 @@ impl StatusService {
         let mut damage = Damage::reported(&self.damage, &self.client.read_stale()).await?;
         let scan = self.repair_status.redundancy();
         damage.merge(&scan.damage);
-        let damaged = self.damage.snapshot();
-        let has_scanned_blocks = !damaged.is_empty()
-            && damaged == self.repair_status.unavailable().damaged
+        let scanned = self.repair_status.unavailable();
+        let has_scanned_blocks = !scanned.damaged.is_empty()
+            && self.damage.snapshot().iter().all(|(chunk, blocks)| scanned.damaged.get(chunk) == Some(blocks))
             && DriveRow::all(&self.client.read_stale())?.iter().all(|(_, row)| Some(row.since) <= scan.as_of_index);
         Ok(RepairReport {
             status,

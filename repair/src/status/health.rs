@@ -39,7 +39,7 @@ pub struct Unavailable {
     pub chunks: BTreeMap<ChunkName, WallTime>,
     /// Those of `chunks` that their drives still have, so that some of their blocks may be intact.
     pub damaged: DamagedChunks,
-    /// The lost drives that can still be read.
+    /// The lost drives that accept no writes but can still be read.
     pub(crate) attached_drives: BTreeSet<DriveId>,
     pub(crate) truncated: bool,
     /// The size of the extents whose copy in the external backup is lost.
@@ -189,14 +189,12 @@ impl Unavailable {
         if survives(&losses) { Health::Degraded(0) } else { Health::Unreachable }
     }
 
-    /// The missing positions of a damaged stripe that readers still get from a lost drive. Like any other chunk, each counts as
+    /// The missing positions of a stripe that readers still get from a lost drive. Like any other chunk, each counts as
     /// intact until damage is found in it.
     pub(crate) fn supplied_by_lost_drives(&self, id: StripeId, row: &StripeRow, missing: &[u8]) -> Vec<u8> {
         let drive = |position: u8| &row.positions[usize::from(position)].drive;
-        let has_damage = missing.iter().any(|&position| !self.drives.contains_key(drive(position)));
         let is_supplied = |&position: &u8| {
-            has_damage
-                && self.attached_drives.contains(drive(position))
+            self.attached_drives.contains(drive(position))
                 && row.chunk(id, position).is_some_and(|chunk| !self.damaged.contains_key(&chunk))
         };
         missing.iter().copied().filter(is_supplied).collect()

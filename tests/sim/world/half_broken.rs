@@ -184,6 +184,12 @@ impl Machine {
     /// Checks that `unreadable` lists exactly the objects whose GET fails, before a GET can reveal anything. Returns their keys.
     async fn check_unreadable(&self, client: &Client) -> BTreeSet<String> {
         let level = until(client, "a scan", |status| status.data.as_of_index.is_some()).await.verdict().level;
+        let listed = self.compare_unreadable(client).await;
+        assert_eq!(level > SafetyLevel::AtRisk, !listed.is_empty(), "{:#?}", status(client).await.verdict());
+        listed
+    }
+
+    async fn compare_unreadable(&self, client: &Client) -> BTreeSet<String> {
         let page: Value =
             serde_json::from_slice(&client.send("GET", "/.cairn/v1/unreadable", "", Bytes::new()).await.1).unwrap();
         let listed = page["versions"].as_array().unwrap().iter();
@@ -199,7 +205,6 @@ impl Machine {
             }
         }
         assert_eq!(listed, failing);
-        assert_eq!(level > SafetyLevel::AtRisk, !listed.is_empty(), "{:#?}", status(client).await.verdict());
         listed
     }
 
@@ -426,12 +431,32 @@ fn block_that_a_dropped_drive_has_lost_too_is_lost_during_a_pause() {
 }
 
 #[test]
+fn dropped_drive_is_still_read_after_another_has_failed_and_after_its_replacement() {
+    with_shared_stripes(3, |machine| {
+        machine.boot(async |_, client| _ = post(client, "repair", json!({ "action": "pause" })).await);
+        (0..2).for_each(|_| machine.run_with_errors(2, 1.0));
+        machine.boot(async |machine, client| {
+            until(client, "the loss", |status| state(status, 2) == Some(DriveState::Lost)).await;
+            machine.mount(4);
+            post(client, "drives", json!({ "replaces": disk(2), "path": disk(4) })).await;
+            sleep(Duration::from_secs(60)).await;
+            machine.files(3).set_plan(FaultPlan { read_error: 1.0, ..FaultPlan::default() });
+            scrub(client).await;
+            assert_eq!(machine.compare_unreadable(client).await, BTreeSet::new());
+            // More drives have failed than 2+1 tolerates, and the headline says so.
+            assert_eq!(status(client).await.verdict().level, SafetyLevel::MayBeUnreadable);
+        });
+    });
+}
+
+#[test]
 fn replaced_drive_cannot_be_abandoned_before_a_restart_has_read_it() {
     with_shared_stripes(2, |machine| {
         (0..2).for_each(|_| machine.run_with_errors(2, 1.0));
         machine.boot(async |machine, client| {
             until(client, "the loss", |status| state(status, 2) == Some(DriveState::Lost)).await;
             machine.damage_object(1, 7, false);
+            machine.files(2).set_plan(FaultPlan { read_error: 1.0, ..FaultPlan::default() });
             machine.mount(3);
             post(client, "drives", json!({ "replaces": disk(2), "path": disk(3) })).await;
             until(client, "the end of the rebuild", |status| drive(status, 2).stranded).await;
