@@ -9,9 +9,9 @@
 //! Once queued, a put or delete runs in its own task. A cancelled caller therefore cannot leave a durable record that
 //! is missing from the index.
 
+mod cache_policy;
 mod delete;
 mod read;
-mod read_history;
 pub(crate) mod rewrite;
 mod write;
 
@@ -43,7 +43,7 @@ use crate::options::{DriveOptions, IndexKind};
 use crate::reconcile::{self, OpenError, OpenProgress, OpenReport, Reconciled};
 use crate::scrub::ScrubProgress;
 use crate::stats::{DriveStats, LatencyHistograms, Load};
-use read_history::{EarlierReads, ReadHistory};
+use cache_policy::CachePolicy;
 
 pub const CHUNK_JOURNAL_OWNER: OwnerKind = OwnerKind(*b"chunks\0\0");
 
@@ -67,7 +67,7 @@ struct DriveInner {
     is_over_quota: AtomicBool,
     quota_probe: Mutex<()>,
     heads: HeadCache,
-    history: ReadHistory,
+    cache_policy: Mutex<CachePolicy>,
     /// Whether a read without waiting has ever succeeded. Some filesystems fail them all, even for cached data.
     has_cache_hits: AtomicBool,
     names: NameLocks,
@@ -150,7 +150,7 @@ impl Drive {
             quota_probe: Mutex::default(),
             index,
             heads: HeadCache::new(options.head_cache_bytes),
-            history: ReadHistory::new(options.page_cache_bytes),
+            cache_policy: Mutex::new(CachePolicy::new(options.page_cache_bytes)),
             has_cache_hits: AtomicBool::new(false),
             names: NameLocks::default(),
             faults: FaultTracker::new(id, options.faults_max),
@@ -376,7 +376,7 @@ impl ChunkStore for Drive {
     }
 
     fn is_cached(&self, name: ChunkName, range: Range<u32>) -> bool {
-        self.inner.history.earlier_reads(&name, &range) == EarlierReads::Several
+        self.inner.cache_policy.lock().is_cached(&name, &range)
     }
 
     fn header(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {

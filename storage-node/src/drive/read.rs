@@ -1,5 +1,5 @@
 //! Chunk reads. Data in the page cache is read inline, and other reads run on blocking threads. A long read
-//! bypasses the page cache unless it repeats a recent one (`read_history`).
+//! bypasses the page cache until its data has proved to be hot (`cache_policy`).
 //!
 //! Blocks are returned unverified, because the reader verifies them in any case. Only [`DriveInner::read_back`]
 //! verifies data here.
@@ -8,6 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::chunk::BLOCK_HASH_BYTES;
@@ -18,7 +19,7 @@ use cairn_journal::{JournalError, Record, RecordHeader, RecordLocation, WriterMo
 use tokio_util::task::AbortOnDropHandle;
 
 use super::DriveInner;
-use super::read_history::{EarlierReads, LONG_READ_BYTES_MIN};
+use super::cache_policy::{CacheUse, LONG_READ_BYTES_MIN};
 use crate::admission::QueueFull;
 use crate::head_cache::CachedHead;
 use crate::index::IndexError;
@@ -67,24 +68,70 @@ impl From<ChunkError> for ReadMiss {
 impl DriveInner {
     pub(super) async fn get(self: &Arc<Self>, name: ChunkName, range: Range<u32>) -> Result<ChunkSlice, ChunkError> {
         let is_long = range.len() >= LONG_READ_BYTES_MIN as usize;
-        let earlier = if is_long { self.history.record(name, &range) } else { EarlierReads::Several };
-        if earlier == EarlierReads::Several && range.len() <= INLINE_BYTES_MAX as usize {
-            match self.read_slice(name, &range, ReadMode::CacheOnly) {
+        let mut cache_use = if is_long { self.cache_policy.lock().decide(name, &range) } else { CacheUse::Hit };
+        if cache_use == CacheUse::Hit {
+            // The first block of a longer range shows whether it is still cached.
+            let inline =
+                if range.len() <= INLINE_BYTES_MAX as usize { range.clone() } else { range.start..range.start + 1 };
+            match self.read_slice(name, &inline, ReadMode::CacheOnly) {
                 Ok(slice) => {
                     if is_long && !self.has_cache_hits.load(Ordering::Relaxed) {
                         self.has_cache_hits.store(true, Ordering::Relaxed);
                     }
-                    return Ok(slice);
+                    if inline == range {
+                        return Ok(slice);
+                    }
                 }
                 Err(ReadMiss::Failed(error)) => return Err(error),
                 Err(ReadMiss::NotCached) if is_long && self.has_cache_hits.load(Ordering::Relaxed) => {
-                    self.history.record_eviction(name, &range);
+                    self.cache_policy.lock().record_eviction(&name);
+                    cache_use = CacheUse::Bypass;
                 }
                 Err(ReadMiss::NotCached | ReadMiss::HeaderNotCached) => {}
             }
         }
-        let mode = if earlier == EarlierReads::None { ReadMode::Uncached } else { ReadMode::Blocking };
-        self.run_blocking(move |inner| expect_hit(inner.read_slice(name, &range, mode))).await
+        if let CacheUse::FillAfter(delay) = cache_use {
+            self.fill_cache_after(delay, name, range.clone());
+        }
+        let mode = if matches!(cache_use, CacheUse::Hit | CacheUse::FillNow) {
+            ReadMode::Blocking
+        } else {
+            ReadMode::Uncached
+        };
+        let started = self.clock.elapsed();
+        let bytes = range.len();
+        let read = move |inner: &Self| {
+            let started = inner.clock.elapsed();
+            Ok((expect_hit(inner.read_slice(name, &range, mode))?, inner.clock.elapsed().since(started)))
+        };
+        let (slice, in_calls) = self.run_blocking(read).await?;
+        if mode == ReadMode::Uncached {
+            // The wait for a thread says nothing about the device. A simulated disk, however, takes its time outside the calls.
+            let time =
+                if self.writer_mode == WriterMode::Task { self.clock.elapsed().since(started) } else { in_calls };
+            self.cache_policy.lock().record_device_read(bytes, time);
+        }
+        Ok(slice)
+    }
+
+    fn fill_cache_after(self: &Arc<Self>, delay: Duration, name: ChunkName, range: Range<u32>) {
+        // The wait must not keep the drive open.
+        let inner = Arc::downgrade(self);
+        tokio::spawn(async move {
+            tokio::time::sleep(delay).await;
+            let Some(inner) = inner.upgrade() else { return };
+            let end = range.end;
+            let mut steps = range
+                .clone()
+                .step_by(INLINE_BYTES_MAX as usize)
+                .map(move |at| at..end.min(at.saturating_add(INLINE_BYTES_MAX)));
+            let fill = move |inner: &Self| {
+                steps.try_for_each(|step| expect_hit(inner.read_slice(name, &step, ReadMode::Blocking)).map(drop))
+            };
+            // The drive has counted any error, and the next reader will report it.
+            let is_filled = inner.run_blocking(fill).await.is_ok();
+            inner.cache_policy.lock().end_fill(name, &range, is_filled);
+        });
     }
 
     pub(super) async fn get_once(

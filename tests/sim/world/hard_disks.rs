@@ -221,6 +221,27 @@ fn twelve_disks_keep_their_rates() {
 }
 
 #[test]
+fn object_that_is_read_in_a_loop_is_soon_served_without_the_disk() {
+    with_large_stack(|| {
+        let mut machine = Machine { world: World::new(1), disks: Disks::default(), paths: vec![disk(1)] };
+        machine.disks.mount(&disk(1), 0);
+        machine.boot(async |server| {
+            server.send("PUT", String::new(), "", 0).await;
+            server.load("PUT", "large", 1, 1, LARGE_BYTES).await;
+            sleep(Duration::from_secs(600)).await;
+            let mut rates = Vec::new();
+            for _ in 0..5 {
+                rates.push(server.load("GET", "large", 1, 1, 0).await);
+            }
+            assert!(
+                rates[0] < 1.0 && rates.iter().all(|rate| *rate >= 0.9 * rates[0]) && rates[4] > 100.0,
+                "{rates:?}"
+            );
+        });
+    });
+}
+
+#[test]
 fn server_is_not_ready_while_its_only_disk_hangs() {
     with_large_stack(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();

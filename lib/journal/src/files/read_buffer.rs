@@ -1,10 +1,11 @@
 //! A pool of buffers in huge pages, into which the device reads.
 //!
 //! The device gets one memory segment for each page. A virtual disk reads five times as fast into huge pages as into small ones.
-//! Unlike write buffers, these are handed to readers, so the pool shrinks again when they return.
+//! Unlike write buffers, these are handed to readers, so the pool shrinks again after they return.
 
 use std::collections::VecDeque;
 use std::io;
+use std::time::Duration;
 
 use cairn_core::lock::Mutex;
 use memmap2::MmapMut;
@@ -17,13 +18,19 @@ const TAIL_BYTES: usize = 64 * 1024;
 /// The pool keeps this many huge pages, and as many more as are in use.
 const IDLE_PAGES_MAX: usize = 12;
 
-static POOL: Mutex<Pool> = Mutex::new(Pool { free: VecDeque::new(), free_pages: 0, pages_in_use: 0 });
+/// It keeps the others for up to this long, as the allocator does. Faulting in a new page costs more than verifying and sending it.
+const SHRINK_DELAY: Duration = Duration::from_secs(2);
+
+static POOL: Mutex<Pool> =
+    Mutex::new(Pool { free: VecDeque::new(), free_pages: 0, pages_in_use: 0, is_shrinking: false });
 
 struct Pool {
     /// The most recently returned mapping is last.
     free: VecDeque<Mapping>,
     free_pages: usize,
     pages_in_use: usize,
+    /// Whether a thread waits to shrink the pool.
+    is_shrinking: bool,
 }
 
 struct Mapping {
@@ -39,13 +46,22 @@ impl Pool {
         self.free.remove(at)
     }
 
-    /// Returns the evicted mappings, so that they are unmapped after the lock is released.
-    fn put(&mut self, mapping: Mapping) -> Vec<Mapping> {
+    /// Returns whether the caller must arrange for the pool to shrink.
+    fn put(&mut self, mapping: Mapping) -> bool {
         self.pages_in_use -= mapping.pages;
         self.free_pages += mapping.pages;
         self.free.push_back(mapping);
+        self.has_excess() && !std::mem::replace(&mut self.is_shrinking, true)
+    }
+
+    fn has_excess(&self) -> bool {
+        self.free_pages > IDLE_PAGES_MAX + self.pages_in_use
+    }
+
+    /// Returns the evicted mappings, so that they are unmapped after the lock is released.
+    fn evict_excess(&mut self) -> Vec<Mapping> {
         let mut evicted = Vec::new();
-        while self.free_pages > IDLE_PAGES_MAX + self.pages_in_use
+        while self.has_excess()
             && let Some(oldest) = self.free.pop_front()
         {
             self.free_pages -= oldest.pages;
@@ -67,7 +83,10 @@ impl ReadBuffer {
         let pooled = POOL.lock().take(pages);
         let mapping = match pooled {
             Some(mapping) => mapping,
-            None => map_huge_pages(pages, TAIL_BYTES).map(|(memory, begin)| Mapping { memory, begin, pages })?,
+            None => {
+                let _of_other_sizes = POOL.lock().evict_excess();
+                map_huge_pages(pages, TAIL_BYTES).map(|(memory, begin)| Mapping { memory, begin, pages })?
+            }
         };
         POOL.lock().pages_in_use += pages;
         Ok(Self { mapping: Some(mapping), length })
@@ -90,8 +109,15 @@ impl AsMut<[u8]> for ReadBuffer {
 
 impl Drop for ReadBuffer {
     fn drop(&mut self) {
-        if let Some(mapping) = self.mapping.take() {
-            let _evicted = POOL.lock().put(mapping);
+        let shrink_after = |delay| {
+            std::thread::sleep(delay);
+            POOL.lock().is_shrinking = false;
+            let _evicted = POOL.lock().evict_excess();
+        };
+        if self.mapping.take().is_some_and(|mapping| POOL.lock().put(mapping))
+            && std::thread::Builder::new().spawn(move || shrink_after(SHRINK_DELAY)).is_err()
+        {
+            shrink_after(Duration::ZERO);
         }
     }
 }
@@ -111,13 +137,14 @@ mod tests {
     }
 
     #[test]
-    fn pool_shrinks_as_its_buffers_return() {
-        let mut pool = Pool { free: VecDeque::new(), free_pages: 0, pages_in_use: 100 };
+    fn pool_shrinks_after_its_buffers_return() {
+        let mut pool = Pool { free: VecDeque::new(), free_pages: 0, pages_in_use: 100, is_shrinking: false };
+        let mut requests = 0;
         for _ in 0..50 {
             let (memory, begin) = map_huge_pages(2, 0).unwrap();
-            pool.put(Mapping { memory, begin, pages: 2 });
-            assert!(pool.free_pages <= IDLE_PAGES_MAX + pool.pages_in_use);
+            requests += usize::from(pool.put(Mapping { memory, begin, pages: 2 }));
         }
+        assert_eq!((requests, pool.evict_excess().len()), (1, 44));
         assert_eq!(pool.free_pages, IDLE_PAGES_MAX);
         assert!(pool.take(1).is_none() && pool.take(2).is_some());
     }

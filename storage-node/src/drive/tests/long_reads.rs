@@ -57,23 +57,26 @@ async fn header_and_data_take_one_read_from_the_start_of_a_chunk_and_two_elsewhe
     }
 }
 
-#[tokio::test]
-async fn third_long_read_is_served_from_the_page_cache_until_that_evicts_it() {
+#[tokio::test(start_paused = true)]
+async fn repeated_long_read_is_cached_behind_its_reader_until_it_is_evicted() {
     let fixture = Fixture::new(FaultPlan::default()).await;
-    for reads in [1, 1, 0, 0] {
+    for (reads, fills) in [(1, 0), (1, 1), (0, 0), (0, 0)] {
         assert_eq!(fixture.drive.is_cached(name(1, 0), 0..MIB / 2), reads == 0);
         assert_eq!(fixture.read(0..MIB / 2).await, reads);
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        assert_eq!(fixture.reads.swap(0, Ordering::SeqCst), fills);
     }
     fixture.set_cache_miss(1.0);
     fixture.read(0..MIB / 2).await;
     assert!(!fixture.drive.is_cached(name(1, 0), 0..MIB / 2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hot_data_stays_buffered_where_the_page_cache_cannot_be_read_without_waiting() {
     let fixture = Fixture::new(FaultPlan { cache_miss: 1.0, ..FaultPlan::default() }).await;
     for number in 1..5 {
         fixture.read(0..MIB / 2).await;
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         assert_eq!(fixture.drive.is_cached(name(1, 0), 0..MIB / 2), number >= 2);
     }
 }
