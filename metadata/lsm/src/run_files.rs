@@ -114,6 +114,10 @@ impl LsmStore {
         self.shared.tree().runs().filter(|run| run.copies_in(directories) > 0).map(|run| run.name().id).collect()
     }
 
+    pub fn has_copy_in(&self, run: RunId, directory: &PathBuf) -> bool {
+        self.shared.context.run(run).is_some_and(|run| run.copies_in(std::slice::from_ref(directory)) > 0)
+    }
+
     /// Whether one of these directories has the file of any run. One that cannot be listed has none. Blocks.
     pub fn has_run_files(&self, directories: &[PathBuf]) -> bool {
         let listings = directories.iter().filter_map(|directory| self.shared.options.files.list(directory).ok());

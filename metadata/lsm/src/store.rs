@@ -228,6 +228,10 @@ impl LsmStore {
         self.shared.context.reports.take()
     }
 
+    pub fn sizes(&self) -> &LsmSizes {
+        &self.shared.options.sizes
+    }
+
     pub fn stats(&self) -> LsmStats {
         let (applied, sources) = {
             let published = self.shared.published.read();

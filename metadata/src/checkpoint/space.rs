@@ -6,17 +6,19 @@
 //! too few drives have space    the node reports that it is full, and the cluster refuses everything that adds rows
 //! ```
 //!
-//! The reserve is sized for the worst case, in which another program takes every freed block and all metadata ends up in it.
+//! The reserves are sized for the worst case: another program takes every freed block, all metadata ends up in them, and a drive
+//! fails. The runs are then spread over the other drives, so each reserve needs only its share of their copies.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_core::lock::Mutex;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::watch::Receiver;
+use cairn_journal::FileSystem as _;
 use cairn_journal::files::reserve::{LOG_SHARE_BYTES, Reserve, Reserves};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::topology::NodeRow;
@@ -53,11 +55,29 @@ pub(crate) const APPEND_OVERHEAD_BYTES: u64 = 8 * KIB;
 /// The longest delay of one append. Shorter than an election timeout, because Raft waits meanwhile.
 pub(crate) const DELAY_MAX: Duration = Duration::from_millis(500);
 
-/// The size of each drive's reserve, for rows of this size: the log's share, one flush of a small memtable, and three
-/// times the rows. That is for the runs themselves, the tombstones and garbage rows of deleting everything, and a
-/// compaction's output.
-fn reserve_bytes(row_bytes: u64) -> u64 {
-    (LOG_SHARE_BYTES + 8 * MIB).saturating_add(row_bytes.saturating_mul(3)).next_multiple_of(STEP_BYTES)
+/// The part of a reserve that does not depend on the rows: the log's share, and one flush of a small memtable.
+const BASE_BYTES: u64 = LOG_SHARE_BYTES + 8 * MIB;
+
+/// The runs that compaction needs room for on any drive: its output, and the inputs that it has partly consumed.
+const WORKING_RUNS: u64 = 6;
+
+/// The size of each drive's reserve. `capacities` are the sizes to which the reserves could grow: if one cannot take its share, the
+/// others take more, up to a whole copy.
+pub fn reserve_bytes(row_bytes: u64, run_bytes: u64, copies: usize, capacities: &[u64]) -> u64 {
+    // Half as much again holds the tombstones and garbage rows that wait for a compaction.
+    let copy_bytes = row_bytes + row_bytes / 2;
+    let fixed_bytes = BASE_BYTES + copy_bytes.min(WORKING_RUNS * run_bytes);
+    let mut rooms: Vec<u64> = capacities.iter().map(|capacity| capacity.saturating_sub(fixed_bytes)).collect();
+    rooms.sort_unstable();
+    // The largest one may fail.
+    rooms.pop();
+    let mut left = copy_bytes * copies as u64;
+    let share = rooms.iter().zip((1..=rooms.len() as u64).rev()).find_map(|(&room, drives)| {
+        let share = left.div_ceil(drives);
+        left = left.saturating_sub(room);
+        (share <= room).then_some(share)
+    });
+    (fixed_bytes + share.unwrap_or(copy_bytes).min(copy_bytes)).next_multiple_of(STEP_BYTES)
 }
 
 /// With less free space than this, a drive may be nearly full or full for object data: 10% of the filesystem or 16 MiB, plus the
@@ -82,7 +102,7 @@ pub(crate) struct SpaceState {
     node_full: AtomicBool,
     /// Whether this node or any other is full.
     cluster_full: AtomicBool,
-    full_directories: Mutex<BTreeSet<PathBuf>>,
+    full_directories: Mutex<BTreeMap<PathBuf, Weak<Reserve>>>,
 }
 
 impl SpaceState {
@@ -94,38 +114,40 @@ impl SpaceState {
         self.cluster_full.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn is_directory_full(&self, directory: &Path) -> bool {
-        self.full_directories.lock().contains(directory)
+    /// What is left of a directory's reserve, or `None` if its drive is not full.
+    pub(crate) fn reserve_left(&self, directory: &Path) -> Option<u64> {
+        Some(self.full_directories.lock().get(directory)?.upgrade()?.reserved_bytes())
     }
 }
 
 /// One drive after its reserve was resized.
 #[derive(Debug, Clone, Copy)]
 pub struct Measured {
-    /// The filesystem's free space, adjusted for the difference between the reserve's actual and target size.
-    spare_bytes: u64,
+    /// The size of the reserve plus the filesystem's free space.
+    capacity_bytes: u64,
     low: bool,
 }
 
 pub fn measure(reserve: &Reserve, target: u64) -> std::io::Result<Measured> {
     // The memtable grows and is flushed constantly. If there is enough space, do not shrink the reserve each time.
-    let mut space = reserve.resize(target, target.saturating_mul(3))?;
+    let mut space = reserve.resize(target, target + (target / 8).max(16 * STEP_BYTES))?;
     if space.available_bytes < LOW_BELOW_BYTES {
         space = reserve.resize(target, target)?;
     } else if space.available_bytes < tight_below_bytes(space.total_bytes) {
         space = reserve.resize(target, target.saturating_add(SLACK_BYTES))?;
     }
     let usage = reserve.usage();
-    let spare_bytes = space.available_bytes.saturating_add(usage.size_bytes).saturating_sub(target);
-    Ok(Measured { spare_bytes, low: space.available_bytes < LOW_BELOW_BYTES || usage.log_bytes >= 2 * STEP_BYTES })
+    let capacity_bytes = space.available_bytes.saturating_add(usage.size_bytes);
+    Ok(Measured { capacity_bytes, low: space.available_bytes < LOW_BELOW_BYTES || usage.log_bytes >= 2 * STEP_BYTES })
 }
 
 /// Runs until the node is closed. Reporting is separate from measuring, which must go on without a quorum.
 pub(crate) async fn monitor(node: Arc<Node>, reserves: Arc<Reserves>, locations: Receiver<RunLocations>) {
     let measuring = async {
+        let mut target = None;
         loop {
             let locations = locations.borrow().clone();
-            check(&node, &reserves, &locations).await;
+            check(&node, &reserves, &locations, &mut target).await;
             node.config.idle.sleep(CHECK_INTERVAL).await;
         }
     };
@@ -145,32 +167,61 @@ pub(crate) async fn monitor(node: Arc<Node>, reserves: Arc<Reserves>, locations:
     }
 }
 
-async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations) {
-    let rows = node.rows.stats();
-    let target = reserve_bytes(rows.run_bytes + rows.memtable_bytes + rows.frozen_bytes);
-    let measure_drive = async |directory: &PathBuf, target: u64| {
+/// Without a target, each reserve keeps its size.
+async fn measure_all(
+    node: &Node,
+    reserves: &Reserves,
+    directories: &[PathBuf],
+    target: Option<u64>,
+) -> Vec<(PathBuf, Measured)> {
+    let measure_drive = async |directory: &PathBuf| {
         let reserve = reserves.of(directory).ok()?;
+        let target = target.unwrap_or_else(|| reserve.usage().size_bytes.max(BASE_BYTES));
         let measured = tokio::time::timeout(CHECK_TIMEOUT, node.config.blocking.run(move || measure(&reserve, target)));
         // A drive that fails or hangs is not full. The log and the chunk store report it when they write there.
         let failed = |error: &std::io::Error| tracing::debug!(?directory, %error, "cannot check a drive's space");
         Some((directory.clone(), measured.await.ok()?.inspect_err(failed).ok()?))
     };
-    let measuring = locations.directories.iter().map(|directory| measure_drive(directory, target));
-    // A drive without runs gives back the space that was reserved for them.
-    let shrinking = locations.former.iter().map(|directory| measure_drive(directory, reserve_bytes(0)));
-    let (measured, _) = futures::join!(join_all(measuring), join_all(shrinking));
-    let drives: Vec<(PathBuf, Measured)> = measured.into_iter().flatten().collect();
+    join_all(directories.iter().map(measure_drive)).await.into_iter().flatten().collect()
+}
 
+/// Resizes the reserves to the `target` of the previous round, and sets the next one.
+async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations, target: &mut Option<u64>) {
+    let rows = node.rows.stats();
+    // A drive without runs gives back the space that was reserved for them.
+    let (drives, _) = futures::join!(
+        measure_all(node, reserves, &locations.directories, *target),
+        measure_all(node, reserves, &locations.former, Some(BASE_BYTES)),
+    );
     let state = &node.applied.space;
-    let lacks_space = |(directory, measured): &&(PathBuf, Measured)| {
-        measured.spare_bytes < if state.is_directory_full(directory) { RESUME_FROM_BYTES } else { FULL_BELOW_BYTES }
+    let margin = |is_full| if is_full { RESUME_FROM_BYTES } else { FULL_BELOW_BYTES };
+    let mut capacities: Vec<u64> =
+        drives.iter().map(|(_, it)| it.capacity_bytes.saturating_sub(margin(state.is_node_full()))).collect();
+    if drives.len() < locations.directories.len() {
+        // This is the failure that the reserves allow for.
+        capacities.push(u64::MAX);
+    }
+    let row_bytes = rows.run_bytes + rows.memtable_bytes + rows.frozen_bytes;
+    // A member of a cluster keeps its runs while it receives those of a snapshot. The room for compaction covers a small one.
+    let snapshot_bytes = if node.config.is_standalone {
+        0
+    } else {
+        row_bytes.saturating_sub(WORKING_RUNS * node.rows.sizes().run_bytes)
     };
-    let full_directories: BTreeSet<PathBuf> = drives.iter().filter(lacks_space).map(|(path, _)| path.clone()).collect();
+    let next = reserve_bytes(row_bytes + snapshot_bytes, node.rows.sizes().run_bytes, locations.copies, &capacities);
+    // Space that a reserve is about to release does not count, because another program may take it.
+    let target = target.replace(next).map_or(next, |previous| previous.max(next));
+
+    let lacks_space = |(directory, measured): &&(PathBuf, Measured)| {
+        measured.capacity_bytes < target + margin(state.reserve_left(directory).is_some())
+    };
+    let with_reserve = |(path, _): &(PathBuf, _)| Some((path.clone(), Arc::downgrade(&reserves.of(path).ok()?)));
+    let full_directories: BTreeMap<_, _> = drives.iter().filter(lacks_space).filter_map(with_reserve).collect();
     let full = drives.len() - full_directories.len() < locations.copies.min(drives.len());
     if state.node_full.swap(full, Ordering::Relaxed) != full {
         match full {
             true => tracing::warn!(
-                directories = ?full_directories,
+                directories = ?full_directories.keys(),
                 "metadata drives are full: writes are refused; reads and deletes go on. Delete objects or add drives"
             ),
             false => tracing::info!("metadata drives have space again"),

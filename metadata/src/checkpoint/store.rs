@@ -1,15 +1,18 @@
 //! State shared by flushes and compactions: the run directories, logging of checkpoints, and deletion of unused files.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::watch::Receiver;
 use cairn_lsm::{LsmError, LsmStore, RunId};
 use cairn_oplog::{LogRecord, OpLog};
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard, Notify};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{CheckpointError, MaintenanceReport};
@@ -18,6 +21,9 @@ use crate::config::{MetadataConfig, RunLocations};
 use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
 use crate::raft::{AppliedState, CheckpointRecord, LatestCheckpoint, PurgePoint, StoredRecord, Transfers};
+
+/// For this long after a failed write, even a full drive is preferred.
+const FAILURE_MEMORY: Duration = Duration::from_secs(600);
 
 pub(crate) struct RunStore {
     pub(crate) config: Arc<MetadataConfig>,
@@ -30,6 +36,8 @@ pub(crate) struct RunStore {
     pub(crate) stopping: CancellationToken,
     /// The directories in order of preference. One that fails moves to the end.
     pub(crate) directories: Mutex<Vec<PathBuf>>,
+    /// When a write last failed in each directory. Locked after `directories`.
+    pub(crate) failed_at: Mutex<BTreeMap<PathBuf, Instant>>,
     /// The configured locations, which change as drives are added and removed.
     pub(crate) locations: Receiver<RunLocations>,
     /// Held from the start of a flush or an installation until the log has acknowledged its checkpoint, and while a
@@ -123,7 +131,8 @@ impl RunStore {
 
     /// Verifies a run, and copies it to those of the preferred directories that lack an intact copy.
     pub(super) async fn repair(&self, run: RunId) {
-        let (rows, directories) = (self.rows.clone(), self.target_directories());
+        let rows = self.rows.clone();
+        let directories = self.choose_directories(|directory| rows.has_copy_in(run, directory));
         if let Err(error) = self.blocking(move || rows.repair_run(run, &directories)).await {
             tracing::error!(%run, %error, "cannot restore all copies of a metadata run");
             self.deprioritize(&error);
@@ -141,11 +150,22 @@ impl RunStore {
         (directories, locations.copies)
     }
 
-    /// The directories for a new run: one per copy, preferring drives with free space.
+    /// The directories for a new run, one per copy.
     pub(crate) fn target_directories(&self) -> Vec<PathBuf> {
+        self.choose_directories(|_| false)
+    }
+
+    /// Prefers drives that work, and among those the ones with free space. Among full drives, a copy stays where it is, and
+    /// others go to the emptiest reserves.
+    fn choose_directories(&self, has_copy: impl Fn(&PathBuf) -> bool) -> Vec<PathBuf> {
         let (directories, copies) = self.directories();
+        let mut failures = self.failed_at.lock();
+        failures.retain(|_, at| at.elapsed() < FAILURE_MEMORY);
         let mut chosen = directories.clone();
-        chosen.sort_by_cached_key(|directory| self.applied.space.is_directory_full(directory));
+        chosen.sort_by_cached_key(|directory| {
+            let if_full = self.applied.space.reserve_left(directory).map(|left| (!has_copy(directory), Reverse(left)));
+            (failures.get(directory).copied(), if_full)
+        });
         chosen.truncate(copies);
         chosen
     }
@@ -157,7 +177,13 @@ impl RunStore {
             LsmError::ReadBack(bad) => &bad.path,
             _ => return,
         };
-        self.directories().0.sort_by_key(|directory| path.starts_with(directory));
+        let (mut directories, _) = self.directories();
+        directories.sort_by_key(|directory| path.starts_with(directory));
+        if matches!(error, LsmError::Write { source, .. } if cairn_journal::files::is_full(source)) {
+            return;
+        }
+        let failed = directories.last().filter(|directory| path.starts_with(directory));
+        self.failed_at.lock().extend(failed.map(|directory| (directory.clone(), Instant::now())));
     }
 
     /// Stops the node because its rows cannot be trusted.

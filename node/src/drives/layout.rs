@@ -54,7 +54,7 @@ pub fn metadata_drives_needed(copies_wanted: u8, data_drives: usize) -> usize {
     usize::from(copies_wanted).min(data_drives).max(2)
 }
 
-/// The size that a drive must have before durable copies are moved to it: the runs, a reserve of three times as much, and the log.
+/// The size that a drive must have before durable copies are moved to it: the runs, a reserve of up to three times as much, and the log.
 pub fn durable_bytes_needed(run_bytes: u64) -> u64 {
     run_bytes.saturating_mul(4).saturating_add(64 * MIB)
 }

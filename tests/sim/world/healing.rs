@@ -13,6 +13,8 @@ use cairn_core::clock::SimulatedClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_gateway::GatewayConfig;
 use cairn_harness::seed;
+use cairn_journal::files::faulty::FaultPlan;
+use cairn_journal::files::reserve::Reserve;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::drives::discovery::discover;
 use cairn_node::drives::locked::LockedDrives;
@@ -21,6 +23,7 @@ use cairn_node::start::NodeRuntime;
 use cairn_node::start::evidence::StartPolicy;
 use cairn_node::start::root_key::RootKeySources;
 use cairn_repair::RepairConfig;
+use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -82,7 +85,10 @@ impl Machine {
                 latency: Latency::new(0),
                 power: Power::default(),
             };
-            let env = Environment { files: Arc::new(files), ..self.world.environment(clock) };
+            let mut env = Environment { files: Arc::new(files), ..self.world.environment(clock) };
+            // The reserves then depend on the rows as those of a large store do.
+            env.memory.tree.run_bytes = 1 << 20;
+            env.memory.memtable = 1 << 20;
             let (server, client) = start_server(env, &self.paths, !self.world.has_bucket, self.repair.clone()).await;
             if !std::mem::replace(&mut self.world.has_bucket, true) {
                 assert_eq!(client.send("PUT", &format!("/{BUCKET}"), "", Bytes::new()).await.0, 200);
@@ -246,6 +252,44 @@ fn without_auto_heal_only_an_operator_replaces_a_drive() {
             assert!(held.repair.hold_reason.is_some_and(|reason| !reason.contains("node rm")));
             machine.replace(client, 4, 9).await;
             until_healed(client, 8).await;
+        });
+    });
+}
+
+/// Long random keys are the worst case: a tombstone is nearly as large as its row.
+#[test]
+fn everything_can_be_deleted_on_filled_disks_after_one_has_failed() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    simulate(6, |machine| {
+        let mut key = || -> String {
+            seed::bytes(&mut machine.world.rng, 950).iter().map(|byte| char::from(b'a' + byte % 26)).collect()
+        };
+        let paths: Vec<String> = (0..100_000).map(|_| format!("/{BUCKET}/{}", key())).collect();
+        let send_all = async |client: &Client, method, paths: &[String], expected| {
+            for batch in paths.chunks(100) {
+                for (code, body) in join_all(batch.iter().map(|path| client.send(method, path, "", Bytes::new()))).await
+                {
+                    assert_eq!(code, expected, "{body:?}");
+                }
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        machine.boot(async |machine, client| {
+            send_all(client, "PUT", &paths, 200).await;
+            sleep(Duration::from_secs(60)).await;
+            for path in &machine.paths {
+                machine.disks.disk_for(path).unwrap().set_plan(FaultPlan { filled: true, ..FaultPlan::default() });
+            }
+            send_all(client, "DELETE", &paths[..10_000], 204).await;
+            machine.disks.fail(&disk(1));
+            send_all(client, "DELETE", &paths[10_000..], 204).await;
+            sleep(2 * GRACE).await;
+            let usage =
+                |path: &PathBuf| Reserve::load(machine.disks.disk_for(path).unwrap().shared(), path).unwrap().usage();
+            let usages: Vec<_> = machine.paths[1..].iter().map(usage).collect();
+            assert!(usages.iter().all(|it| it.used_bytes - it.log_bytes < 8 << 20), "{usages:?}");
         });
     });
 }
