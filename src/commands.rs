@@ -457,6 +457,10 @@ fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resu
 /// Each drive and each pool limits its own threads. With tokio's default of 512, a few dozen busy drives would take them all.
 const BLOCKING_THREADS_MAX: usize = 4096;
 
+/// The tasks that a busy worker runs before it looks for new requests. A step of a large transfer takes about 0.3 ms, so tokio's
+/// default of 61 would keep a small request waiting for 18 ms.
+const EVENT_INTERVAL: u32 = 7;
+
 /// Runs a server until it shuts down.
 fn serve(log: &LogConfig, server: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
     logging::init(log)?;
@@ -464,7 +468,11 @@ fn serve(log: &LogConfig, server: impl Future<Output = anyhow::Result<()>>) -> a
         tracing::warn!("{warning}");
     }
     cairn_node::file_limit::raise_limit();
-    let runtime = Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
+    let runtime = Builder::new_multi_thread()
+        .max_blocking_threads(BLOCKING_THREADS_MAX)
+        .event_interval(EVENT_INTERVAL)
+        .enable_all()
+        .build()?;
     cairn_core::task::set_exit_on_panic(true);
     let result = runtime.block_on(Box::pin(server));
     // The node has stopped. A task that is left may panic because its timers and threads are gone.

@@ -152,8 +152,8 @@ impl ObjectStore {
     }
 
     /// Reads a range that lies within the object. The first bytes are read before this returns.
-    pub async fn read(&self, source: ReadSource, range: Range<u64>) -> Result<ObjectBody, ObjectError> {
-        self.reader.read(source, range).await
+    pub fn read(&self, source: ReadSource, range: Range<u64>) -> impl Future<Output = Result<ObjectBody, ObjectError>> {
+        self.reader.read(source, range)
     }
 
     pub async fn compute_checksum(

@@ -320,10 +320,8 @@ fn validate_date(headers: &HeaderMap, now: WallTime) -> S3Result<&str> {
 
 /// Parses an HTTP date, optionally with a numeric zone, or a SigV4 timestamp.
 pub fn parse_date(text: &str) -> Option<WallTime> {
-    let compact = time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
-    if let Ok(time) = time::PrimitiveDateTime::parse(text, compact) {
-        let millis = time.assume_utc().unix_timestamp().checked_mul(1000)?;
-        return Some(WallTime(u64::try_from(millis).ok()?));
+    if let Some(seconds) = super::sigv4::fast_verify::unix_seconds(text) {
+        return Some(WallTime(1000 * u64::try_from(seconds).ok()?));
     }
     let named = text.strip_suffix("+0000").map(|rest| format!("{rest}GMT"));
     let text = named.as_deref().unwrap_or(text);

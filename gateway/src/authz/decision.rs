@@ -43,7 +43,8 @@ use crate::protocol::names;
 #[derive(Debug, Clone)]
 pub struct Target {
     pub bucket: BucketId,
-    pub row: BucketRow,
+    /// Boxed, because a decision is moved about twenty times and is part of several futures.
+    pub row: Box<BucketRow>,
     key: Option<String>,
     version: Option<String>,
     upload: Option<String>,
@@ -74,7 +75,7 @@ impl Target {
         };
         let (bucket, row) = found.ok_or(ObjectError::NoSuchBucket)?;
         let past = moment.map(|moment| Box::new(Past { moment, is_deleted, view: None }));
-        Ok(Self { bucket, row, key: None, version: None, upload: None, past })
+        Ok(Self { bucket, row: Box::new(row), key: None, version: None, upload: None, past })
     }
 
     /// What the path and the query of a request name.
@@ -303,7 +304,7 @@ impl Decision {
         if expected.is_none_or(|expected| expected == target.row.owner) {
             return Ok(());
         }
-        let BucketRow { name, owner, .. } = &target.row;
+        let BucketRow { name, owner, .. } = &*target.row;
         request_notes::denial(&format_args!("bucket {name} belongs to account {owner}, not to the expected owner"));
         Err(denied())
     }

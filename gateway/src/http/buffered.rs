@@ -33,11 +33,14 @@ impl<M> AsRef<[u8]> for Held<M> {
     }
 }
 
-/// A copy of a request that may have a large result and be a read: a GET of a bucket, of an admin API or with a query, or a call of IAM.
+/// A copy of a request that may have a large result and be a read: a GET of a bucket, of an admin API or with parameters
+/// other than a signature, or a call of IAM.
 pub fn repeatable(head: &request::Parts, monitor: &BodyMonitor) -> Option<Box<request::Parts>> {
     let path = head.uri.path();
     let is_admin = || path.starts_with("/.cairn/") || path.starts_with("/minio/");
-    let may_list = || head.uri.query().is_some() || !path.trim_matches('/').contains('/') || is_admin();
+    let is_neutral = |pair: &str| pair.starts_with("X-Amz-") || pair == "x-id=GetObject";
+    let has_parameters = || head.uri.query().is_some_and(|query| !query.split('&').all(is_neutral));
+    let may_list = || has_parameters() || !path.trim_matches('/').contains('/') || is_admin();
     (path == "/" || (head.method == Method::GET && monitor.has_ended() && may_list())).then(|| Box::new(head.clone()))
 }
 

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// The bytes that `encoding-type=url` escapes. A space becomes `%20` and not `+`, which decoders disagree about.
 const ESCAPED: &AsciiSet =
@@ -22,10 +22,15 @@ pub fn decode(text: &str) -> Option<Cow<'_, str>> {
         return Some(Cow::Borrowed(text));
     }
     // `percent_decode_str` would pass malformed escapes through.
-    let is_escape =
-        |rest: &str| rest.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
-    if !text.split('%').skip(1).all(is_escape) {
-        return None;
+    let mut bytes = text.bytes();
+    let mut decoded = Vec::with_capacity(text.len());
+    while let Some(byte) = bytes.next() {
+        let mut digit = || char::from(bytes.next()?).to_digit(16);
+        decoded.push(match byte {
+            b'%' => (16 * digit()? + digit()?) as u8,
+            b'+' => b' ',
+            _ => byte,
+        });
     }
-    String::from_utf8(percent_decode_str(&text.replace('+', " ")).collect()).ok().map(Cow::Owned)
+    String::from_utf8(decoded).ok().map(Cow::Owned)
 }

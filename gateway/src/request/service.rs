@@ -198,7 +198,9 @@ impl Service {
             let error = response::from_error(s3_error!(InvalidURI, "The request target must have a path."));
             return account(error).expect("an error is always sent");
         }
-        if head.uri.query().is_some_and(|query| query.split('&').nth(QUERY_PARAMETERS_MAX).is_some()) {
+        if head.uri.query().is_some_and(|query| {
+            query.len() >= QUERY_PARAMETERS_MAX && query.split('&').nth(QUERY_PARAMETERS_MAX).is_some()
+        }) {
             let error = response::from_error(s3_error!(InvalidURI, "The query has too many parameters."));
             return account(error).expect("an error is always sent");
         }

@@ -15,6 +15,9 @@ use tokio_util::task::AbortOnDropHandle;
 /// Work up to this size runs inline: it takes about ten microseconds, as long as a round trip to another thread.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 
+/// Jobs up to this size have slots of their own, so that a batch of small objects does not wait for the extents of large ones.
+const SHORT_BYTES_MAX: usize = 1024 * 1024;
+
 /// Limits the number of concurrent coding jobs. Clones share the limit.
 ///
 /// More jobs than cores would only compete for memory bandwidth. A job never starts another job, so no task waits for a
@@ -23,6 +26,7 @@ pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 pub struct CodingPool {
     width: NonZeroUsize,
     slots: Arc<Semaphore>,
+    short_slots: Arc<Semaphore>,
     mode: Mode,
 }
 
@@ -36,7 +40,8 @@ enum Mode {
 
 impl CodingPool {
     pub fn new(jobs: NonZeroUsize) -> Self {
-        Self { width: jobs, slots: Arc::new(Semaphore::new(jobs.get())), mode: Mode::Threads }
+        let slots = || Arc::new(Semaphore::new(jobs.get()));
+        Self { width: jobs, slots: slots(), short_slots: slots(), mode: Mode::Threads }
     }
 
     pub fn per_core() -> Self {
@@ -53,7 +58,7 @@ impl CodingPool {
         Self { mode: Mode::Timed(time_per_mib), ..Self::new(cores) }
     }
 
-    /// The number of jobs that run at once.
+    /// The number of long jobs that run at once.
     pub fn width(&self) -> usize {
         self.width.get()
     }
@@ -62,7 +67,8 @@ impl CodingPool {
     /// has started; its slot is released when it finishes.
     pub async fn run<T: Send + 'static>(&self, bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
         let slots = match self.mode {
-            Mode::Threads if bytes > INLINE_BYTES_MAX => self.slots.clone(),
+            Mode::Threads if bytes > SHORT_BYTES_MAX => self.slots.clone(),
+            Mode::Threads if bytes > INLINE_BYTES_MAX => self.short_slots.clone(),
             Mode::Timed(time_per_mib) if bytes < usize::MAX => {
                 let _slot = self.slots.acquire().await;
                 tokio::time::sleep(time_per_mib.mul_f64(bytes as f64 / MIB as f64)).await;
@@ -129,6 +135,15 @@ mod tests {
         });
         assert_eq!(join_all(jobs).await, (0..64).collect::<Vec<_>>());
         assert!((1..=2).contains(&most.load(Ordering::SeqCst)));
+    }
+
+    #[tokio::test]
+    async fn short_job_does_not_wait_for_a_long_one() {
+        let pool = CodingPool::new(NonZeroUsize::MIN);
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let long = pool.run(SHORT_BYTES_MAX + 1, move || receiver.recv_timeout(Duration::from_secs(30)));
+        let short = pool.run(SHORT_BYTES_MAX, move || sender.send(()));
+        assert_eq!(futures::join!(long, short), (Ok(()), Ok(())));
     }
 
     /// A hedged read stops polling the slow read, which may be queued for a slot.

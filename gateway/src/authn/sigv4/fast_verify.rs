@@ -265,7 +265,7 @@ fn signature(digits: &str) -> Option<[u8; 32]> {
 }
 
 /// Converts `yyyyMMddTHHmmssZ` to Unix time.
-fn unix_seconds(timestamp: &str) -> Option<i64> {
+pub fn unix_seconds(timestamp: &str) -> Option<i64> {
     let timestamp @ [_, _, _, _, _, _, _, _, b'T', _, _, _, _, _, _, b'Z'] = timestamp.as_bytes() else { return None };
     let digit = |at: usize| timestamp[at].is_ascii_digit().then(|| timestamp[at] - b'0');
     let two = |at: usize| Some(10 * digit(at)? + digit(at + 1)?);

@@ -12,7 +12,7 @@ use s3s::{S3Request, S3Response, S3Result, header, s3_error};
 
 use crate::authz::decision::Decision;
 use crate::context::Context;
-use crate::protocol::error::GatewayError;
+use crate::protocol::error::{GatewayError, http_date};
 use crate::s3::object::part::{self, Part};
 use crate::s3::object::preconditions::{self, ReadConditions};
 use crate::s3::object::raw_headers::{NonAsciiHeaders, OriginalHeaders};
@@ -128,7 +128,7 @@ fn plan_response(
     response_headers.text(header::X_AMZ_REPLICATION_STATUS, replica::status(found)?)?;
     let class = storage_class::header_value(&found.view, attributes.profile, &attributes.headers)?;
     response_headers.text(header::X_AMZ_STORAGE_CLASS, class.as_ref().map(StorageClass::as_str))?;
-    response_headers.text(header::LAST_MODIFIED, Some(&httpdate::fmt_http_date(modified.to_system())))?;
+    response_headers.0.insert(header::LAST_MODIFIED, http_date(modified));
     response_headers.text(header::X_AMZ_VERSION_ID, found.version_id.as_deref())?;
     Ok((range, response_headers))
 }

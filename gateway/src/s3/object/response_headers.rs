@@ -24,7 +24,10 @@ impl ResponseHeaders {
     /// Starts with the ETag, which every response has.
     pub fn with_etag(etag: &Etag) -> S3Result<Self> {
         let mut headers = Self(HeaderMap::with_capacity(HEADERS_CAPACITY));
-        headers.text(header::ETAG, Some(&["\"", &etag.to_string(), "\""].concat()))?;
+        headers.0.insert(
+            header::ETAG,
+            HeaderValue::try_from(["\"", &etag.to_string(), "\""].concat()).map_err(S3Error::internal_error)?,
+        );
         Ok(headers)
     }
 
