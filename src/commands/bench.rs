@@ -2,6 +2,7 @@
 
 mod compare;
 
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -76,6 +77,9 @@ pub struct BenchArgs {
     /// Length of the run
     #[arg(long, default_value = "60s", value_name = "TIME", value_parser = parse_duration)]
     duration: Duration,
+    /// Requests per second. Latencies then include any wait for a free connection [default: as many as possible]
+    #[arg(long, value_name = "N")]
+    rate: Option<NonZeroU32>,
     /// Number of objects to upload before the run; for put and multipart, the most to upload in total [default: up to
     /// 2,500 or 1 GiB; unlimited for put and multipart]
     #[arg(long, value_name = "N")]
@@ -104,7 +108,7 @@ enum BenchCommand {
     /// Compare two S3 servers, and write a table and a page with plots
     ///
     /// Runs each load on both servers in alternating turns. A ratio above 1 means that the first server is faster. Downloads read up to 1 GiB
-    /// repeatedly, so they are usually served from memory. Each server needs space for what it can write in all turns of one load.
+    /// repeatedly; from 1 MiB on, the first three reads of each object also have rows of their own. Each server needs space for what it can write in all turns of one load.
     ///
     /// Options follow `compare`. The servers share AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, unless the second has its own key.
     #[command(
@@ -154,6 +158,7 @@ impl ClientArgs {
             size,
             concurrency,
             duration,
+            rate: None,
             objects: None,
             part_size: None,
             mix: None,
@@ -205,6 +210,7 @@ impl BenchArgs {
     fn plan(&self) -> Plan {
         let workload = self.workload.expect("clap requires a workload or a subcommand");
         Plan {
+            rate: self.rate,
             objects: self.objects,
             part_size: self.part_size,
             mix: self.mix,

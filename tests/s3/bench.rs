@@ -66,6 +66,16 @@ async fn every_workload_reports_results_and_cleans_up() {
     assert!(!left.contains("<Name>"), "{left}");
 }
 
+#[test]
+fn rate_limits_the_requests_and_a_backlog_counts_as_latency() {
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).start();
+    let run =
+        |rate: u32| bench(&server, &format!("stat --size 1 --objects 2 --concurrency 2 --duration 1s --rate {rate}")).0;
+    assert!((1..=20).contains(&run(20)["operations"].as_u64().unwrap()));
+    assert!(run(10_000_000)["p999_ms"].as_f64().unwrap() > 500.0);
+}
+
 #[tokio::test]
 async fn cleanup_removes_only_benchmark_objects() {
     let home = tempfile::tempdir().unwrap();
@@ -123,7 +133,7 @@ async fn comparison_of_two_servers_writes_a_table_and_a_page() {
     let compare = |second_secret: &str| {
         Command::new(CAIRN)
             .args(["bench", "compare", first.endpoint(), second.endpoint(), "--html", page.to_str().unwrap()])
-            .args("--sizes 4KiB --turns 1 --duration 100ms --objects 8 --concurrency 2".split(' '))
+            .args("--sizes 4KiB,1MiB --turns 1 --duration 100ms --objects 8 --concurrency 2".split(' '))
             .env("AWS_ACCESS_KEY_ID", first.credentials().access_key)
             .env("AWS_SECRET_ACCESS_KEY", first.credentials().secret_key)
             .env("CAIRN_SECOND_ACCESS_KEY", second.credentials().access_key)
@@ -134,7 +144,7 @@ async fn comparison_of_two_servers_writes_a_table_and_a_page() {
     let output = compare(&second.credentials().secret_key);
     assert!(output.status.success(), "{output:?}");
     let (table, html) = (String::from_utf8(output.stdout).unwrap(), std::fs::read_to_string(&page).unwrap());
-    for load in ["put 4 KiB", "get 4 KiB", "stat", "list"] {
+    for load in ["put 4 KiB", "get 4 KiB", "get 1 MiB, first read", "get 1 MiB, third read", "stat", "list"] {
         assert!(table.lines().any(|line| line.trim_start().starts_with(load)), "{table}");
         assert_eq!(html.matches(&format!(">{load}<")).count(), 3, "two plots and the table: {html}");
     }

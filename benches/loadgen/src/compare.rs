@@ -18,6 +18,12 @@ use crate::progress::ProgressOutput;
 use crate::quantity::format_size;
 use crate::report::Report;
 use crate::run::{RunError, Server, Session};
+use crate::worker::Turn;
+
+/// The reads of large objects that are reported separately, because a server may treat each of them differently.
+const READS: [&str; 3] = ["first", "second", "third"];
+
+const LARGE_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
@@ -44,9 +50,12 @@ pub struct Row {
     pub workload: Workload,
     pub size_bytes: u64,
     pub concurrency: usize,
+    /// Which read of the objects this is, if each was read once.
+    pub read: Option<&'static str>,
     /// The median of the turns. For a listing, these are keys.
     pub objects_per_second: [f64; 2],
-    /// The median of the turns.
+    /// The medians of the turns.
+    pub p50_ms: [f64; 2],
     pub p99_ms: [f64; 2],
     /// The speed of the first server divided by that of the second: the median of the turns.
     pub ratio: f64,
@@ -60,29 +69,47 @@ impl Row {
         let speed = |report: &Report| report.total.objects_per_second;
         let [ratio_min, ratio, ratio_max] = spread(turns.iter().map(|[first, second]| speed(first) / speed(second)));
         let (objects_per_second, p99_ms) = (each(speed), each(|report| report.total.p99_ms));
+        let p50_ms = each(|report| report.total.p50_ms);
         let Plan { workload, size: size_bytes, concurrency, .. } = *plan;
-        Self { workload, size_bytes, concurrency, objects_per_second, p99_ms, ratio, ratio_min, ratio_max }
+        Self {
+            workload,
+            size_bytes,
+            concurrency,
+            read: None,
+            objects_per_second,
+            p50_ms,
+            p99_ms,
+            ratio,
+            ratio_min,
+            ratio_max,
+        }
     }
 
     /// The columns of [`Self::cells`].
-    pub const HEADER: [&str; 8] = ["Load", "Clients", "First", "Second", "Ratio", "Range", "First p99", "Second p99"];
+    pub const HEADER: [&str; 10] =
+        ["Load", "Clients", "First", "Second", "Ratio", "Range", "First p50", "Second p50", "First p99", "Second p99"];
 
-    pub fn cells(&self) -> [String; 8] {
-        let transfers_much = matches!(self.workload, Workload::Put | Workload::Get) && self.size_bytes >= 1 << 20;
+    pub fn cells(&self) -> [String; 10] {
+        let transfers_much =
+            matches!(self.workload, Workload::Put | Workload::Get) && self.size_bytes >= LARGE_BYTES_MIN;
         let [first, second] = self.objects_per_second.map(|rate| match transfers_much {
             true => format!("{:.0} MiB/s", rate * self.size_bytes as f64 / f64::from(1 << 20)),
             false if self.workload == Workload::List => format!("{rate:.0} keys/s"),
             false => format!("{rate:.0}/s"),
         });
+        let [first_p50, second_p50] = self.p50_ms.map(|p50| format!("{p50:.1} ms"));
         let [first_p99, second_p99] = self.p99_ms.map(|p99| format!("{p99:.1} ms"));
         let (ratio, range) = (format!("{:.2}", self.ratio), format!("{:.2} to {:.2}", self.ratio_min, self.ratio_max));
         [
-            load_name(self.workload, self.size_bytes),
+            load_name(self.workload, self.size_bytes)
+                + &self.read.map_or_else(String::new, |read| format!(", {read} read")),
             self.concurrency.to_string(),
             first,
             second,
             ratio,
             range,
+            first_p50,
+            second_p50,
             first_p99,
             second_p99,
         ]
@@ -123,10 +150,7 @@ impl Comparer {
         for (plan, number) in plans.iter().zip(1..) {
             self.progress.print(&format!("load {number} of {}: {}", plans.len(), load_name(plan.workload, plan.size)));
             let mut sessions = Vec::new();
-            match self.measure(plan, entropy, &mut sessions).await {
-                Ok(row) => rows.extend(row),
-                Err(error) => errors.push(error),
-            }
+            errors.extend(self.measure(plan, entropy, &mut sessions, &mut rows).await.err());
             for (session, Server { endpoint, .. }) in sessions.into_iter().zip(&self.servers) {
                 if let Some((bucket, failure)) = session.close().await {
                     errors.push(CompareError::Cleanup { endpoint: endpoint.clone(), bucket, failure });
@@ -137,36 +161,55 @@ impl Comparer {
             }
         }
         let endpoints = self.servers.each_ref().map(|server| server.endpoint.clone());
-        (Comparison { endpoints, turns: self.turns, interrupted: rows.len() < plans.len(), rows }, errors)
+        let interrupted = rows.iter().filter(|row| row.read.is_none()).count() < plans.len();
+        (Comparison { endpoints, turns: self.turns, interrupted, rows }, errors)
     }
 
-    /// Returns `None` if it is stopped. The caller closes the sessions in any case.
+    /// Adds the rows that it completes. The caller closes the sessions in any case.
     async fn measure(
         &self,
         plan: &Plan,
         entropy: &dyn Entropy,
         sessions: &mut Vec<Session>,
-    ) -> Result<Option<Row>, CompareError> {
+        rows: &mut Vec<Row>,
+    ) -> Result<(), CompareError> {
         for server in &self.servers {
             let (clock, stop) = (Arc::clone(&self.clock), self.stop.child_token());
             sessions.push(Session::open(plan.clone(), server, clock, entropy, ProgressOutput::Silent, stop).await?);
         }
+        if plan.workload == Workload::Get && plan.size >= LARGE_BYTES_MIN {
+            for (number, read) in READS.into_iter().enumerate() {
+                let Some(reports) = self.take_turn(sessions, Turn::ReadAll, number % 2).await? else { return Ok(()) };
+                rows.push(Row { read: Some(read), ..Row::of(plan, &[reports]) });
+            }
+        }
         let mut turns = Vec::new();
-        for turn in 0..=self.turns {
-            let leader = turn % 2;
-            let mut reports = [sessions[leader].measure().await, sessions[1 - leader].measure().await];
-            reports.swap(0, leader);
-            if self.stop.is_cancelled() {
-                return Ok(None);
-            }
-            for Report { endpoint, first_error, .. } in &reports {
-                if let Some(error) = first_error.clone() {
-                    return Err(CompareError::Request { endpoint: endpoint.clone(), error });
-                }
-            }
+        for number in 0..=self.turns {
+            let Some(reports) = self.take_turn(sessions, Turn::Timed, number % 2).await? else { return Ok(()) };
             turns.push(reports);
         }
-        Ok(Some(Row::of(plan, &turns[1..])))
+        rows.push(Row::of(plan, &turns[1..]));
+        Ok(())
+    }
+
+    /// Measures both servers, beginning with `leader`. Returns `None` if it is stopped.
+    async fn take_turn(
+        &self,
+        sessions: &mut [Session],
+        turn: Turn,
+        leader: usize,
+    ) -> Result<Option<[Report; 2]>, CompareError> {
+        let mut reports = [sessions[leader].measure(turn).await, sessions[1 - leader].measure(turn).await];
+        reports.swap(0, leader);
+        if self.stop.is_cancelled() {
+            return Ok(None);
+        }
+        for Report { endpoint, first_error, .. } in &reports {
+            if let Some(error) = first_error.clone() {
+                return Err(CompareError::Request { endpoint: endpoint.clone(), error });
+            }
+        }
+        Ok(Some(reports))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The parameters of a run, validated before the first request.
 
 use std::fmt;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use cairn_core::units::{GIB, MIB, PARTS_MAX, PUT_BYTES_MAX};
@@ -99,6 +100,7 @@ pub struct Plan {
     pub size: u64,
     pub concurrency: usize,
     pub duration: Duration,
+    pub rate: Option<NonZeroU32>,
     pub objects: Option<u64>,
     pub part_size: Option<u64>,
     pub mix: Option<Mix>,
@@ -220,6 +222,7 @@ pub(crate) mod tests {
             size: 10 * MIB,
             concurrency: 20,
             duration: Duration::from_secs(60),
+            rate: None,
             objects: None,
             part_size: None,
             mix: None,

@@ -23,6 +23,7 @@ pub struct Summary {
     pub p50_ms: f64,
     pub p90_ms: f64,
     pub p99_ms: f64,
+    pub p999_ms: f64,
     pub max_ms: f64,
     pub mean_ms: f64,
     /// Time until the response headers arrived.
@@ -36,6 +37,8 @@ pub struct Report {
     pub endpoint: String,
     pub size_bytes: u64,
     pub concurrency: usize,
+    /// The requests per second that were asked for.
+    pub rate: Option<u32>,
     pub prepared_objects: u64,
     /// From the first request to the last response.
     pub seconds: f64,
@@ -67,6 +70,7 @@ impl Summary {
             p50_ms: rounded(latency.quantile_ms(5_000)),
             p90_ms: rounded(latency.quantile_ms(9_000)),
             p99_ms: rounded(latency.quantile_ms(9_900)),
+            p999_ms: rounded(latency.quantile_ms(9_990)),
             max_ms: rounded(latency.max_ms()),
             mean_ms: rounded(latency.mean_ms()),
             first_byte_p50_ms: rounded(first_byte.quantile_ms(5_000)),
@@ -85,6 +89,7 @@ impl Report {
             endpoint: endpoint.to_owned(),
             size_bytes: plan.size,
             concurrency: plan.concurrency,
+            rate: plan.rate.map(u32::from),
             prepared_objects: plan.prepared(),
             seconds: rounded(seconds),
             total: Summary::of(&total, seconds),
@@ -107,7 +112,7 @@ impl Report {
             if self.interrupted { ", interrupted" } else { "" },
         );
         let mut line = |name: &str, summary: &Summary| {
-            let Summary { objects_per_second, mib_per_second, p50_ms, p90_ms, p99_ms, max_ms, .. } = summary;
+            let Summary { objects_per_second, mib_per_second, p50_ms, p90_ms, p99_ms, p999_ms, max_ms, .. } = summary;
             let first_byte = match summary.first_byte_p50_ms {
                 0.0 => String::new(),
                 p50 => format!("; first byte p50 {p50:.2}, p99 {:.2}", summary.first_byte_p99_ms),
@@ -116,13 +121,16 @@ impl Report {
             let _ = writeln!(
                 text,
                 "  {name:<9} {:>9} ops  {objects_per_second:>10.1} objects/s  {mib_per_second:>8.1} MiB/s  \
-                 ms: p50 {p50_ms:.2}, p90 {p90_ms:.2}, p99 {p99_ms:.2}, max {max_ms:.2}{first_byte}",
+                 ms: p50 {p50_ms:.2}, p90 {p90_ms:.2}, p99 {p99_ms:.2}, p99.9 {p999_ms:.2}, max {max_ms:.2}{first_byte}",
                 summary.operations,
             );
         };
         self.by_operation.iter().for_each(|(name, summary)| line(name, summary));
         if self.by_operation.len() != 1 {
             line("all", &self.total);
+        }
+        if let Some(rate) = self.rate.filter(|&rate| self.total.operations_per_second < 0.9 * f64::from(rate)) {
+            let _ = writeln!(text, "  the rate of {rate} was not reached: lower --rate, or raise --concurrency");
         }
         if self.verified > 0 {
             let _ = writeln!(text, "  {} bodies verified (mismatches are counted as errors)", self.verified);

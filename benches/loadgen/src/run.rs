@@ -1,9 +1,9 @@
 //! Runs a plan from bucket creation to cleanup.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_core::clock::MonotonicTime;
 use cairn_core::lock::Mutex;
 use cairn_core::{Clock, Entropy};
 use cairn_s3_client::signature::cached::Key;
@@ -19,7 +19,7 @@ use crate::plan::{Plan, PlanError};
 use crate::progress::ProgressOutput;
 use crate::report::Report;
 use crate::stats::Stats;
-use crate::worker::{Shared, Worker};
+use crate::worker::{Shared, Turn, Worker};
 
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -59,7 +59,7 @@ pub async fn run(
     stop: CancellationToken,
 ) -> Result<Outcome, RunError> {
     let mut session = Session::open(plan, server, clock, entropy, progress, stop).await?;
-    let report = session.measure().await;
+    let report = session.measure(Turn::Timed).await;
     Ok(Outcome { report, cleanup_error: session.close().await })
 }
 
@@ -93,7 +93,7 @@ impl Session {
         let clients: Vec<S3Client> = (0..plan.concurrency).map(|_| client()).collect();
         let payload = Payload::new(entropy.next_u64());
         let stats = Mutex::new(Stats::default());
-        let shared = Arc::new(Shared { plan, payload, bucket, clock, stats, stop });
+        let shared = Arc::new(Shared { plan, payload, bucket, clock, stats, taken: 0.into(), stop });
         let workers: Vec<Worker> = (0u64..)
             .zip(clients)
             .map(|(number, client)| Worker::new(Arc::clone(&shared), client, number, entropy.next_u64()))
@@ -108,13 +108,13 @@ impl Session {
         }
     }
 
-    /// Runs the workers for the plan's duration. They continue where the previous call left off.
-    pub(crate) async fn measure(&mut self) -> Report {
+    /// Runs the workers for one turn. They continue where the previous call left off.
+    pub(crate) async fn measure(&mut self, turn: Turn) -> Report {
         let Self { shared, workers, .. } = self;
         let start = shared.clock.elapsed();
-        let until = MonotonicTime(start.0 + shared.plan.duration);
+        shared.taken.store(0, Ordering::Relaxed);
         let run = |mut worker: Worker| async move {
-            worker.run(until).await;
+            worker.run(turn, start).await;
             worker
         };
         let mut running: JoinSet<Worker> = workers.drain(..).map(run).collect();

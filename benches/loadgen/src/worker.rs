@@ -1,9 +1,12 @@
-//! A closed-loop client: it sends a request, reads the whole response, records it and repeats.
+//! A client: it sends a request, reads the whole response, records it and repeats.
+//!
+//! With a rate, the workers share a schedule. If none was free when a request was due, its latency includes that delay.
 //!
 //! Objects are numbered. Worker `i` of `n` owns the numbers congruent to `i` modulo `n`, so workers never overwrite or
 //! delete each other's objects and need no lock.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_core::Clock;
@@ -43,7 +46,18 @@ pub struct Shared {
     pub bucket: Bucket,
     pub clock: Arc<dyn Clock>,
     pub stats: Mutex<Stats>,
+    /// The requests of this turn that workers have taken.
+    pub taken: AtomicU64,
     pub stop: CancellationToken,
+}
+
+/// What a measurement covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Turn {
+    /// The plan's workload for its duration.
+    Timed,
+    /// One download of each initial object.
+    ReadAll,
 }
 
 #[derive(Debug)]
@@ -116,14 +130,12 @@ impl Worker {
         Ok(())
     }
 
-    /// Runs until the deadline, or until no work is left.
-    pub async fn run(&mut self, until: MonotonicTime) {
+    /// Runs until the end of the turn, or until no work is left.
+    pub async fn run(&mut self, turn: Turn, began: MonotonicTime) {
         let shared = Arc::clone(&self.shared);
         let mut failures = 0;
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-        while shared.clock.elapsed() < until && !shared.stop.is_cancelled() {
-            let Some(step) = self.next_step() else { return };
-            let start = shared.clock.elapsed();
+        while let Some((step, start)) = self.next_request(turn, began).await {
             let outcome = self.timed(step).await;
             let elapsed = shared.clock.elapsed().since(start);
             let count = |change: &dyn Fn(&mut Stats)| {
@@ -144,6 +156,27 @@ impl Worker {
                     self.sleep(backoff.next_delay()).await;
                 }
             }
+        }
+    }
+
+    /// Waits until the next request is due. Returns it, and the time from which its latency counts.
+    async fn next_request(&mut self, turn: Turn, began: MonotonicTime) -> Option<(Step, MonotonicTime)> {
+        let Shared { plan, clock, taken, stop, .. } = &*self.shared;
+        let number = taken.fetch_add(1, Ordering::Relaxed);
+        let now = clock.elapsed();
+        let mut due = plan.rate.map_or(now, |rate| MonotonicTime(began.0 + Duration::from_secs(number) / rate.get()));
+        if turn == Turn::Timed && due.max(now).since(began) >= plan.duration {
+            return None;
+        }
+        if due > now {
+            self.sleep(due.since(now)).await;
+            // The timer's own delay is not the server's.
+            due = clock.elapsed();
+        }
+        match turn {
+            _ if stop.is_cancelled() => None,
+            Turn::ReadAll => (number < plan.prepared()).then_some((Step::Get(number), due)),
+            Turn::Timed => Some((self.next_step()?, due)),
         }
     }
 

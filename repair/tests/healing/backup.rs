@@ -641,7 +641,7 @@ pub async fn put_empty_objects(cluster: &TestCluster, numbers: impl Iterator<Ite
     }
 }
 
-/// With `CAIRN_LONG=1` and `--nocapture`, this prints the figures in docs/reference/performance.md.
+/// With `CAIRN_LONG=1` and `--nocapture`, this prints the sizes and times.
 #[test]
 fn backup_copies_only_what_changed() {
     let sizes: &[u64] =

@@ -68,7 +68,7 @@ pub struct CompareArgs {
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
     turns: u16,
     /// Length of a turn
-    #[arg(long, default_value = "3s", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, default_value = "5s", value_name = "TIME", value_parser = parse_duration)]
     duration: Duration,
     /// Number of objects to upload for get, stat and list [default: up to 2,500 or 1 GiB]
     #[arg(long, value_name = "N")]
@@ -138,7 +138,7 @@ fn render(comparison: &Comparison, args: &CompareArgs) -> String {
     text.field("Second", &args.second);
     text.field("Plots", args.html.display().to_string());
     text.line("");
-    text.append(&table.align_right(1..=7).render());
+    text.append(&table.align_right(1..=9).render());
     if comparison.interrupted {
         text.line("Interrupted: some loads are missing.");
     }

@@ -4,12 +4,12 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::{Comparison, Row};
 
-const STYLE: &str = "body { font: 15px system-ui, sans-serif; max-width: 56rem; margin: 2rem auto; padding: 0 1rem } \
+const STYLE: &str = "body { font: 15px system-ui, sans-serif; max-width: 72rem; margin: 2rem auto; padding: 0 1rem } \
     svg { max-width: 100% } table { border-collapse: collapse } \
     th, td { padding: .3rem .7rem; text-align: right; border-bottom: 1px solid #ccc } tr > :first-child { text-align: left }";
 
 /// The dimensions of a plot, in pixels.
-const LABEL_WIDTH: f64 = 120.0;
+const LABEL_WIDTH: f64 = 180.0;
 const BARS_WIDTH: f64 = 560.0;
 const VALUE_WIDTH: f64 = 70.0;
 const ROW_HEIGHT: usize = 26;
