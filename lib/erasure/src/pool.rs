@@ -155,7 +155,7 @@ mod tests {
             let pool = pool.clone();
             async move { pool.run(INLINE_BYTES_MAX + 1, move || ended.recv().is_err()).await }
         });
-        while pool.slots.available_permits() > 0 {
+        while pool.short_slots.available_permits() > 0 {
             tokio::task::yield_now().await;
         }
         let mut unpolled = pin!(pool.run(INLINE_BYTES_MAX + 1, || "first"));
