@@ -166,13 +166,18 @@ impl Server {
 
     /// Returns the bytes of one disk.
     async fn scrub(&self) -> usize {
+        let reports = async || -> Vec<serde_json::Value> {
+            let body = self.client.send("GET", "/.cairn/v1/scrub", "", Bytes::new()).await.1;
+            serde_json::from_slice::<serde_json::Value>(&body).unwrap()["drives"].as_array().unwrap().clone()
+        };
+        let before = reports().await;
         post(&self.client, "scrub", json!({ "bytes_per_second": 1_u64 << 40 })).await;
         loop {
             sleep(POLL_INTERVAL).await;
-            let reports: serde_json::Value =
-                serde_json::from_slice(&self.client.send("GET", "/.cairn/v1/scrub", "", Bytes::new()).await.1).unwrap();
-            if reports["drives"].as_array().unwrap().iter().all(|drive| drive["scrub"]["finished"] == true) {
-                return reports["drives"][0]["live_bytes"].as_u64().unwrap() as usize;
+            let drives = reports().await;
+            let mut passes = drives.iter().zip(&before).map(|(now, before)| (&now["scrub"], &before["scrub"]));
+            if passes.all(|(now, before)| now["finished"] == true && now["pass"] != before["pass"]) {
+                return drives[0]["live_bytes"].as_u64().unwrap() as usize;
             }
         }
     }
