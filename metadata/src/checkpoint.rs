@@ -18,6 +18,7 @@ pub(crate) mod corruption_marker;
 pub(crate) mod relocation;
 pub mod retention;
 pub(crate) mod scrub;
+pub mod directories;
 pub mod space;
 mod store;
 

@@ -539,7 +539,6 @@ async fn open_store(
         checkpoint_lock: tokio::sync::Mutex::default(),
         compaction_lock: tokio::sync::Mutex::default(),
         flushed: tokio::sync::Notify::new(),
-        failed_at: Default::default(),
         cleanup_deferred: false.into(),
         transfers: Arc::default(),
     };

@@ -9,7 +9,7 @@
 //! The reserves are sized for the worst case: another program takes every freed block, all metadata ends up in them, and a drive
 //! fails. The runs are then spread over the other drives, so each reserve needs only its share of their copies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -61,17 +61,55 @@ const BASE_BYTES: u64 = LOG_SHARE_BYTES + 8 * MIB;
 /// The runs that compaction needs room for on any drive: its output, and the inputs that it has partly consumed.
 const WORKING_RUNS: u64 = 6;
 
-/// The size of each drive's reserve. `capacities` are the sizes to which the reserves could grow: if one cannot take its share, the
-/// others take more, up to a whole copy.
-pub fn reserve_bytes(row_bytes: u64, run_bytes: u64, copies: usize, capacities: &[u64]) -> u64 {
+/// What the reserves must hold.
+#[derive(Debug, Clone, Copy)]
+pub struct Demand {
+    pub row_bytes: u64,
+    /// The size of one run.
+    pub run_bytes: u64,
+    pub copies: usize,
+    pub is_standalone: bool,
+}
+
+/// The result of one round of measuring.
+#[derive(Debug, Default, PartialEq)]
+pub struct Plan {
+    /// The size of each reserve. Before the first round, each keeps its size.
+    pub reserve_bytes: Option<u64>,
+    pub full_directories: BTreeSet<PathBuf>,
+    /// Whether too few drives have space.
+    pub is_full: bool,
+}
+
+impl Plan {
+    /// `capacities` has the size to which each reserve could grow. It leaves out those of the `drives` that have failed.
+    pub fn next(&self, demand: Demand, capacities: &BTreeMap<PathBuf, u64>, drives: usize) -> Self {
+        let margin = |is_full| if is_full { RESUME_FROM_BYTES } else { FULL_BELOW_BYTES };
+        let mut usable: Vec<u64> = capacities.values().map(|it| it.saturating_sub(margin(self.is_full))).collect();
+        usable.sort_unstable();
+        // The largest drive may fail, unless one has failed already.
+        usable.truncate(drives.saturating_sub(1));
+        let next = reserve_bytes(demand, &usable);
+        // Space that a reserve is about to release does not count, because another program may take it.
+        let needed = next.max(self.reserve_bytes.unwrap_or(0));
+        let lacks_space = |path: &&PathBuf| capacities[*path] < needed + margin(self.full_directories.contains(*path));
+        let full_directories: BTreeSet<_> = capacities.keys().filter(lacks_space).cloned().collect();
+        let is_full = capacities.len() - full_directories.len() < demand.copies.min(capacities.len());
+        Self { reserve_bytes: Some(next), full_directories, is_full }
+    }
+}
+
+/// The size of each reserve, given their capacities in ascending order. If one cannot take its share, the others take more, up to a
+/// whole copy.
+fn reserve_bytes(demand: Demand, capacities: &[u64]) -> u64 {
+    let working_bytes = WORKING_RUNS * demand.run_bytes;
+    // A member of a cluster keeps its runs while it receives those of a snapshot. The room for compaction covers a small one.
+    let snapshot_bytes = if demand.is_standalone { 0 } else { demand.row_bytes.saturating_sub(working_bytes) };
     // Half as much again holds the tombstones and garbage rows that wait for a compaction.
-    let copy_bytes = row_bytes + row_bytes / 2;
-    let fixed_bytes = BASE_BYTES + copy_bytes.min(WORKING_RUNS * run_bytes);
-    let mut rooms: Vec<u64> = capacities.iter().map(|capacity| capacity.saturating_sub(fixed_bytes)).collect();
-    rooms.sort_unstable();
-    // The largest one may fail.
-    rooms.pop();
-    let mut left = copy_bytes * copies as u64;
+    let copy_bytes = (demand.row_bytes + snapshot_bytes) / 2 * 3;
+    let fixed_bytes = BASE_BYTES + copy_bytes.min(working_bytes);
+    let rooms: Vec<u64> = capacities.iter().map(|capacity| capacity.saturating_sub(fixed_bytes)).collect();
+    let mut left = copy_bytes * demand.copies as u64;
     let share = rooms.iter().zip((1..=rooms.len() as u64).rev()).find_map(|(&room, drives)| {
         let share = left.div_ceil(drives);
         left = left.saturating_sub(room);
@@ -144,10 +182,10 @@ pub fn measure(reserve: &Reserve, target: u64) -> std::io::Result<Measured> {
 /// Runs until the node is closed. Reporting is separate from measuring, which must go on without a quorum.
 pub(crate) async fn monitor(node: Arc<Node>, reserves: Arc<Reserves>, locations: Receiver<RunLocations>) {
     let measuring = async {
-        let mut target = None;
+        let mut plan = Plan::default();
         loop {
             let locations = locations.borrow().clone();
-            check(&node, &reserves, &locations, &mut target).await;
+            check(&node, &reserves, &locations, &mut plan).await;
             node.config.idle.sleep(CHECK_INTERVAL).await;
         }
     };
@@ -185,43 +223,28 @@ async fn measure_all(
     join_all(directories.iter().map(measure_drive)).await.into_iter().flatten().collect()
 }
 
-/// Resizes the reserves to the `target` of the previous round, and sets the next one.
-async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations, target: &mut Option<u64>) {
+/// Resizes the reserves by the plan of the previous round, and makes the next one.
+async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations, plan: &mut Plan) {
     let rows = node.rows.stats();
     // A drive without runs gives back the space that was reserved for them.
     let (drives, _) = futures::join!(
-        measure_all(node, reserves, &locations.directories, *target),
+        measure_all(node, reserves, &locations.directories, plan.reserve_bytes),
         measure_all(node, reserves, &locations.former, Some(BASE_BYTES)),
     );
-    let state = &node.applied.space;
-    let margin = |is_full| if is_full { RESUME_FROM_BYTES } else { FULL_BELOW_BYTES };
-    let mut capacities: Vec<u64> =
-        drives.iter().map(|(_, it)| it.capacity_bytes.saturating_sub(margin(state.is_node_full()))).collect();
-    if drives.len() < locations.directories.len() {
-        // This is the failure that the reserves allow for.
-        capacities.push(u64::MAX);
-    }
-    let row_bytes = rows.run_bytes + rows.memtable_bytes + rows.frozen_bytes;
-    // A member of a cluster keeps its runs while it receives those of a snapshot. The room for compaction covers a small one.
-    let snapshot_bytes = if node.config.is_standalone {
-        0
-    } else {
-        row_bytes.saturating_sub(WORKING_RUNS * node.rows.sizes().run_bytes)
+    let demand = Demand {
+        row_bytes: rows.run_bytes + rows.memtable_bytes + rows.frozen_bytes,
+        run_bytes: node.rows.sizes().run_bytes,
+        copies: locations.copies,
+        is_standalone: node.config.is_standalone,
     };
-    let next = reserve_bytes(row_bytes + snapshot_bytes, node.rows.sizes().run_bytes, locations.copies, &capacities);
-    // Space that a reserve is about to release does not count, because another program may take it.
-    let target = target.replace(next).map_or(next, |previous| previous.max(next));
+    let capacities = drives.iter().map(|(path, measured)| (path.clone(), measured.capacity_bytes)).collect();
+    *plan = plan.next(demand, &capacities, locations.directories.len());
 
-    let lacks_space = |(directory, measured): &&(PathBuf, Measured)| {
-        measured.capacity_bytes < target + margin(state.reserve_left(directory).is_some())
-    };
-    let with_reserve = |(path, _): &(PathBuf, _)| Some((path.clone(), Arc::downgrade(&reserves.of(path).ok()?)));
-    let full_directories: BTreeMap<_, _> = drives.iter().filter(lacks_space).filter_map(with_reserve).collect();
-    let full = drives.len() - full_directories.len() < locations.copies.min(drives.len());
+    let (state, full) = (&node.applied.space, plan.is_full);
     if state.node_full.swap(full, Ordering::Relaxed) != full {
         match full {
             true => tracing::warn!(
-                directories = ?full_directories.keys(),
+                directories = ?plan.full_directories,
                 "metadata drives are full: writes are refused; reads and deletes go on. Delete objects or add drives"
             ),
             false => tracing::info!("metadata drives have space again"),
@@ -232,7 +255,8 @@ async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations, targe
         // Refused writes cause no wake-up, and must be accepted as soon as there is space.
         node.config.idle.wake();
     }
-    *state.full_directories.lock() = full_directories;
+    let with_reserve = |path: &PathBuf| Some((path.clone(), Arc::downgrade(&reserves.of(path).ok()?)));
+    *state.full_directories.lock() = plan.full_directories.iter().filter_map(with_reserve).collect();
     node.applied.set_low_space(drives.iter().any(|(_, measured)| measured.low));
 }
 

@@ -1,29 +1,24 @@
 //! State shared by flushes and compactions: the run directories, logging of checkpoints, and deletion of unused files.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::watch::Receiver;
 use cairn_lsm::{LsmError, LsmStore, RunId};
 use cairn_oplog::{LogRecord, OpLog};
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard, Notify};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::directories::Directories;
 use super::{CheckpointError, MaintenanceReport};
 use crate::apply::state::Applied;
 use crate::config::{MetadataConfig, RunLocations};
 use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
 use crate::raft::{AppliedState, CheckpointRecord, LatestCheckpoint, PurgePoint, StoredRecord, Transfers};
-
-/// For this long after a failed write, even a full drive is preferred.
-const FAILURE_MEMORY: Duration = Duration::from_secs(600);
 
 pub(crate) struct RunStore {
     pub(crate) config: Arc<MetadataConfig>,
@@ -34,10 +29,7 @@ pub(crate) struct RunStore {
     pub(crate) failure: FailureSignal,
     pub(crate) report: Arc<MaintenanceReport>,
     pub(crate) stopping: CancellationToken,
-    /// The directories in order of preference. One that fails moves to the end.
-    pub(crate) directories: Mutex<Vec<PathBuf>>,
-    /// When a write last failed in each directory. Locked after `directories`.
-    pub(crate) failed_at: Mutex<BTreeMap<PathBuf, Instant>>,
+    pub(crate) directories: Mutex<Directories>,
     /// The configured locations, which change as drives are added and removed.
     pub(crate) locations: Receiver<RunLocations>,
     /// Held from the start of a flush or an installation until the log has acknowledged its checkpoint, and while a
@@ -102,7 +94,7 @@ impl RunStore {
     }
 
     async fn retire(&self) {
-        let (rows, directories) = (self.rows.clone(), self.directories().0.clone());
+        let (rows, directories) = (self.rows.clone(), self.locations.borrow().directories.clone());
         let acknowledged = self.latest_checkpoint.runs();
         let retired = self.blocking(move || rows.remove_obsolete_runs(&acknowledged, &directories)).await;
         self.cleanup_deferred.store(retired.deferred > 0, Ordering::Relaxed);
@@ -139,51 +131,18 @@ impl RunStore {
         }
     }
 
-    /// The directories of the node's current drives in order of preference, and the number of copies of a run.
-    fn directories(&self) -> (MutexGuard<'_, Vec<PathBuf>>, usize) {
-        let locations = self.locations.borrow().clone();
-        let mut directories = self.directories.lock();
-        directories.retain(|directory| locations.directories.contains(directory));
-        let fresh: Vec<_> =
-            locations.directories.into_iter().filter(|location| !directories.contains(location)).collect();
-        directories.extend(fresh);
-        (directories, locations.copies)
-    }
-
     /// The directories for a new run, one per copy.
     pub(crate) fn target_directories(&self) -> Vec<PathBuf> {
         self.choose_directories(|_| false)
     }
 
-    /// Prefers drives that work, and among those the ones with free space. Among full drives, a copy stays where it is, and
-    /// others go to the emptiest reserves.
     fn choose_directories(&self, has_copy: impl Fn(&PathBuf) -> bool) -> Vec<PathBuf> {
-        let (directories, copies) = self.directories();
-        let mut failures = self.failed_at.lock();
-        failures.retain(|_, at| at.elapsed() < FAILURE_MEMORY);
-        let mut chosen = directories.clone();
-        chosen.sort_by_cached_key(|directory| {
-            let if_full = self.applied.space.reserve_left(directory).map(|left| (!has_copy(directory), Reverse(left)));
-            (failures.get(directory).copied(), if_full)
-        });
-        chosen.truncate(copies);
-        chosen
+        let locations = self.locations.borrow().clone();
+        self.directories.lock().choose(locations, |directory| self.applied.space.reserve_left(directory), has_copy)
     }
 
-    /// Moves a failed directory to the end of the preference order.
     pub(crate) fn deprioritize(&self, error: &LsmError) {
-        let path = match error {
-            LsmError::Write { path, .. } => path,
-            LsmError::ReadBack(bad) => &bad.path,
-            _ => return,
-        };
-        let (mut directories, _) = self.directories();
-        directories.sort_by_key(|directory| path.starts_with(directory));
-        if matches!(error, LsmError::Write { source, .. } if cairn_journal::files::is_full(source)) {
-            return;
-        }
-        let failed = directories.last().filter(|directory| path.starts_with(directory));
-        self.failed_at.lock().extend(failed.map(|directory| (directory.clone(), Instant::now())));
+        self.directories.lock().deprioritize(error);
     }
 
     /// Stops the node because its rows cannot be trusted.

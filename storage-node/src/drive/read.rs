@@ -197,7 +197,8 @@ impl DriveInner {
             }
             Err(JournalError::Gone(_)) if !self.reader().segments().contains(&segment) => {}
             // The segment is still being written, or its footer is unreadable.
-            _ => {
+            footer => {
+                tracing::debug!(segment, error = ?footer.err(), "listing a segment's chunks from the index");
                 let mut page = self.index.page(None, INDEX_PAGE)?;
                 while let Some(&(last, _)) = page.last() {
                     chunks.extend(page.into_iter().filter(|(_, at)| at.segment == segment));
