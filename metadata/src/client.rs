@@ -220,9 +220,9 @@ impl Client {
         self.inner.node.applied.stripe_observers.add(observer);
     }
 
-    /// See [`MetadataConfig::plain_copies`](crate::MetadataConfig::plain_copies).
+    /// See [`MetadataConfig::is_standalone`](crate::MetadataConfig::is_standalone).
     pub fn allows_plain_copies(&self) -> bool {
-        self.inner.node.config.plain_copies
+        self.inner.node.config.is_standalone
     }
 
     /// Returns the reason if this node is read-only, which lasts until it restarts.

@@ -57,11 +57,11 @@ pub struct MetadataConfig {
     /// lowering this holds back an upgrade or simulates an older release.
     pub version_max: u8,
     /// Whether there has never been another member, so that the whole log is committed and is replayed during the start.
-    pub is_standalone: bool,
+    pub is_log_committed: bool,
     /// Whether a stop writes a checkpoint if the log has only one copy (ADR 0146).
     pub checkpoints_at_stop: bool,
-    /// Whether writers store a copy on each active drive if too few remain for a profile. Only a standalone server does (ADR 0115).
-    pub plain_copies: bool,
+    /// A standalone server receives no snapshots, and stores a copy on each active drive if too few remain for a profile (ADR 0115).
+    pub is_standalone: bool,
     /// May be enabled only if no other member can join while this node runs.
     pub idle: IdleTracker,
     /// Replays the log only up to the entry before this one, and takes no part in Raft. The log must be read-only.
@@ -98,9 +98,9 @@ impl MetadataConfig {
             blocking: BlockingMode::Threads,
             client_device_reads_max: 128,
             version_max: STATE_MACHINE_VERSION,
-            is_standalone: false,
+            is_log_committed: false,
             checkpoints_at_stop: false,
-            plain_copies: false,
+            is_standalone: false,
             idle: IdleTracker::default(),
             halted: None,
             applied_earlier_max: LogIndex(u64::MAX),

@@ -167,7 +167,7 @@ impl Raft {
         // With a read-only log, this voter's vote and entries are kept only in memory.
         let read_only = recovered.report.read_only;
         // Dropped when this function returns, which is before another member can be added.
-        let checkpointed = config.is_standalone.then(|| Arc::new(applied.state()));
+        let checkpointed = config.is_log_committed.then(|| Arc::new(applied.state()));
         let during_start = checkpointed.as_ref().map(Arc::downgrade).unwrap_or_default();
         let log_store =
             LogStore::open(log.clone(), recovered, failure.clone(), tasks.clone(), read_only, hooks, during_start)

@@ -149,10 +149,10 @@ impl MetadataStore {
         drives.into_iter().for_each(|drive| reserves.insert(drive.reserve));
         config.reserves = (!env.is_temporary).then(|| reserves.clone());
         config.allow_read_only = member.allow_read_only || halted.is_some();
-        config.is_standalone = member.standalone && member.bootstrapped;
+        config.is_log_committed = member.standalone && member.bootstrapped;
         config.checkpoints_at_stop =
             member.standalone && config.start_mode == StartMode::Bootstrap && !env.is_temporary;
-        config.plain_copies = member.standalone;
+        config.is_standalone = member.standalone;
         // Damage in a run must not disappear from the verdict after a restart.
         if env.faults.errors().values().any(|errors| errors.read + errors.metadata_checksum > 0) {
             config.scrub_delay = Duration::ZERO;

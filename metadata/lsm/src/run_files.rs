@@ -209,6 +209,7 @@ fn rewrite(files: &Arc<dyn FileSystem>, directory: &Path, bad: &BadCopy, run: &A
     };
     discard()?;
     copy_run(files.as_ref(), directory, &temporary, run).or_else(|error| discard().and(Err(error)))?;
-    files.rename(&temporary, &bad.path).and_then(|()| files.sync_dir(directory)).map_err(failed)?;
+    files.rename(&temporary, &bad.path).or_else(|error| discard().and(Err(failed(error))))?;
+    files.sync_dir(directory).map_err(failed)?;
     Ok(RunCopy { path: bad.path.clone(), file: files.open(&bad.path).map_err(failed)? })
 }

@@ -63,8 +63,10 @@ impl Compactor {
         if self.files_checked_at.elapsed() >= FILE_CHECK_INTERVAL {
             self.check_files().await;
         }
-        if let Some(run) = self.to_repair.pop_first() {
-            self.store.repair(run).await;
+        if let Some(run) = self.to_repair.pop_first()
+            && let Err(error) = self.store.repair(run).await
+        {
+            tracing::error!(%run, %error, "cannot restore all copies of a metadata run");
         }
         let is_busy = self.attempt().await? || !self.to_repair.is_empty();
         let idle_until = Instant::now() + IDLE_INTERVAL;

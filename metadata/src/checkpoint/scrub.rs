@@ -17,7 +17,6 @@ use cairn_lsm::{LsmError, RunId};
 use tokio::time::Instant;
 
 use crate::checkpoint::RunStore;
-use crate::config::RunLocations;
 use crate::device_reads::DeviceReads;
 use crate::error::NodeFailure;
 use crate::raft::Raft;
@@ -147,12 +146,7 @@ impl Scrubber {
                     {
                         self.store.report.damaged_copies.lock().insert(copy.path);
                     }
-                    let rows = self.store.rows.clone();
-                    // Use the current locations, since drives can be added and removed at runtime.
-                    let RunLocations { directories, copies, .. } = self.store.locations.borrow().clone();
-                    let directories: Vec<_> = directories.into_iter().take(copies).collect();
-                    self.store.blocking(move || rows.repair_run(run, &directories)).await?;
-                    return Ok(());
+                    return self.store.repair(run).await;
                 }
             }
         }

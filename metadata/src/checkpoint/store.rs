@@ -122,13 +122,11 @@ impl RunStore {
     }
 
     /// Verifies a run, and copies it to those of the preferred directories that lack an intact copy.
-    pub(super) async fn repair(&self, run: RunId) {
+    pub(super) async fn repair(&self, run: RunId) -> Result<(), LsmError> {
         let rows = self.rows.clone();
         let directories = self.choose_directories(|directory| rows.has_copy_in(run, directory));
-        if let Err(error) = self.blocking(move || rows.repair_run(run, &directories)).await {
-            tracing::error!(%run, %error, "cannot restore all copies of a metadata run");
-            self.deprioritize(&error);
-        }
+        let repaired = self.blocking(move || rows.repair_run(run, &directories)).await;
+        repaired.map(drop).inspect_err(|error| self.deprioritize(error))
     }
 
     /// The directories for a new run, one per copy.

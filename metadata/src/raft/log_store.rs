@@ -115,7 +115,7 @@ impl LogStore {
         let end = match &config.halted {
             Some(panic) if panic.index.0 > applied.0 + 1 => Some(read_position(self.log(), panic.index.0 - 1).await?),
             Some(_) => None,
-            None if config.is_standalone => self.bounds().last,
+            None if config.is_log_committed => self.bounds().last,
             None => return Ok(()),
         };
         self.bounds().committed = end;
