@@ -189,7 +189,14 @@ impl Offsite {
         });
         let mut extents = Vec::new();
         for run in runs(&entries) {
-            extents.extend(split(run, &Buffers::shared().join(reader.read(&placement, span(run)).await?)));
+            let parts = reader.read(&placement, span(run)).await?;
+            // Copying a pack on a network thread would delay the requests of clients by tens of milliseconds.
+            let joined = self
+                .context
+                .stripes
+                .pool
+                .run(parts.iter().map(|part| part.len()).sum(), || Buffers::shared().join(parts));
+            extents.extend(split(run, &joined.await));
         }
         Ok(extents)
     }
