@@ -2,10 +2,11 @@
 
     target/tmp/clients/venv/bin/python -B benches/data_path.py reads|cluster-reads|limits|latency|many target/release/cairn
 
-`cluster-reads` compares six processes with one of MinIO.
+`cluster-reads` compares six processes of each. It moves to a network namespace, because MinIO refuses peers on loopback addresses.
 """
 
 import contextlib
+import ctypes
 import json
 import os
 import re
@@ -22,6 +23,8 @@ from nodes import ROOT_KEY, ROOT_VARIABLES, Endpoint, Node, configure_cluster, r
 
 MIB = 1 << 20
 TURNS = 5
+MINIO_HOST = "192.0.2.1"
+CLONE_NEWNET = 0x40000000
 SCATTERED_PUTS = """
 math.randomseed(os.time())
 local body = io.open("/dev/urandom", "rb"):read(256)
@@ -58,10 +61,16 @@ def cairn(processes=1, **settings):
     return nodes[0]
 
 
-def minio():
+def minio(processes=1):
     server = Endpoint()
     env = {"CI": "true", "MINIO_ROOT_USER": ROOT_KEY[0], "MINIO_ROOT_PASSWORD": ROOT_KEY[1], "MINIO_STORAGE_CLASS_STANDARD": "EC:2"}
-    STACK.enter_context(running("minio", "server", "--address", server.address, *directories(6), env=env))
+    addresses, drives = [server.address], directories(6)
+    if processes > 1:
+        run("ip", "address", "add", MINIO_HOST, "dev", "lo")
+        addresses = [f"{MINIO_HOST}:{9000 + number}" for number in range(processes)]
+        server.url, drives = f"http://{addresses[0]}", [f"http://{address}{drive}" for address, drive in zip(addresses, drives)]
+    for address in addresses:
+        STACK.enter_context(running("minio", "server", "--address", address, *drives, env=env))
     run("curl", "-sf", "--retry", "9", "--retry-all-errors", f"{server.url}/minio/health/cluster")
     server.client().create_bucket(Bucket="bench")
     return server
@@ -87,7 +96,10 @@ def transfer(urls, upload=None):
 
 
 def reads(processes=1):
-    servers = [cairn(processes), minio()]
+    if processes > 1:
+        assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0, "a network namespace needs root"
+        run("ip", "link", "set", "lo", "up")
+    servers = [cairn(processes), minio(processes)]
     for count, mib in [(1, 512), (32, 16)]:
         source = random_file(mib * MIB)
         rates = [[], []]

@@ -99,7 +99,9 @@ impl Row {
         });
         let [first_p50, second_p50] = self.p50_ms.map(|p50| format!("{p50:.1} ms"));
         let [first_p99, second_p99] = self.p99_ms.map(|p99| format!("{p99:.1} ms"));
-        let (ratio, range) = (format!("{:.2}", self.ratio), format!("{:.2} to {:.2}", self.ratio_min, self.ratio_max));
+        let ratio = format!("{:.2}", self.ratio);
+        let has_range = self.ratio_min < self.ratio_max;
+        let range = if has_range { format!("{:.2} to {:.2}", self.ratio_min, self.ratio_max) } else { "-".to_owned() };
         [
             load_name(self.workload, self.size_bytes)
                 + &self.read.map_or_else(String::new, |read| format!(", {read} read")),
