@@ -36,6 +36,7 @@ mod secret;
 mod server;
 mod setup;
 mod sso;
+mod standby;
 mod status;
 mod tables;
 mod target;
@@ -276,6 +277,9 @@ enum Command {
     /// Verify the checksums of stored data
     #[command(subcommand)]
     Scrub(scrub::ScrubCommand),
+    /// Keep a second site ready to take over, and switch between the two
+    #[command(subcommand)]
+    Standby(standby::StandbyCommand),
     /// Get a message when the data needs attention, and when it has recovered
     #[command(subcommand)]
     Alert(alert::AlertCommand),
@@ -423,6 +427,7 @@ impl Cli {
             Command::Rebalance(command) => client(rebalance::run(command)),
             Command::Jobs(args) => client(jobs::run(args)),
             Command::Scrub(command) => client(scrub::run(command)),
+            Command::Standby(command) => client(standby::run(command)),
             Command::Alert(command) => client(alert::run(command)),
             Command::Backup(command) => client(backup::run(command)),
             Command::Raft(command) => client(raft::run(command)),
@@ -457,10 +462,6 @@ fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resu
 /// Each drive and each pool limits its own threads. With tokio's default of 512, a few dozen busy drives would take them all.
 const BLOCKING_THREADS_MAX: usize = 4096;
 
-/// The tasks that a busy worker runs before it looks for new requests. A step of a large transfer takes about 0.3 ms, so tokio's
-/// default of 61 would keep a small request waiting for 18 ms.
-const EVENT_INTERVAL: u32 = 7;
-
 /// Runs a server until it shuts down.
 fn serve(log: &LogConfig, server: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
     logging::init(log)?;
@@ -468,11 +469,7 @@ fn serve(log: &LogConfig, server: impl Future<Output = anyhow::Result<()>>) -> a
         tracing::warn!("{warning}");
     }
     cairn_node::file_limit::raise_limit();
-    let runtime = Builder::new_multi_thread()
-        .max_blocking_threads(BLOCKING_THREADS_MAX)
-        .event_interval(EVENT_INTERVAL)
-        .enable_all()
-        .build()?;
+    let runtime = Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
     cairn_core::task::set_exit_on_panic(true);
     let result = runtime.block_on(Box::pin(server));
     // The node has stopped. A task that is left may panic because its timers and threads are gone.

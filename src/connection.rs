@@ -68,7 +68,10 @@ impl ConnectionArgs {
         let targets = self.targets()?;
         let exported =
             std::env::var("AWS_ACCESS_KEY_ID").ok().filter(|_| self.dir.is_none() && self.endpoint.is_none());
-        if exported.zip(targets.first()).is_some_and(|(key, target)| !key.is_empty() && key != target.access_key) {
+        if exported
+            .zip(self.local_targets()?.first())
+            .is_some_and(|(key, target)| !key.is_empty() && key != target.access_key)
+        {
             crate::output::notice(
                 "using the local server's root key; to use AWS_ACCESS_KEY_ID instead, add --endpoint URL",
             );
@@ -76,9 +79,18 @@ impl ConnectionArgs {
         Ok(Client::new(targets, SystemClock::start()))
     }
 
-    /// The local targets, followed (without `--endpoint`) by the cluster's other nodes as fallbacks.
+    /// The local targets, followed (without `--endpoint`) by the cluster's other nodes as fallbacks. They have the site key, if there is one.
     pub fn targets(&self) -> Result<Vec<Target>, DiscoveryError> {
         let mut targets = self.local_targets()?;
+        // An operator who may not read the file keeps their own key.
+        if self.endpoint.is_none()
+            && let Ok(Some(key)) = Credentials::read_file(Credentials::site_path_in(&self.directory()))
+        {
+            for target in &mut targets {
+                (target.access_key, target.secret_key, target.session_token) =
+                    (key.access_key.clone(), key.secret_key.clone(), None);
+            }
+        }
         if let (Some(local), None) = (targets.first().cloned(), &self.endpoint) {
             for endpoint in peers_file::read(&self.directory()) {
                 if targets.iter().all(|target| target.endpoint != endpoint) {

@@ -15,10 +15,10 @@
 pub mod backoff;
 mod compactor;
 pub(crate) mod corruption_marker;
+pub mod directories;
 pub(crate) mod relocation;
 pub mod retention;
 pub(crate) mod scrub;
-pub mod directories;
 pub mod space;
 mod store;
 

@@ -33,6 +33,7 @@ mod recovery;
 mod repair;
 mod router;
 mod sso;
+mod standby;
 pub mod storage_only;
 mod target;
 mod trace;
@@ -50,6 +51,7 @@ use cairn_gateway::{AdminApi, AdminPermission, ConsoleAddress, MINIO_ADMIN_PREFI
 use cairn_identity::Directory;
 use cairn_objects::MasterKeys;
 use cairn_objects::encryption::KeyManager;
+use cairn_standby::{Standby, StandbyError, protocol};
 use futures::future::BoxFuture;
 
 use self::minio::MinioApi;
@@ -80,6 +82,7 @@ pub struct AdminDeps {
     pub backups: Arc<BackupAccess>,
     pub monitor: Arc<Monitor>,
     pub targets: Arc<Targets>,
+    pub standby: Arc<Standby>,
     /// `None` if this node serves no console.
     pub console: Option<ConsoleAddress>,
 }
@@ -97,6 +100,7 @@ pub struct Admin {
     minio: MinioApi,
     status: Arc<StatusService>,
     pub monitor: Arc<Monitor>,
+    pub standby: Arc<Standby>,
     tracer: Arc<Tracer>,
     kms: Arc<Kms>,
     history: Arc<History>,
@@ -113,7 +117,18 @@ impl Admin {
         let history = Arc::new(History::new(status.local_drives.clone(), status.clock.clone()));
         let router = router::build(&deps, &kms, &tracer, &history);
         let (minio, drive_adder) = (MinioApi::new(&deps), deps.drive_adder.clone());
-        Self { router, minio, drive_adder, kms, tracer, status, history, backups: deps.backups, monitor: deps.monitor }
+        Self {
+            router,
+            minio,
+            drive_adder,
+            kms,
+            tracer,
+            status,
+            history,
+            backups: deps.backups,
+            monitor: deps.monitor,
+            standby: deps.standby,
+        }
     }
 
     pub fn tracer(&self) -> &Tracer {
@@ -136,10 +151,31 @@ impl AdminApi for Admin {
     }
 
     async fn call(&self, request: http::Request<Bytes>) -> http::Response<Bytes> {
+        if let Some(caller) =
+            request.extensions().get().filter(|_| router::may_change(request.method(), request.uri().path()))
+            && let Err(error) = standby::check_role(&self.status.client.read_stale(), caller)
+        {
+            return router::buffered(router::error_response(&error.0)).await;
+        }
         if request.uri().path().starts_with(MINIO_ADMIN_PREFIX) {
             return self.minio.call(request).await;
         }
         router::call(self.router.clone(), request).await
+    }
+
+    fn admits_site(&self, head: &http::request::Parts) -> Option<bool> {
+        let is_match = head.uri.path() == protocol::PATH && head.headers.contains_key(protocol::PASS_HEADER);
+        is_match.then(|| self.standby.admits(&head.headers))
+    }
+
+    async fn call_from_site(&self, message: Bytes) -> Result<Bytes, http::StatusCode> {
+        self.standby.serve(message).await.map_err(|error| {
+            tracing::debug!(%error, "cannot respond to the other site");
+            match error {
+                StandbyError::Refused(_) => http::StatusCode::FORBIDDEN,
+                StandbyError::Unavailable(_) => http::StatusCode::SERVICE_UNAVAILABLE,
+            }
+        })
     }
 
     fn refuse_minio(&self, method: &http::Method, path: &str) -> Option<http::Response<Bytes>> {

@@ -68,6 +68,12 @@ impl From<FindDriveError> for AdminError {
     }
 }
 
+impl From<cairn_standby::StandbyError> for AdminError {
+    fn from(error: cairn_standby::StandbyError) -> Self {
+        if matches!(error, cairn_standby::StandbyError::Refused(_)) { conflict(error) } else { unavailable(error) }
+    }
+}
+
 impl From<MembershipError> for AdminError {
     fn from(error: MembershipError) -> Self {
         if matches!(error, MembershipError::Rejected(_)) { conflict(error) } else { unavailable(error) }

@@ -24,6 +24,7 @@ pub mod raft;
 pub mod recovery;
 mod report;
 pub mod standard;
+pub mod standby;
 pub mod transfers;
 pub mod upgrade;
 mod verdict;
@@ -144,6 +145,7 @@ pub async fn for_operator(service: &StatusService) -> Result<ClusterStatus> {
     status.advice.extend(status.alerts.iter().filter_map(|Alert { name, error, .. }| {
         Some(format!("the alert {name} could not be delivered: {}. Try again with `cairn alert test`", error.as_ref()?))
     }));
+    status.advice.extend(status.standby.iter().flat_map(cairn_admin_api::format::standby::advice));
     status.advice.extend(cairn_admin_api::format::tiers::advice(&status));
     status.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
     status.advice.extend(status.backups.iter().filter_map(cairn_admin_api::format::backup::advice));

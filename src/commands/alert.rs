@@ -44,12 +44,12 @@ pub enum AlertCommand {
     },
     /// Set how far a protection may fall behind before the status reports it
     ///
-    /// By default, a backup or a replica may be an hour behind, and a scrub may take 14 days. Only the time for which the server runs
+    /// By default, a backup or a replica may be an hour behind, a standby site five minutes, and a scrub may take 14 days. Only the time for which the server runs
     /// counts. For certificates, this is how long they must remain valid: 14 days by default.
     #[command(after_help = "Examples:\n  cairn alert threshold backup 6h\n  cairn alert threshold certificate 2d")]
     Threshold {
         /// The protection
-        #[arg(value_parser = PossibleValuesParser::new(["backup", "replication", "scrub", "certificate"]).try_map(|name| serde_json::from_value::<Protection>(name.into())))]
+        #[arg(value_parser = PossibleValuesParser::new(["backup", "replication", "scrub", "certificate", "standby"]).try_map(|name| serde_json::from_value::<Protection>(name.into())))]
         protection: Protection,
         /// From a second to a year
         #[arg(value_parser = parse_duration)]

@@ -39,7 +39,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "kms",
         ],
     ),
-    ("Transfer", &["target", "notification", "replication", "migrate"]),
+    ("Transfer", &["target", "notification", "replication", "standby", "migrate"]),
     ("Identity", &["user", "key", "group", "role", "policy", "account", "sso"]),
     ("Tools", &["apply", "export", "commit", "console", "env", "bench", "completions", "man"]),
 ];

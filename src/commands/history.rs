@@ -222,7 +222,9 @@ fn describe_settings(settings: Option<HistorySettings>) -> String {
 
 fn render(history: &BucketHistory) -> String {
     let mut text = Text::default();
-    text.field("History", describe_settings(history.settings));
+    let is_received = history.settings.is_none() && history.oldest.is_some();
+    let exception = if is_received { ", except for what this site has kept as a standby" } else { "" };
+    text.field("History", describe_settings(history.settings) + exception);
     if let Some(oldest) = history.oldest {
         text.field("Oldest", format!("{} ({})", timestamp(WallTime(oldest.time_ms)), oldest.moment()));
     }

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::repair::{RepairJob, RepairJobKind};
+use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::{FindingKind, SafetyLevel, Verdict};
 use cairn_admin_api::format::{
@@ -101,9 +102,16 @@ fn render(status: &ClusterStatus) -> String {
         .filter(|it| it.enabled)
         .filter_map(backup::omission)
         .for_each(|omission| text.field("Backup", omission));
+    add_standby(&mut text, status);
     let minor = status.clock.warning().filter(|_| status.clock.late_seconds < LATE_SECONDS_MIN);
     add_advice(&mut text, status, remedies, minor.as_deref());
     text.into()
+}
+
+fn add_standby(text: &mut Text, status: &ClusterStatus) {
+    if let Some(pair) = status.standby.as_ref().filter(|pair| pair.role != StandbyRole::Unpaired) {
+        text.field("Standby", cairn_admin_api::format::standby::summary(pair));
+    }
 }
 
 /// The worst limitation of the installation. Its remedy can wait while something has failed.
@@ -143,6 +151,7 @@ fn render_verbose(status: &ClusterStatus) -> String {
             .filter(|_| !it.paused)
             .for_each(|data| text.field("", format!("object data: {}", backup::data_summary(data))));
     }
+    add_standby(&mut text, status);
     if let Some(summary) = consumer::summary(&status.transfers) {
         let is_paused = status.unfinished_recovery().is_some();
         text.field("Transfers", if is_paused { "paused during the recovery".to_owned() } else { summary });

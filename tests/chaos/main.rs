@@ -55,6 +55,7 @@ mod scrubbing;
 mod secret;
 mod soak;
 mod standalone;
+mod standby;
 mod startup;
 mod storage_only;
 mod tables;

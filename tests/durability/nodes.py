@@ -111,6 +111,17 @@ class Node(Endpoint):
     def cli(self, line, codes=(0,)):
         return run(self.program, *shlex.split(line), "--endpoint", self.url, env=self.env, codes=codes).stdout
 
+    def standby(self, line):
+        """Runs `cairn standby` on the server, where it finds the site key."""
+        command = [self.program, "standby", *shlex.split(line), "--dir", self.state, "--json"]
+        return json.loads(subprocess.run(command, cwd=self.state, stdout=subprocess.PIPE, check=True, timeout=TIMEOUT_SECONDS).stdout)
+
+    def wait_for_standby(self):
+        """Waits until the standby has everything that the primary has now."""
+        started = time.monotonic()
+        is_recent = lambda status: not status["first_copy"] and status["lag_seconds"] + 1 < time.monotonic() - started
+        wait_until("the standby has caught up", lambda: is_recent(self.request("/.cairn/v1/standby")))
+
     def json(self, line):
         return json.loads(self.cli(f"{line} --json"))
 

@@ -12,6 +12,7 @@ mod client;
 mod cluster;
 mod coverage;
 mod model;
+mod pair;
 mod panics;
 mod seeds;
 mod world;

@@ -106,7 +106,7 @@ impl World {
         // Dropping the runtime cancels every task, like SIGKILL.
     }
 
-    fn environment(&self, clock: Arc<dyn Clock>) -> Environment {
+    pub fn environment(&self, clock: Arc<dyn Clock>) -> Environment {
         Environment {
             state_dir: None,
             files: self.files.shared(),

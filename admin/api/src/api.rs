@@ -43,6 +43,7 @@ pub mod recovery;
 pub mod repair;
 pub mod secret;
 pub mod sso;
+pub mod standby;
 pub mod status;
 pub mod target;
 pub mod trace;

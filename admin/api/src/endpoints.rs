@@ -9,7 +9,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use crate::api::{
     Empty, alert, audit, backup, bucket, clock, console, consumer, drain, drive, history, identity, jobs, kms, limit,
     log, metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso,
-    status, target, trace, unreadable, upgrade,
+    standby, status, target, trace, unreadable, upgrade,
 };
 
 /// The common prefix of all paths.
@@ -263,6 +263,19 @@ endpoints! {
     LIST_DELETED_BUCKETS: GET "history/deleted", history::ListDeletedRequest => OK history::DeletedBucketPage, SHORT, "cairn:GetHistory";
     /// Brings a deleted bucket back, empty and private.
     UNDELETE_BUCKET: POST "history/undelete", history::UndeleteRequest => OK history::BucketHistory, LONG, "cairn:UndeleteBucket";
+
+    /// Reports the role of this site and the lag of the standby.
+    GET_STANDBY: GET "standby", Empty => OK standby::StandbyStatus, SHORT, "cairn:GetStandby";
+    /// Creates the token with which another site becomes the standby. It gives access to all data, so it also needs a root key.
+    ALLOW_STANDBY: POST "standby/allow", standby::AllowRequest => OK standby::PairingResult, SHORT, "cairn:ManageStandby";
+    /// Makes an empty or fenced site the standby. Needs a root key.
+    FOLLOW_PRIMARY: POST "standby/follow", standby::FollowRequest => OK standby::PairingResult, LONG, "cairn:ManageStandby";
+    /// Makes this site the primary.
+    PROMOTE_STANDBY: POST "standby/promote", standby::PromoteRequest => OK standby::StandbyStatus, LONG, "cairn:ManageStandby";
+    /// Changes the address of the other site, or how long received history is kept. Needs a site key.
+    SET_STANDBY: POST "standby/settings", standby::StandbySettings => OK standby::StandbyStatus, SHORT, "cairn:ManageStandby";
+    /// Makes a primary stop serving and obeying the other site.
+    REMOVE_STANDBY: POST "standby/remove", Empty => OK standby::StandbyStatus, SHORT, "cairn:ManageStandby";
 
     /// Lists the alerts, without their URLs, and the thresholds of the protections.
     LIST_ALERTS: GET "alerts", Empty => OK alert::Alerts, SHORT, "cairn:ListAlerts";

@@ -12,6 +12,7 @@ pub mod jobs;
 pub mod recovery;
 pub mod safety;
 pub mod shell;
+pub mod standby;
 pub mod tiers;
 pub mod traffic;
 

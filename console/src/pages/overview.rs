@@ -6,6 +6,7 @@ mod safety;
 
 use cairn_admin_api::api::metrics::{Forecast, HistoryRequest, MetricsHistory};
 use cairn_admin_api::api::repair::{RepairJob, RepairJobKind};
+use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::{ClusterStatus, Fullness};
 use cairn_admin_api::format::capacity::{stranded_bytes, usable_bytes};
 use cairn_admin_api::format::{bytes, counted, jobs as job_text, traffic};
@@ -49,6 +50,9 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
         div.stack {
             (recovery_banner(&status))
             (safety::banner(&status))
+            @if let Some(pair) = status.standby.as_ref().filter(|pair| pair.role == StandbyRole::Standby) {
+                (ui::notice(Tone::Info, format!("Read-only: {}.", cairn_admin_api::format::standby::summary(pair))))
+            }
             (jobs(&status))
             @if status.stored.buckets == 0 { (first_steps()) }
         }

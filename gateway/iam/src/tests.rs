@@ -43,6 +43,7 @@ fn put(rows: &mut MapRows, id: EntityId, entity: Entity, changed: u64, sessions_
 fn put_key(rows: &mut MapRows, generation: u64, active: bool) {
     let (generation, encrypted_secret) = (LogIndex(generation), vec![1].into());
     let key = AccessKeyRow {
+        is_site_key: None,
         encrypted_secret,
         owner: USER,
         created: WallTime(0),

@@ -54,6 +54,7 @@ impl From<Rejection> for IdentityError {
             Rejection::Unknown { what } => Self::NotFound(format!("the {what}")),
             Rejection::EntityInUse { .. } | Rejection::LastRootKey => Self::InUse(rejection.to_string()),
             Rejection::LimitExceeded { .. } | Rejection::TooLarge => Self::LimitExceeded(rejection.to_string()),
+            Rejection::NotPrimary(_) => Self::Invalid(rejection.to_string()),
             Rejection::InsufficientCapacity => Self::Full,
             Rejection::Malformed { reason } => Self::Invalid(reason),
             _ => Self::Busy,

@@ -136,6 +136,9 @@ impl From<Rejection> for ObjectError {
             | Rejection::JobRunning
             | Rejection::Migrating
             | Rejection::BucketFilling
+            | Rejection::BucketInRound
+            | Rejection::SwitchingSites
+            | Rejection::NotPrimary(_)
             | Rejection::TokenReused
             | Rejection::TargetUnavailable { .. }
             | Rejection::TargetUnsuitable { .. }

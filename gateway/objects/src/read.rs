@@ -13,6 +13,7 @@
 //! (invariant 2).
 
 mod backup;
+mod extents;
 mod window;
 
 use core::future::poll_fn;

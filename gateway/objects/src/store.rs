@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::units::EXTENT_BYTES_MAX;
-use cairn_core::{Clock, Drives, Entropy};
+use cairn_core::{Clock, Drives, Entropy, ExtentId};
 use cairn_erasure::{CodingPool, FaultReporter, StripeReader};
-use cairn_metadata::Client;
+use cairn_metadata::{Client, View};
 use cairn_placement::StripePlacer;
-use cairn_state_machine::RowError;
 use cairn_state_machine::rows::config::BucketCompression;
+use cairn_state_machine::rows::extent::ExtentRow;
 use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
-use cairn_state_machine::{Operation, Outcome};
+use cairn_state_machine::{Operation, Outcome, RowError};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 
@@ -154,6 +154,19 @@ impl ObjectStore {
     /// Reads a range that lies within the object. The first bytes are read before this returns.
     pub fn read(&self, source: ReadSource, range: Range<u64>) -> impl Future<Output = Result<ObjectBody, ObjectError>> {
         self.reader.read(source, range)
+    }
+
+    /// Reads whole extents as they are stored. The caller has reserved twice their size.
+    pub async fn read_extents(
+        &self,
+        view: &View,
+        extents: &[(ExtentId, ExtentRow)],
+    ) -> Result<Vec<Vec<Bytes>>, ObjectError> {
+        self.reader.read_extents(view, extents).await
+    }
+
+    pub fn placer(&self) -> &StripePlacer {
+        &self.stripes
     }
 
     pub async fn compute_checksum(

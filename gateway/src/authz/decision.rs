@@ -50,6 +50,8 @@ pub struct Target {
     upload: Option<String>,
     /// `Some` if the request names the bucket by an alias.
     past: Option<Box<Past>>,
+    /// The rows that clients see while the bucket receives changes from another site.
+    shown: Option<Box<View>>,
 }
 
 #[derive(Debug, Clone)]
@@ -75,7 +77,8 @@ impl Target {
         };
         let (bucket, row) = found.ok_or(ObjectError::NoSuchBucket)?;
         let past = moment.map(|moment| Box::new(Past { moment, is_deleted, view: None }));
-        Ok(Self { bucket, row: Box::new(row), key: None, version: None, upload: None, past })
+        let shown = row.round.map(|index| Box::new(view.at(bucket, index, true)));
+        Ok(Self { bucket, row: Box::new(row), key: None, version: None, upload: None, past, shown })
     }
 
     /// What the path and the query of a request name.
@@ -125,7 +128,9 @@ impl Target {
         if self.row.filling.is_some() {
             return Err(Rejection::BucketFilling.into());
         }
-        let Some(past) = &self.past else { return Ok(()) };
+        let Some(past) = &self.past else {
+            return if self.row.is_incomplete(self.bucket) { Err(Rejection::BucketInRound.into()) } else { Ok(()) };
+        };
         let administrator = request_context.principal.is_history_administrator(request_context);
         let at = |index| view.at(self.bucket, index, administrator);
         let opened = match query::resolve_moment((view, view.index()), self.bucket, &past.moment, request_context.now) {
@@ -164,6 +169,11 @@ impl Target {
 
     fn past_view(&self) -> Option<&View> {
         self.past.as_ref()?.view.as_ref()
+    }
+
+    /// The rows in which its objects are looked up.
+    fn view<'a>(&'a self, present: &'a View) -> &'a View {
+        self.past_view().or(self.shown.as_deref()).unwrap_or(present)
     }
 
     fn is_deleted(&self) -> bool {
@@ -530,7 +540,7 @@ impl Decision {
 
     /// For an alias, the objects of the bucket are those of its moment.
     pub fn view(&self) -> &View {
-        self.target.past_view().unwrap_or(&self.view)
+        self.target.view(&self.view)
     }
 
     /// What the request's path and query name.
@@ -577,7 +587,7 @@ impl Decision {
     fn bucket_access_of(&self, target: &Target) -> Result<BucketAccess, GatewayError> {
         let access = match target.is_deleted() {
             true => BucketAccess::of_deleted(&self.view, target.bucket, &target.row)?,
-            false => self.configs.get(&self.view, target.bucket, &target.row)?,
+            false => self.configs.get(target.shown.as_deref().unwrap_or(&self.view), target.bucket, &target.row)?,
         };
         Ok(match target.past_view() {
             Some(past) => access.in_past(past.clone()),
@@ -587,7 +597,7 @@ impl Decision {
 
     /// Looks up the object of a target that this decision has authorized.
     pub fn find(&self, target: &Target) -> Result<ObjectVersion, GatewayError> {
-        let view = target.past_view().unwrap_or(&self.view);
+        let view = target.view(&self.view);
         Ok(lookup::find(view, (target.bucket, &target.row), target.key()?, target.version(view)?)?)
     }
 

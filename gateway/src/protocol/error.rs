@@ -287,7 +287,12 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
         Rejection::AdministratorRequired { .. } => s3_error!(AccessDenied, "Access denied: {rejection}."),
         Rejection::JobRunning => s3_error!(OperationAborted, "Please try again later: {rejection}."),
         Rejection::Migrating => s3_error!(InvalidBucketState, "The request was refused: {rejection}."),
-        Rejection::BucketFilling => s3_error!(ServiceUnavailable, "Please try again later: {rejection}."),
+        Rejection::NotPrimary(_) => {
+            custom_error(StatusCode::FORBIDDEN, "NotPrimary", format!("The request was refused: {rejection}."))
+        }
+        Rejection::BucketFilling | Rejection::BucketInRound | Rejection::SwitchingSites => {
+            s3_error!(ServiceUnavailable, "Please try again later: {rejection}.")
+        }
         Rejection::TargetUnavailable { .. } | Rejection::TargetUnsuitable { .. } | Rejection::LimitExceeded { .. } => {
             s3_error!(InvalidArgument, "Invalid configuration: {rejection}.")
         }

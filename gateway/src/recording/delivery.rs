@@ -15,6 +15,7 @@ use cairn_objects::{Destination, NewEntry, ObjectError, Reauthorize, UploadBody,
 use cairn_state_machine::operation::{Conditions, Guard};
 use cairn_state_machine::rows::encryption::Encryption;
 use cairn_state_machine::rows::object::Attributes;
+use cairn_state_machine::rows::standby::Site;
 use futures::future::BoxFuture;
 use http::HeaderMap;
 
@@ -43,6 +44,10 @@ pub struct Delivery {
 impl Delivery {
     /// `lost` is the number of lines of this bucket that were dropped since its previous log object.
     pub async fn deliver(&self, batch: Batch, lost: u64) -> Result<(), GatewayError> {
+        // A standby cannot store the log of its own reads.
+        if Site::write_refusal(&self.context.client.read_stale())?.is_some() {
+            return Ok(());
+        }
         let key = log_key(&self.context, &batch.bucket, batch.first, self.entropy.next_u64())?;
         let (context, configs) = (Arc::clone(&self.context), Arc::clone(&self.configs));
         let mut write = LogWrite { context, configs, bucket: batch.bucket, key, decisions: 0 };

@@ -14,17 +14,16 @@ use bytes::Bytes;
 use cairn_identity::Caller;
 use cairn_metadata::Client;
 use cairn_objects::transfer;
-use http::{Extensions, HeaderMap, Method, Request, Response, Uri, request};
+use http::{Extensions, HeaderMap, Method, Request, Response, StatusCode, Uri, request};
 use s3s::route::S3Route;
-use s3s::{Body, S3Request, S3Response, S3Result, s3_error};
+use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result, s3_error};
 
 use crate::authn::{Authenticator, VerifiedKey};
 use crate::authz::request_context::connection_keys;
 use crate::http::body::BodyMonitor;
 use crate::http::body::document::{self, DocumentLimits};
 use crate::http::host::Hosts;
-use crate::http::metrics;
-use crate::http::request_notes;
+use crate::http::{metrics, request_notes};
 use crate::protocol::error::{GatewayError, signature_required};
 use crate::request::rate_limits::RateLimits;
 
@@ -60,6 +59,16 @@ pub trait AdminApi: Send + Sync + 'static {
     /// The response to a request below `/minio/` that is for an unsupported service of MinIO. The caller is not authenticated.
     fn refuse_minio(&self, _method: &Method, _path: &str) -> Option<Response<Bytes>> {
         None
+    }
+
+    /// If a request claims to come from the other site of a pair, whether its body may be read.
+    fn admits_site(&self, _head: &request::Parts) -> Option<bool> {
+        None
+    }
+
+    /// Serves such a request. The response holds its own memory reservation.
+    async fn call_from_site(&self, _message: Bytes) -> Result<Bytes, StatusCode> {
+        Err(StatusCode::FORBIDDEN)
     }
 
     /// A JSON report from local state if this node has no quorum, and `None` if it has one. The caller's key was checked
@@ -102,6 +111,23 @@ pub fn is_match(hosts: &Hosts, uri: &Uri, headers: &HeaderMap) -> bool {
     // In a virtual-hosted request, the whole path is an object key.
     [ADMIN_PREFIX, MINIO_ADMIN_PREFIX].iter().any(|prefix| uri.path().starts_with(prefix))
         && hosts.bucket_name(headers, uri).is_none()
+}
+
+pub async fn serve_site(
+    api: &dyn AdminApi,
+    is_admitted: bool,
+    body: Body,
+    monitor: &BodyMonitor,
+) -> S3Result<HttpResponse> {
+    if !is_admitted {
+        return Err(s3_error!(AccessDenied));
+    }
+    monitor.buffer(BODY_LIMITS);
+    match api.call_from_site(document::read(body).await?).await {
+        Ok(message) => Ok(HttpResponse::new(Body::http_body_unsync(http_body_util::Full::new(message)))),
+        Err(StatusCode::FORBIDDEN) => Err(s3_error!(AccessDenied)),
+        Err(_) => Err(s3_error!(ServiceUnavailable)),
+    }
 }
 
 pub fn refuse_minio(api: &dyn AdminApi, hosts: &Hosts, head: &request::Parts) -> Option<Response<Bytes>> {

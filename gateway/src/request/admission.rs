@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use cairn_iam::PrincipalKind;
+use cairn_metadata::Client;
 use cairn_objects::{ObjectError, transfer};
+use cairn_state_machine::rows::standby::Site;
 use http::{HeaderMap, Method, Uri};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Result, s3_error};
@@ -14,8 +16,7 @@ use crate::authn::{Authenticator, VerifiedKey};
 use crate::authz::{AccessRequest, Authorization, Authorizer};
 use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::peer::Peer;
-use crate::http::query_string;
-use crate::http::request_notes;
+use crate::http::{query_string, request_notes};
 use crate::operations::parameters::RESPONSE_OVERRIDES;
 use crate::operations::{BodyKind, OperationSpec};
 use crate::protocol::checksum_headers;
@@ -45,6 +46,14 @@ fn reject_response_overrides(uri: &Uri) -> S3Result<()> {
     Ok(())
 }
 
+/// The state machine checks this again. Here it saves the client from sending its body.
+async fn require_primary(client: &Client) -> Result<(), GatewayError> {
+    if Site::write_refusal(&client.read_stale())?.is_none() {
+        return Ok(());
+    }
+    Site::write_refusal(&client.read().await?)?.map_or(Ok(()), |refusal| Err(refusal.into()))
+}
+
 impl Admission {
     /// Admits a request that was signed with `key`, or is anonymous.
     pub async fn admit(
@@ -72,6 +81,9 @@ impl Admission {
             && !matches!(*method, Method::GET | Method::HEAD)
         {
             return Err(GatewayError::from(ObjectError::NeedsOperator(read_only.to_string())).into());
+        }
+        if !matches!(*method, Method::GET | Method::HEAD) {
+            require_primary(&self.authorizer.client).await?;
         }
         self.rate_limits.admit(spec.name, &mut admitted, monitor).await?;
         if let Some(monitor) = monitor.filter(|_| matches!(spec.body, BodyKind::Object | BodyKind::Part)) {

@@ -9,6 +9,8 @@ pub enum HealthCheck {
     Live,
     /// Whether it serves requests.
     Ready,
+    /// Whether it serves requests, and its site accepts writes.
+    Primary,
     /// Whether the node may be stopped. Deciding that reads every stripe's row, which an anonymous client must not be able to
     /// cause, so this check always fails.
     Maintenance,
@@ -18,6 +20,7 @@ impl HealthCheck {
     /// Only unsigned requests match, because these paths are also valid object paths.
     pub fn from_request<B>(request: &Request<B>) -> Option<Self> {
         let check = match (request.uri().path(), request.uri().query()) {
+            ("/health/primary", None) => Self::Primary,
             ("/health/live" | "/minio/health/live", None) => Self::Live,
             ("/health/ready" | "/minio/health/ready" | "/minio/health/cluster/read", None)
             | ("/minio/health/cluster", None | Some("maintenance=false")) => Self::Ready,
@@ -32,7 +35,7 @@ impl HealthCheck {
     pub async fn respond(self, ready: impl Future<Output = Result<(), String>>) -> HttpResponse {
         let (status, text) = match self {
             Self::Live => (StatusCode::OK, "live\n".to_owned()),
-            Self::Ready => match ready.await {
+            Self::Ready | Self::Primary => match ready.await {
                 Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
                 Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
             },

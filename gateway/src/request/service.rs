@@ -17,6 +17,7 @@ use cairn_metadata::Client;
 use cairn_objects::budget::OutOfMemory;
 use cairn_objects::transfer::{self, Transfer};
 use cairn_state_machine::rows::cors::CorsRule;
+use cairn_state_machine::rows::standby::Site;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, header, request};
@@ -357,6 +358,11 @@ impl Service {
             Api::Catalog => return Box::pin(catalog_route::serve(self, head, body, monitor)).await,
             Api::Admin | Api::S3 => {}
         }
+        if let Some(is_admitted) = self.diagnostics.api.admits_site(&head) {
+            monitor.set_operation(metrics::ADMINISTRATION);
+            let serving = admin_route::serve_site(&*self.diagnostics.api, is_admitted, body, monitor);
+            return Box::pin(serving).await.unwrap_or_else(response::from_error);
+        }
         if let Some(response) = admin_route::refuse_minio(&*self.diagnostics.api, &self.hosts, &head) {
             monitor.set_operation(metrics::ADMINISTRATION);
             return response.map(Body::from);
@@ -419,7 +425,15 @@ impl Service {
         if self.hosts.bucket_name(request.headers(), request.uri()).is_some() {
             return None;
         }
-        Some(Box::pin(check.respond(self.probe_ready())).await)
+        let ready = async {
+            self.probe_ready().await?;
+            if check != HealthCheck::Primary {
+                return Ok(());
+            }
+            let refusal = Site::write_refusal(&self.client.read_stale()).map_err(|error| error.to_string())?;
+            refusal.map_or(Ok(()), |_| Err("this site is not the primary".to_owned()))
+        };
+        Some(Box::pin(check.respond(ready)).await)
     }
 
     /// Like [`Self::ready`], but records that a load balancer is polling.

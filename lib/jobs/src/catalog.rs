@@ -124,6 +124,9 @@ jobs! {
     PRUNE: "prune", "Deletes the source files of migrated keys, for `cairn migrate prune`" {
         runs_on: RunsOn::EveryNode, waits_for_recovery: true
     }
+    STANDBY: "standby", "Keeps contact with the other site of a pair, and at a standby copies its changes" {
+        runs_on: RunsOn::EventsLeader, cannot_pause: Some("the sites could not change their roles"), protects_data: true
+    }
     AUDIT: "audit", "Recounts the metadata, for `cairn audit`" {
         runs_on: RunsOn::Request, cannot_pause: ENDS_BY_ITSELF
     }

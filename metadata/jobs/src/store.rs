@@ -9,6 +9,7 @@ use cairn_state_machine::rows::background::{JobCursorRow, PausedJobsRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 use cairn_state_machine::rows::session::{Lease, LeaseRow};
+use cairn_state_machine::rows::standby::Site;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use futures::future::BoxFuture;
 
@@ -32,7 +33,8 @@ impl JobStore for RowStore {
             RunsOn::EventsLeader => LeaseRow::get(&rows, &Lease::Events)?.is_none_or(is_own),
             RunsOn::EveryNode | RunsOn::Request => true,
         };
-        if !runs_here {
+        // A standby site receives the deletions of the primary.
+        if !runs_here || (job.name == cairn_jobs::catalog::EXPIRATION.name && Site::write_refusal(&rows)?.is_some()) {
             return Ok(Gate::Standby);
         }
         if job.cannot_pause.is_none() && PausedJobsRow::read(&rows)?.contains(job.name) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_lsm::{LsmStore, View};
+use cairn_state_machine::operation::{Received, RoundStep};
 use cairn_state_machine::{ApplyError, Batch, Operation, Outcome, RowError, apply};
 use futures::FutureExt as _;
 
@@ -167,6 +168,9 @@ fn sets_retain_until(operation: &Operation) -> bool {
         Operation::PutObject { attributes, .. } => attributes.lock.is_some_and(|lock| lock.retention.is_some()),
         Operation::CreateUpload { lock, .. } => lock.is_some_and(|lock| lock.retention.is_some()),
         Operation::SetRetention { retention, .. } => retention.is_some(),
+        Operation::Receive(_, Received::Round(round)) => {
+            matches!(&round.step, RoundStep::Put(.., version) | RoundStep::Amend(.., version) if version.attributes().is_some_and(|it| it.lock.is_some()))
+        }
         Operation::Import(_, imported) => sets_retain_until(imported),
         _ => false,
     }

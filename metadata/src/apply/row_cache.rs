@@ -19,7 +19,8 @@ use cairn_state_machine::Table;
 
 use crate::apply::state::Effect;
 
-const CACHED_TABLES: [Table; 4] = [Table::AccessKey, Table::BucketName, Table::Bucket, Table::BucketConfig];
+const CACHED_TABLES: [Table; 5] =
+    [Table::Cluster, Table::AccessKey, Table::BucketName, Table::Bucket, Table::BucketConfig];
 
 /// The tables that determine placement. Callers read them in full and cache the result until one of them changes.
 const LAYOUT_TABLES: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];

@@ -12,6 +12,7 @@ use cairn_state_machine::rows::history::{
 };
 use cairn_state_machine::rows::migration::{MigrationPeriod, MigrationRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::standby::Site;
 use cairn_state_machine::{Cursor, Row, RowError, RowSource, Table};
 use time::macros::format_description;
 use time::{OffsetDateTime, PrimitiveDateTime};
@@ -121,6 +122,14 @@ pub fn resolve_moment<S: RowSource + ?Sized>(
     let history = HistoryRow::get(rows, &bucket)?.filter(|it| it.settings.is_some()).ok_or(MomentError::NoHistory)?;
     let clock = ClockRow::read(rows)?;
     let mut index = readable_index((rows, present), bucket, &history, &clock, moment, now)?;
+    // A primary has never had the states within a round.
+    if let Some(tracking) =
+        history.tracking.filter(|_| index >= history.horizon && !matches!(moment, Moment::Snapshot(_)))
+    {
+        let next = ChangeCursor::after(rows, bucket, end_of(index)).advance()?;
+        let round = next.map_or(tracking.round, |(_, change)| change.round);
+        index = round.map_or(index, |round| round.clamp(history.horizon, index));
+    }
     for period in MigrationPeriod::all(&history, MigrationRow::get(rows, &bucket)?.as_ref()) {
         // The start and the end of a migration have no change rows.
         if let Moment::Time(time) = moment {
@@ -232,10 +241,16 @@ pub fn history_has_work<S: RowSource + ?Sized>(
     };
     let clock = ClockRow::read(rows)?;
     let is_full = ClusterRow::get(rows, &())?.is_some_and(|cluster| cluster.full.is_some());
+    if let Some((at, change)) = first(history.expired)?
+        && history.may_expire((at, &change), &clock, now, low_on_space)
+    {
+        let holds = |site: Site| site.holds(rows, history, (at, &change), (&clock, now), low_on_space);
+        if !Site::read(rows)?.map_or(Ok(false), holds)? {
+            return Ok(true);
+        }
+    }
     Ok(history.sweep.is_some()
         || history.has_expired_listener(now)
-        || first(history.expired)?
-            .is_some_and(|(at, change)| history.may_expire((at, &change), &clock, now, low_on_space))
         || (history.trimmed < history.expired
             && first(history.trimmed)?
                 .is_some_and(|(at, change)| history.may_trim((at, &change), &clock, now, is_full))))

@@ -43,6 +43,7 @@ pub mod request;
 mod rewrap;
 mod session;
 mod slice;
+mod standby;
 mod stripe;
 mod table;
 mod takeover;
@@ -171,16 +172,24 @@ fn apply_operation(
     }
 }
 
-#[expect(clippy::too_many_lines, reason = "one short match arm per operation")]
 fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &Operation) -> Result<Outcome, Stop> {
     if let Operation::Bootstrap { .. } = operation {
         return cluster::bootstrap(rows, context, operation);
     }
-    if rows.get::<ClusterRow>(&())?.ok_or(Rejection::NotBootstrapped)?.full.is_some() {
+    if let Some(site) = rows.get::<ClusterRow>(&())?.ok_or(Rejection::NotBootstrapped)?.site {
+        standby::admit(rows, context, site, operation)?;
+    }
+    execute(rows, context, operation)
+}
+
+/// Applies an operation whatever the role of the site.
+#[expect(clippy::too_many_lines, reason = "one short match arm per operation")]
+fn execute(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &Operation) -> Result<Outcome, Stop> {
+    if rows.require::<ClusterRow>(&())?.full.is_some() {
         capacity::admit(operation)?;
     }
     match operation {
-        Operation::Bootstrap { .. } => unreachable!("handled above"),
+        Operation::Bootstrap { .. } => unreachable!("`dispatch` handles it"),
         Operation::Guarded(..) => Err(malformed("guards cannot be nested")),
         Operation::UpgradeStateMachine { to } => cluster::upgrade(rows, context, *to),
         Operation::CorrectTime(change) => clock::correct(rows, context, change),
@@ -296,7 +305,7 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
         Operation::SetObjectAcl { bucket, key, version, acl } => {
             object::set_acl(rows, context, (*bucket, key, *version), acl.as_ref())
         }
-        Operation::RewrapKey(rewrap) => rewrap::apply(rows, rewrap),
+        Operation::RewrapKey(rewrap) => rewrap::apply(rows, context, rewrap),
         Operation::MoveDrive(moved) => topology::move_drive(rows, *moved),
         Operation::PauseJob(job, paused) => background::pause(rows, job, *paused),
         Operation::SetAlerts(row) => background::set_alerts(rows, context, row),
@@ -323,6 +332,10 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
         Operation::Target(name, change) => target::change(rows, context, name, change),
         Operation::Consumer(bucket, target, change) => {
             consumer::change(rows, context, &(*bucket, target.clone()), change)
+        }
+        Operation::Standby(change) => standby::change(rows, context, change).map(|()| Outcome::Done),
+        Operation::Receive(fence, received) => {
+            standby::receive(rows, context, *fence, received).map(|()| Outcome::Done)
         }
         Operation::SuspectRollback => quarantine::suspect_rollback(rows, context),
         Operation::PurgeQuarantine(last) => quarantine::purge(rows, *last),

@@ -90,6 +90,7 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "consumers_hold_their_changes", invariant: 26, run: consumers::consumers_hold_their_changes },
     Checker { name: "version_ids_are_unique", invariant: 33, run: versions::version_ids_are_unique },
     Checker { name: "foreign_ids_are_indexed", invariant: 33, run: versions::foreign_ids_are_indexed },
+    Checker { name: "rounds_keep_their_index", invariant: 38, run: history::rounds_keep_their_index },
 ];
 
 pub fn check(rows: &dyn RowSource) -> Result<Vec<Violation>, RowError> {

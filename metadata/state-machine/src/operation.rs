@@ -24,6 +24,7 @@ mod profile_change;
 mod repair_command;
 mod requirements;
 mod rewrap;
+mod standby;
 
 use cairn_core::{
     BucketId, BucketName, ChunkName, ClusterId, DriveId, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, SessionId,
@@ -47,6 +48,7 @@ use crate::rows::object::{Attributes, Checksum, ContentHeaders, Etag};
 use crate::rows::profile::ProfileId;
 use crate::rows::replica_marker::{MarkerToken, StoredMarker};
 use crate::rows::session::{Lease, SessionKind};
+use crate::rows::standby::Fence;
 use crate::rows::stripe::PlacedChunk;
 use crate::rows::topology::DriveState;
 use crate::rows::upload::{UploadChecksum, UploadId};
@@ -66,6 +68,7 @@ pub use pack::{PACK_CHANGE_EXTENTS_MAX, PackChange};
 pub use profile_change::ProfileChange;
 pub use repair_command::RepairCommand;
 pub use rewrap::{Rewrap, RewrapTarget};
+pub use standby::{BucketSettings, Piece, Received, RoundChange, RoundStep, Scope, SentVersion, StandbyChange};
 
 /// The maximum number of rows that one operation may read or write (invariant 13).
 pub const OPERATION_ROWS_MAX: usize = 4096;
@@ -675,4 +678,8 @@ pub enum Operation {
     /// Compare-and-set on the row's `changed`.
     #[n(301)]
     SetAlerts(#[n(0)] crate::rows::alert::AlertSettingsRow),
+    #[n(310)]
+    Standby(#[n(0)] Box<StandbyChange>),
+    #[n(311)]
+    Receive(#[n(0)] Fence, #[n(1)] Received),
 }

@@ -399,6 +399,19 @@ pub enum Rejection {
         #[n(0)]
         of: String,
     },
+    #[n(310)]
+    #[error("this site is not the primary, and accepts no changes; send them to {0}")]
+    NotPrimary(#[n(0)] String),
+    #[n(311)]
+    #[error("the primary site and its standby are switching roles")]
+    SwitchingSites,
+    #[n(312)]
+    #[error("the bucket has unfinished changes from another site; see `cairn standby status`")]
+    BucketInRound,
+    /// The pairing with another site rules the operation out, for this reason.
+    #[n(313)]
+    #[error("{0}")]
+    Paired(#[n(0)] String),
 }
 
 impl Rejection {

@@ -134,6 +134,8 @@ pub enum Table {
     /// Where each background job continues.
     JobCursor = 0xA1,
     AlertSettings = 0xA2,
+    /// The other site of a pair.
+    Peer = 0xA3,
 }
 
 /// The schema and encoding of one table.

@@ -95,6 +95,7 @@ fn buckets_are_found_and_listed_by_name() {
     for (id, name) in (1..).map(BucketId).zip(&names) {
         put(&mut rows, name, &BucketNameRow { id });
         let row = BucketRow {
+            round: None,
             name: name.clone(),
             created: WallTime(1),
             owner: "me".into(),

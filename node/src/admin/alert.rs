@@ -87,7 +87,7 @@ pub(super) async fn remove(monitor: Arc<Monitor>, AlertRequest { name }: AlertRe
 pub(super) async fn set_threshold(monitor: Arc<Monitor>, request: ThresholdRequest) -> Result<Empty> {
     if request.protection == Protection::Other || !(1..=THRESHOLD_SECONDS_MAX).contains(&request.seconds) {
         return Err(invalid(
-            "a threshold is for backup, replication, scrub or certificate, and from a second to a year",
+            "a threshold is for backup, replication, scrub, certificate or standby, and from a second to a year",
         ));
     }
     let mut settings = settings_to_change(&monitor).await?;

@@ -44,7 +44,7 @@ pub(super) async fn set(deps: Deps, caller: Caller, request: SetHistoryRequest) 
     }
     let configure = |scope: &Scope| {
         let (id, _) = scope.bucket(action::PUT_HISTORY, &request.bucket)?;
-        let from = HistoryRow::get(&scope.view, &id)?.and_then(|history| history.settings);
+        let from = HistoryRow::get(&scope.view, &id)?.and_then(|history| history.configured());
         let (to, administrator) = (merge(from, request.settings, &request.bucket)?, scope.is_administrator());
         Ok((id, HistoryChange::Configure { from, to, administrator }))
     };
@@ -135,12 +135,12 @@ fn describe(scope: &Scope, id: BucketId, name: &BucketName) -> Result<BucketHist
         time_ms: history.oldest_time(&ClockRow::read(&scope.view)?, scope.now).as_millis(),
     };
     Ok(BucketHistory {
-        settings: history.settings.map(describe_settings),
+        settings: history.configured().map(describe_settings),
         feed_seconds: history.feed,
         bytes: history.bytes(),
         at_limit: history.is_at_limit(),
         snapshots: history.snapshots,
-        oldest: history.settings.map(|_| oldest),
+        oldest: (history.configured().is_some() || history.keeps_received()).then_some(oldest),
         ..base
     })
 }

@@ -26,8 +26,8 @@ use tower::Service as _;
 use super::trace::{self, Tracer};
 use super::{
     AdminDeps, alert, audit, backup, bucket, console, consumer, drive, history, identity, jobs, limit, log, metrics,
-    migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, sso, target, unreadable,
-    upgrade,
+    migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, sso, standby, target,
+    unreadable, upgrade,
 };
 use crate::api_error::{AdminError, Result, invalid};
 use crate::backup::service::{self as backup_service, BackupService};
@@ -138,6 +138,12 @@ pub(super) fn build(
     routes.add_with_caller(api::CANCEL_HISTORY_JOB, &buckets, history::job::cancel);
     routes.add_with_caller(api::LIST_DELETED_BUCKETS, &buckets, history::deleted::list);
     routes.add_with_caller(api::UNDELETE_BUCKET, &buckets, history::deleted::undelete);
+    routes.add(api::GET_STANDBY, &deps.standby, standby::get);
+    routes.add_with_caller(api::ALLOW_STANDBY, &deps.standby, standby::allow);
+    routes.add_with_caller(api::FOLLOW_PRIMARY, &deps.standby, standby::follow);
+    routes.add(api::PROMOTE_STANDBY, &(deps.standby.clone(), status.clone()), standby::promote);
+    routes.add_with_caller(api::SET_STANDBY, &deps.standby, standby::set);
+    routes.add(api::REMOVE_STANDBY, &deps.standby, standby::remove);
     routes.add(api::LIST_ALERTS, &deps.monitor, alert::list);
     routes.add(api::ADD_ALERT, &deps.monitor, alert::add);
     routes.add(api::TEST_ALERTS, &deps.monitor, alert::test);
@@ -219,6 +225,12 @@ pub(super) fn permission(method: &Method, path: &str) -> AdminPermission {
     }
 }
 
+pub(super) fn may_change(method: &Method, path: &str) -> bool {
+    let is_harmless =
+        |route: &Route| [api::CREATE_LOGIN_LINK.route.name, api::CHECK_ACCESS.route.name].contains(&route.name);
+    method != Method::GET && !find_route(method, path).is_some_and(is_harmless)
+}
+
 /// The endpoint that the router selects: the path decides first, a fixed path before one with a parameter, and then the method.
 fn find_route(method: &Method, path: &str) -> Option<&'static Route> {
     let (method, path) = (if method == Method::HEAD { &Method::GET } else { method }, path.strip_prefix(PREFIX)?);
@@ -232,6 +244,10 @@ fn find_route(method: &Method, path: &str) -> Option<&'static Route> {
 
 pub(super) async fn call(mut router: Router, request: http::Request<Bytes>) -> http::Response<Bytes> {
     let Ok(response) = router.call(request.map(Body::from)).await;
+    buffered(response).await
+}
+
+pub(super) async fn buffered(response: Response) -> http::Response<Bytes> {
     let (head, body) = response.into_parts();
     http::Response::from_parts(head, in_memory(body).await)
 }
@@ -350,7 +366,7 @@ fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
     serde_json::to_vec_pretty(value).map_err(|error| AdminError(ApiError::new(ErrorCode::Internal, error)))
 }
 
-fn error_response(error: &ApiError) -> Response {
+pub(super) fn error_response(error: &ApiError) -> Response {
     response(error.code.status(), encode(error).expect("an error consists of strings"))
 }
 

@@ -2,11 +2,14 @@
 //! the operator. The key in the log takes precedence; the file is used only when the log has none that can be
 //! decrypted.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use cairn_core::Entropy;
+use cairn_iam::SecretCipher;
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::identity::{EntityId, LinkRow, LinkSource};
+use cairn_state_machine::{Row, RowError, RowSource};
 use serde::{Deserialize, Serialize};
 
 use crate::config::key_files;
@@ -104,7 +107,30 @@ impl Credentials {
 
     /// Reads the file in a state directory, if it exists.
     pub fn read(dir: &Path) -> Result<Option<Self>, CredentialsError> {
-        let path = Self::path_in(dir);
+        Self::read_file(Self::path_in(dir))
+    }
+
+    /// Where local commands find the site key of a paired site.
+    pub fn site_path_in(dir: &Path) -> PathBuf {
+        dir.join("site-key.json")
+    }
+
+    /// The newest enabled site key that can be decrypted.
+    pub fn site_key(rows: &impl RowSource, cipher: &SecretCipher) -> Result<Option<Self>, RowError> {
+        let (root, mut keys) = (EntityId::DEFAULT_ACCOUNT, Vec::new());
+        for source in LinkRow::sources(rows, (root, root), None, usize::MAX)? {
+            if let LinkSource::Key(access_key) = source
+                && let Some(row) =
+                    AccessKeyRow::get(rows, &access_key)?.filter(|row| row.active && row.is_site_key.is_some())
+                && let Ok(secret) = cipher.decrypt(&access_key, &row.encrypted_secret)
+            {
+                keys.push((row.generation, Self { access_key, secret_key: secret.to_string() }));
+            }
+        }
+        Ok(keys.into_iter().max_by_key(|(generation, _)| *generation).map(|(_, key)| key))
+    }
+
+    pub fn read_file(path: PathBuf) -> Result<Option<Self>, CredentialsError> {
         let text = match fs::read(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -126,8 +152,11 @@ impl Credentials {
 
     /// Writes the file atomically, with mode 0600.
     pub fn write(&self, dir: &Path) -> Result<(), CredentialsError> {
-        let path = Self::path_in(dir);
-        let temporary = dir.join(".credentials.json.new");
+        self.write_file(Self::path_in(dir))
+    }
+
+    pub fn write_file(&self, path: PathBuf) -> Result<(), CredentialsError> {
+        let temporary = path.with_file_name(".credentials.json.new");
         let written = || -> io::Result<()> {
             let mut text = serde_json::to_vec_pretty(self)?;
             text.push(b'\n');

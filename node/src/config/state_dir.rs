@@ -78,6 +78,19 @@ pub fn save_root_key(dir: &Path, key: &Credentials) -> io::Result<()> {
     key.write(dir).map_err(io::Error::other)
 }
 
+/// Makes `site-key.json` hold this key, or removes it.
+pub fn save_site_key(dir: &Path, key: Option<&Credentials>) -> io::Result<()> {
+    let path = Credentials::site_path_in(dir);
+    if Credentials::read_file(path.clone()).is_ok_and(|saved| saved.as_ref() == key) {
+        return Ok(());
+    }
+    let _lock = lock(dir)?;
+    match key {
+        Some(key) => key.write_file(path).map_err(io::Error::other),
+        None => std::fs::remove_file(path),
+    }
+}
+
 /// Serializes the processes that share a state directory, until the file is closed.
 pub fn lock(dir: &Path) -> io::Result<std::fs::File> {
     let file = std::fs::OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(".nodes.lock"))?;

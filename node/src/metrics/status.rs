@@ -22,6 +22,21 @@ pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     crate::metrics::capacity::register(registry, status);
     nodes(registry, &status.nodes);
     repair(registry, status);
+    if let Some(pair) = &status.standby {
+        gauges(
+            registry,
+            "site_role",
+            "Always 1; the label holds the role in a pair of sites",
+            [(vec![("role", pair.role.to_string())], 1)],
+        );
+        gauge(registry, "standby_lag_seconds", "Age of the state that the standby has completely", pair.lag_seconds);
+        gauge(
+            registry,
+            "standby_unsent_snapshots",
+            "Snapshots of writes that the other site never received",
+            pair.unsent.len() as u64,
+        );
+    }
     let failing = status.alerts.iter().filter(|alert| alert.error.is_some()).count();
     gauge(registry, "alerts_failing", "Alerts whose receiver this node could not reach", failing as u64);
 }

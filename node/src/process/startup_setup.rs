@@ -16,6 +16,7 @@ use cairn_gateway::frontend::{Peer, read_response};
 use cairn_http_client::{HttpError, Reach};
 use cairn_s3_client::signature::{self, Signer};
 use cairn_s3_client::{S3Access, S3Client, S3Transport};
+use cairn_state_machine::rows::standby::Site;
 use futures::future::BoxFuture;
 use http::header;
 use http_body_util::Full;
@@ -54,6 +55,10 @@ pub async fn apply(
     interrupt: impl Future<Output = ()>,
 ) -> anyhow::Result<Option<NodeRuntime>> {
     let applying = async {
+        if Site::write_refusal(&runtime.client().read_stale())?.is_some() {
+            tracing::info!("this site is not the primary, so it applies no setup of its own");
+            return Ok(());
+        }
         if is_takeover {
             takeover::complete(&runtime).await?;
         }

@@ -12,14 +12,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_core::Geometry;
-use cairn_iam::DecryptSecretError;
-use cairn_iam::SecretCipher;
+use cairn_iam::{DecryptSecretError, SecretCipher};
 use cairn_metadata::{Client, StartError};
-use cairn_state_machine::operation::IdentityChange;
+use cairn_state_machine::operation::{IdentityChange, StandbyChange};
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::identity::{EntityId, LinkRow, LinkSource};
 use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::standby::Site;
 use cairn_state_machine::{Operation, Outcome, RowSource};
 use minicbor::bytes::ByteVec;
 use tokio::task::spawn_blocking;
@@ -126,6 +126,11 @@ async fn replace(
     if AccessKeyRow::get(&client.read_stale(), &key.access_key)?.is_some_and(|row| !row.is_root()) {
         anyhow::bail!("{} is the access key of a user: configure another one as the root key", key.access_key);
     }
+    if Site::write_refusal(&client.read_stale())?.is_some() {
+        return add_site_key(env, client, secret_cipher, key, known).await;
+    }
+    let site_key = Credentials::site_key(&client.read_stale(), secret_cipher)?;
+    let known = Vec::from_iter(known.into_iter().filter(|key| Some(key) != site_key.as_ref()));
     if known.is_empty() {
         tracing::warn!(access_key = key.access_key, "no root key can be decrypted with this cluster file: setting one");
     } else {
@@ -147,6 +152,29 @@ async fn replace(
             anyhow::bail!("the root key cannot be replaced: {rejection}");
         }
     }
+    Ok(key)
+}
+
+/// The root keys of a standby are the primary's. A new one becomes a site key, so that an operator can always regain control.
+async fn add_site_key(
+    env: &Environment,
+    client: &Client,
+    cipher: &SecretCipher,
+    key: Credentials,
+    known: Vec<Credentials>,
+) -> anyhow::Result<Credentials> {
+    let is_copy =
+        AccessKeyRow::get(&client.read_stale(), &key.access_key)?.is_some_and(|row| row.is_site_key.is_none());
+    if is_copy && let Some(other) = known.into_iter().next() {
+        tracing::warn!(
+            access_key = key.access_key,
+            "ignoring the configured root key: it has another secret at the primary site"
+        );
+        return Ok(other);
+    }
+    let encrypted = cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?;
+    let change = StandbyChange::PutSiteKey(key.access_key.clone(), encrypted.into());
+    crate::api_error::commit(client, vec![Operation::Standby(Box::new(change))]).await?;
     Ok(key)
 }
 
@@ -182,19 +210,22 @@ fn bootstrap_operation(
     })
 }
 
-/// The enabled root keys that can be decrypted, newest first.
+/// The enabled root keys that can be decrypted, newest first and site keys last.
 fn decryptable_root_keys(rows: &impl RowSource, secret_cipher: &SecretCipher) -> anyhow::Result<Vec<Credentials>> {
     let (root, mut known) = (EntityId::DEFAULT_ACCOUNT, Vec::new());
     for source in LinkRow::sources(rows, (root, root), None, usize::MAX)? {
         let LinkSource::Key(access_key) = source else { continue };
         let Some(row) = AccessKeyRow::get(rows, &access_key)?.filter(|row| row.active) else { continue };
         match secret_cipher.decrypt(&access_key, &row.encrypted_secret) {
-            Ok(secret) => known.push((row.created, Credentials { access_key, secret_key: secret.to_string() })),
+            Ok(secret) => known.push((
+                (row.is_site_key.is_none(), row.created),
+                Credentials { access_key, secret_key: secret.to_string() },
+            )),
             Err(DecryptSecretError::Invalid { .. }) => {}
             Err(error @ DecryptSecretError::Newer { .. }) => return Err(error.into()),
         }
     }
-    known.sort_by_key(|(created, _)| Reverse(*created));
+    known.sort_by_key(|(rank, _)| Reverse(*rank));
     Ok(known.into_iter().map(|(_, key)| key).collect())
 }
 
@@ -218,14 +249,27 @@ pub(crate) async fn keep_saved(client: &Client, secret_cipher: &SecretCipher, di
     }
 }
 
+/// `cairn env` gives the saved key to clients, so it should work at both sites of a pair.
+fn keys_for_clients(rows: &impl RowSource, secret_cipher: &SecretCipher) -> anyhow::Result<Vec<Credentials>> {
+    let mut keys = Vec::new();
+    for key in decryptable_root_keys(rows, secret_cipher)? {
+        if keys.is_empty() || AccessKeyRow::require(rows, &key.access_key)?.is_site_key.is_none() {
+            keys.push(key);
+        }
+    }
+    Ok(keys)
+}
+
 async fn update_saved(client: &Client, secret_cipher: &SecretCipher, dir: &Path) -> anyhow::Result<()> {
+    let (site_key, state) = (Credentials::site_key(&client.read_stale(), secret_cipher)?, dir.to_owned());
+    spawn_blocking(move || state_dir::save_site_key(&state, site_key.as_ref())).await??;
     let (reading, writing) = (dir.to_owned(), dir.to_owned());
     let Some(saved) = spawn_blocking(move || Credentials::read(&reading)).await?? else { return Ok(()) };
-    if decryptable_root_keys(&client.read_stale(), secret_cipher)?.contains(&saved) {
+    if keys_for_clients(&client.read_stale(), secret_cipher)?.contains(&saved) {
         return Ok(());
     }
     // The saved key may be newer than the local rows.
-    let known = decryptable_root_keys(&client.read().await?, secret_cipher)?;
+    let known = keys_for_clients(&client.read().await?, secret_cipher)?;
     if let Some(newest) = known.first().filter(|_| !known.contains(&saved)).cloned() {
         spawn_blocking(move || state_dir::save_root_key(&writing, &newest)).await??;
     }

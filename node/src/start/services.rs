@@ -87,6 +87,7 @@ impl NodeRuntime {
         gateway.set_migration_source(Arc::new(ReadThrough::new(events.clone(), Files::new(env.imports.clone()))));
         let events = writable.then(|| jobs::start_transfers(env, &events, admin.status().clone()));
 
+        admin.standby.start(events.as_ref(), gateway.objects().clone()).await;
         let Shared { core, directory, .. } = shared;
         Ok(Self {
             store: core.store,
@@ -262,6 +263,15 @@ impl<'a> Shared<'a> {
         Arc::new(Admin::new(AdminDeps {
             status,
             monitor: Arc::new(monitor),
+            standby: cairn_standby::Standby::new(cairn_standby::Deps {
+                client: core.client.clone(),
+                cluster_secret: (*self.locked.secret().expose()).into(),
+                targets: self.targets.clone(),
+                clock: env.clock.clone(),
+                entropy: env.entropy.clone(),
+                transport: env.s3_transport.clone(),
+                transfer_bytes: env.memory.transfers,
+            }),
             targets: self.targets.clone(),
             backups,
             entropy: env.entropy.clone(),

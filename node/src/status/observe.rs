@@ -142,6 +142,7 @@ impl StatusService {
         if !returning_drives.is_empty() {
             count_lost_as_unreachable(&mut status.degraded);
         }
+        status.standby = super::standby::read(&view, self.clock.wall())?;
         status.alerts.clone_from(&self.alerts.lock());
         let mut lapses = self.check_copies(&view, &mut status.backups)?;
         lapses.extend(self.check_upkeep(&AlertSettingsRow::read(&view)?, &status, &reports, &probes));

@@ -35,6 +35,7 @@ impl StatusService {
             (Some(seconds), _) => Duration::from_secs(*seconds),
             (None, Protection::Backup) => HOUR.max(self.backup_interval * BACKUP_INTERVALS),
             (None, Protection::Replication | Protection::Other) => HOUR,
+            (None, Protection::Standby) => HOUR / 12,
             (None, Protection::Scrub | Protection::Certificate) => TWO_WEEKS,
         }
     }
@@ -46,6 +47,9 @@ impl StatusService {
             return Ok(lapses);
         }
         let settings = AlertSettingsRow::read(rows)?;
+        let pair = super::standby::read(rows, self.clock.wall())?;
+        lapses
+            .extend(pair.and_then(|pair| super::standby::lapse(&pair, self.threshold(&settings, Protection::Standby))));
         let replicas = query::consumers(rows, None)?.into_iter().filter(|(_, row)| row.is_replication());
         let replicas = replicas
             .map(|found| transfers::consumer(rows, found, 1, self.clock.wall()))

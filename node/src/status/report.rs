@@ -219,7 +219,7 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
         total.versions += ledger.versions;
         total.bytes = total.bytes.saturating_add(ledger.bytes);
         let Some(row) = BucketRow::get(rows, &id)? else { continue };
-        let has_history = HistoryRow::get(rows, &id)?.is_some_and(|history| history.settings.is_some());
+        let has_history = HistoryRow::get(rows, &id)?.is_some_and(|history| history.configured().is_some());
         total.buckets_with_undo += u64::from(has_history || row.versioning == bucket::Versioning::Enabled);
         let Some(quota) = row.quota else { continue };
         let usage = bucket::Usage::of(&ledger, &BucketUploadsRow::get(rows, &id)?.unwrap_or_default());

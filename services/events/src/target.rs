@@ -140,6 +140,21 @@ impl Targets {
         })
     }
 
+    /// The settings in plaintext, for a standby site.
+    pub fn export(&self, name: &str, row: &TargetRow) -> Result<Vec<u8>, TargetError> {
+        Ok(serde_json::to_vec(&self.decrypt(name, row)?).expect("the settings are strings and numbers"))
+    }
+
+    /// Validates and encrypts the settings of a row that has them in that form.
+    pub fn import(&self, name: &str, row: &TargetRow) -> Result<Vec<u8>, TargetError> {
+        let encrypted = serde_json::from_slice(&row.encrypted_settings)
+            .ok()
+            .map(|it| self.encrypt(name, row.kind, &it))
+            .transpose()?;
+        let valid = encrypted.filter(|(address, _)| *address == row.address);
+        Ok(valid.ok_or_else(|| TargetError::invalid(format!("the settings of target {name} are invalid")))?.1)
+    }
+
     /// Replication and migration get the same instance, so that the target's limits hold for both together.
     pub(crate) fn open_shared(&self, name: &str, row: &TargetRow) -> Result<Arc<Target>, TargetError> {
         let mut shared = self.shared.lock();

@@ -25,7 +25,7 @@ pub fn keys(keys: &[Key]) -> String {
     let mut table = Table::new(&["ACCESS KEY", "USER", "STATUS", "CREATED", "EXPIRES", "LAST USED"]);
     for key in keys {
         let [created, expires, used] = [Some(key.created_ms), key.expires_ms, key.last_used_ms].map(time);
-        let user = key.user.as_deref().unwrap_or("(root)");
+        let user = key.user.as_deref().unwrap_or(if key.site_key { "(site key)" } else { "(root)" });
         table.row(&[&key.access_key, user, key.status(), &created, &expires, &used]);
     }
     table.render_or("there are no access keys")

@@ -206,7 +206,7 @@ pub fn rows(input: &[u8]) -> bool {
         migration: MigrationRow MigrationKeyRow MigrationReportRow RemovedImportRow,
         object: ObjectRow OlderVersionRow,
         owner: OwnerRow, profile: ProfileRow ProfileLedgerRow,
-        clock: ClockRow, background: PausedJobsRow JobCursorRow, alert: AlertSettingsRow,
+        clock: ClockRow, background: PausedJobsRow JobCursorRow, alert: AlertSettingsRow, standby: PeerRow,
         quarantine: EndedSessionRow EndedSessionSlotRow QuarantineRow, recovery: RecoveryRow,
         repair: RepairSettingsRow, session: SessionRow SlotRow LeaseRow, spent: SpentWriteRow,
         stripe: StripeRow StripeLiveRow, target: TargetRow,

@@ -28,7 +28,9 @@ use super::model::ModelClient;
 use super::model::generator::{Generator, Kind};
 use super::model::wire::Call;
 use super::recovery::{self, offsite};
-use super::{BUCKET, COOLDOWN, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, key_service, run, tables, upgrade};
+use super::{
+    BUCKET, COOLDOWN, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, key_service, run, standby, tables, upgrade,
+};
 
 const MEMBERS: usize = 5;
 const MACHINES_WITH_STORAGE_ONLY: usize = 7;
@@ -55,6 +57,9 @@ pub fn simulate(seed: u64) -> Vec<String> {
     let scenario = async |world: &World| {
         let mix = Box::pin(start(world, &kinds, members)).await;
         let mut model = ModelClient::new(world, generator);
+        // Pairing is refused during an upgrade or a migration, so the standby then makes its first copy at the end.
+        let pairs_first = has(Kind::Standby) && ![Kind::Upgrade, Kind::Migration, Kind::Cutover].into_iter().any(has);
+        let standby = if pairs_first { Some(Box::pin(standby::pair(world)).await) } else { None };
         let upgrades_last = has(Kind::Upgrade) && world.draw(|rng| rng.random_ratio(1, 3));
         let upgrade = async |is_due: bool| {
             if is_due {
@@ -100,9 +105,12 @@ pub fn simulate(seed: u64) -> Vec<String> {
         upgrade(upgrades_last).await;
         Box::pin(model.finish()).await;
         verify_tables(&world.machines[0].wait_until_running().await).await;
-        let view = world.machines[0].wait_until_running().await.log.read().await.unwrap();
-        assert_eq!(cairn_state_machine::check::check(&view).unwrap(), []);
-        drop(view);
+        audit(world).await;
+        if has(Kind::Standby) {
+            // The restore below needs the backup of a primary.
+            Box::pin(standby::compare(world, standby, !has(Kind::Backup))).await;
+            model.record_on_all_objects(Kind::Standby);
+        }
         if has(Kind::Backup) {
             let verify = async |running: &RunningNode| {
                 model.verify(running).await;
@@ -112,6 +120,11 @@ pub fn simulate(seed: u64) -> Vec<String> {
         }
     };
     run(seed, machines, disks, scenario).0
+}
+
+pub(super) async fn audit(world: &World) {
+    let view = world.machines[0].wait_until_running().await.log.read().await.unwrap();
+    assert_eq!(cairn_state_machine::check::check(&view).unwrap(), []);
 }
 
 /// Configures and starts the machines. Returns the faults for them.
@@ -178,8 +191,12 @@ async fn maintain(world: &World, rewraps: bool) {
         sleep(interval).await;
         world.check_invariants(turn);
         machine.running().iter().for_each(|running| running.metadata.request_checkpoint());
-        if rewraps && turn % 3 == 0 {
-            let result = timeout(interval, key_service::rewrap(machine, turn as u64)).await;
+        if rewraps
+            && turn % 3 == 0
+            && let Some(running) = machine.running()
+        {
+            let keys = machine.key_service.master_keys(true, None, machine.clock.clone());
+            let result = timeout(interval, key_service::rewrap(running.log, keys, turn as u64)).await;
             world.note(&format!("rewrap: {result:?}"));
         }
     }
@@ -197,7 +214,7 @@ async fn recover(world: &World, model: &mut ModelClient<'_>) {
     model.run(&Cell::new(Some(Instant::now() + COOLDOWN / 2))).await;
     let chosen = recovery::lose_and_recover_metadata(world).await;
     pause_jobs(false).await;
-    model.record_recovery();
+    model.record_on_all_objects(Kind::Recovery);
     let until = Cell::new(None);
     let operator = async {
         sleep(COOLDOWN / 2).await;

@@ -16,8 +16,6 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, sleep_until};
 use zeroize::Zeroizing;
 
-use super::machine::Machine;
-
 pub const DEFAULT_KEY: &str = "transit";
 pub const REWRAP_KEY: &str = "rotated";
 
@@ -86,10 +84,8 @@ impl KeyService for KeyServiceLink {
 }
 
 /// One pass of a rewrap. The admin API's own would read the rows on another thread. Returns `None` after a fault.
-pub async fn rewrap(machine: &Machine, seed: u64) -> Option<()> {
-    let log = machine.running()?.log;
-    let keys =
-        KeyManager::new(machine.key_service.master_keys(true, None, machine.clock.clone()), SeededEntropy::new(seed));
+pub async fn rewrap(log: cairn_metadata::Client, keys: MasterKeys, seed: u64) -> Option<()> {
+    let keys = KeyManager::new(keys, SeededEntropy::new(seed));
     let stored = KeyScan::default().step(&log.read_stale(), usize::MAX).ok()?;
     for stored in stored.into_iter().filter(|stored| stored.master.name != REWRAP_KEY) {
         log.propose(vec![keys.rewrap(stored, REWRAP_KEY).await.ok()?]).await.ok()?;

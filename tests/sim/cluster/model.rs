@@ -169,9 +169,9 @@ impl<'w> ModelClient<'w> {
         self.checkers.insert(self.bucket, Checker::new());
     }
 
-    pub fn record_recovery(&mut self) {
-        self.features.add(Kind::Recovery, self.checkers.values().flat_map(|checker| checker.state().labels()));
-        self.features.add_to_tables(Kind::Recovery);
+    pub fn record_on_all_objects(&mut self, kind: Kind) {
+        self.features.add(kind, self.checkers.values().flat_map(|checker| checker.state().labels()));
+        self.features.add_to_tables(kind);
     }
 
     /// A second call continues the work of the first.

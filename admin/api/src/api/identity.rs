@@ -342,6 +342,9 @@ pub struct Key {
     pub expired: bool,
     /// Whether its secret key was encrypted with another cluster secret.
     pub undecryptable: bool,
+    /// Whether it is a root key that is never copied to the other site of a pair.
+    #[serde(default)]
+    pub site_key: bool,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
     /// When it expires.

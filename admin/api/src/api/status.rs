@@ -28,6 +28,9 @@ pub struct ClusterStatus {
     pub verdict: Option<Verdict>,
     /// Whether the verdict's level is `safe` or `unprotected`: nothing has failed or awaits repair.
     pub fully_redundant: bool,
+    /// Set if the cluster has been paired with another site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<super::standby::StandbyStatus>,
     /// The alerts, as the responding node sees them.
     #[serde(default)]
     pub alerts: Vec<super::alert::Alert>,

@@ -37,6 +37,8 @@ pub enum Protection {
     Scrub,
     /// The TLS certificates.
     Certificate,
+    /// The standby site.
+    Standby,
     /// One that a later release has added.
     #[serde(other)]
     Other,
@@ -46,7 +48,7 @@ display_as_json!(Protection);
 
 impl Protection {
     /// Those of this release.
-    pub const ALL: [Self; 4] = [Self::Backup, Self::Replication, Self::Scrub, Self::Certificate];
+    pub const ALL: [Self; 5] = [Self::Backup, Self::Replication, Self::Scrub, Self::Certificate, Self::Standby];
 }
 
 /// A protection that has passed its threshold. The texts contain no secret, no object key and no error of another server.

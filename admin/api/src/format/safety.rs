@@ -20,6 +20,7 @@ fn lapses(verdict: &Verdict) -> Option<String> {
         Protection::Backup => "a backup is behind",
         Protection::Replication => "a replica is behind",
         Protection::Scrub => "a scrub is overdue",
+        Protection::Standby => "the two sites are not in sync",
         Protection::Certificate => "a certificate must be renewed",
         Protection::Other => &lapse.message,
     }));

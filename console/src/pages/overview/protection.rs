@@ -3,6 +3,7 @@
 use cairn_admin_api::api::alert::AddAlertRequest;
 use cairn_admin_api::api::backup::{EnableExternalRequest, S3Access};
 use cairn_admin_api::api::consumer::ConsumerKind;
+use cairn_admin_api::api::standby::StandbyRole;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::{Protection, SafetyLevel};
 use cairn_admin_api::format::{backup, counted, duration, safety};
@@ -37,6 +38,9 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
             )
         }
     };
+    let pair = status.standby.as_ref().filter(|pair| pair.role != StandbyRole::Unpaired);
+    let has_standby = pair.is_some_and(|pair| !pair.first_copy && pair.problem.is_none())
+        && verdict.lapses.iter().all(|lapse| lapse.protection != Protection::Standby);
     let stored = &status.stored;
     let window =
         external.filter(|it| !backup::needs_action(it)).and_then(|it| it.window_seconds).filter(|seconds| *seconds > 0);
@@ -50,10 +54,11 @@ pub fn card(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
         tr { td { "The loss of a drive" } td { (ui::badge(tone, safety::label(verdict.level))) } td { "Erasure coding " (status.standard) "." } }
         tr {
             td { "The loss of the site" }
-            td { (badge(site.0 && !has_limits, site.0 || replicas > 0)) }
+            td { (badge(has_standby || (site.0 && !has_limits), site.0 || replicas > 0)) }
             td {
                 (ui::text(&site.1)) "."
                 @if is_directory { " A directory helps only if it is stored at another site." }
+                @if let Some(pair) = pair { " Standby: " (cairn_admin_api::format::standby::summary(pair)) "." }
                 @if replicas > 0 { " Replicated: " (counted(replicas, "bucket")) "." }
             }
         }

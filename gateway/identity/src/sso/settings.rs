@@ -28,7 +28,7 @@ const THUMBPRINT_BYTES: usize = 40;
 const BEARER_TOKEN_BYTES_MAX: usize = 8 * 1024;
 
 /// Encrypts the secrets with which Cairn authenticates to providers. A secret is bound to the URL that it is sent to.
-pub(crate) struct ProviderCipher {
+pub struct ProviderCipher {
     key: Zeroizing<[u8; 32]>,
 }
 
@@ -39,11 +39,11 @@ impl ProviderCipher {
         Self { key: Zeroizing::new(blake3::derive_key("cairn 2026 identity provider secrets v1", cluster_secret)) }
     }
 
-    fn encrypt(&self, url: &str, secret: &str, entropy: &dyn Entropy) -> Vec<u8> {
+    pub fn encrypt(&self, url: &str, secret: &str, entropy: &dyn Entropy) -> Vec<u8> {
         secrets::encrypt(&self.key, url.as_bytes(), secret.as_bytes(), entropy)
     }
 
-    pub(super) fn decrypt(&self, url: &str, encrypted: &[u8]) -> Result<Zeroizing<String>, SsoError> {
+    pub fn decrypt(&self, url: &str, encrypted: &[u8]) -> Result<Zeroizing<String>, SsoError> {
         let secret = secrets::decrypt(&self.key, url.as_bytes(), encrypted).map_err(|error| {
             tracing::warn!(
                 url,

@@ -184,7 +184,8 @@ fn invalid_cursor(reason: &str) -> GatewayError {
 fn read(decision: &Decision, request: &ChangesRequest<'_>) -> Result<ChangesPage, GatewayError> {
     let view = decision.view();
     // Changes that only consumers or listeners need are not kept for other readers.
-    let has_feed = HistoryRow::get(view, &request.bucket)?.is_some_and(|it| it.settings.is_some() || it.feed.is_some());
+    let has_feed =
+        HistoryRow::get(view, &request.bucket)?.is_some_and(|it| it.configured().is_some() || it.feed.is_some());
     let page = if has_feed { query::changes((view, view.index()), request) } else { Err(ChangesError::NoFeed) };
     page.map_err(|error| match error {
         ChangesError::NoFeed => {

@@ -39,23 +39,7 @@ pub(crate) fn create(
     }
     validate_lock(lock)?;
     let versioning = if lock.is_some() { Versioning::Enabled } else { Versioning::default() };
-    let row = BucketRow {
-        name: name.clone(),
-        created: context.time,
-        owner: owner.into(),
-        versioning,
-        lock,
-        quota: None,
-        access_changed: None,
-        rate_limit: None,
-        has_offloaded: None,
-        stamp_floor: None,
-        backup: None,
-        allows_remote: None,
-        filling: None,
-        migration: None,
-        id_prefix: None,
-    };
+    let row = BucketRow { versioning, lock, ..BucketRow::new(name.clone(), owner.into(), context.time) };
     let id = add(rows, context, row, Vec::new())?;
     if let Some(acl) = acl {
         config::put(rows, context, id, &BucketConfig::Acl(acl.clone()))?;
@@ -97,12 +81,20 @@ fn add(
     let (id, owner) = (context.bucket(), row.owner.clone());
     insert(rows, id, row, configs)?;
     quota::add_bucket(rows, &owner)?;
-    let cluster = rows.require::<ClusterRow>(&())?;
-    rows.put(&(), ClusterRow { buckets_created: cluster.buckets_created.saturating_add(1), ..(*cluster).clone() })?;
-    Ok(id)
+    count_creation(rows).map(|()| id)
 }
 
-fn insert(rows: &mut Transaction<'_>, id: BucketId, row: BucketRow, configs: Vec<BucketConfig>) -> Result<(), Stop> {
+pub(crate) fn count_creation(rows: &mut Transaction<'_>) -> Result<(), Stop> {
+    let cluster = rows.require::<ClusterRow>(&())?;
+    rows.put(&(), ClusterRow { buckets_created: cluster.buckets_created.saturating_add(1), ..(*cluster).clone() })
+}
+
+pub(crate) fn insert(
+    rows: &mut Transaction<'_>,
+    id: BucketId,
+    row: BucketRow,
+    configs: Vec<BucketConfig>,
+) -> Result<(), Stop> {
     if let Some(existing) = rows.get::<BucketNameRow>(&row.name)? {
         let owner = rows.require::<BucketRow>(&existing.id)?.owner.clone();
         return Err(Rejection::BucketExists { owner }.into());
@@ -128,8 +120,14 @@ fn inherited_configs(rows: &mut Transaction<'_>, id: BucketId) -> Result<Vec<Buc
     Ok(configs)
 }
 
-/// The row of a bucket that exists and is no incomplete fork.
+/// The row of a bucket that clients can change.
 pub(crate) fn usable(rows: &mut Transaction<'_>, id: BucketId) -> Result<Rc<BucketRow>, Stop> {
+    let row = readable(rows, id)?;
+    if row.round.is_some() { Err(Rejection::BucketInRound.into()) } else { Ok(row) }
+}
+
+/// The row of a bucket that exists and is no incomplete fork.
+pub(crate) fn readable(rows: &mut Transaction<'_>, id: BucketId) -> Result<Rc<BucketRow>, Stop> {
     let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
     if row.filling.is_some() { Err(Rejection::BucketFilling.into()) } else { Ok(row) }
 }
@@ -217,7 +215,7 @@ pub(crate) fn lock(rows: &mut Transaction<'_>, id: BucketId, lock: BucketLock) -
     Ok(Outcome::Done)
 }
 
-fn validate_lock(lock: Option<BucketLock>) -> Result<(), Stop> {
+pub(crate) fn validate_lock(lock: Option<BucketLock>) -> Result<(), Stop> {
     match lock.and_then(|lock| lock.default) {
         Some(default) if default.days().is_none() => Err(malformed("the default retention period is zero or too long")),
         _ => Ok(()),

@@ -35,6 +35,7 @@ pub(crate) fn bootstrap(
         full: None,
         default_history: None,
         leader_zone: None,
+        site: None,
     };
     rows.put(&(), row)?;
     rows.put(

@@ -75,6 +75,11 @@ impl<'a> Context<'a> {
         self.machine_version < RELEASE_0_3_VERSION
     }
 
+    /// Whether the current operation applies a change from another site.
+    pub(crate) fn is_received(&self) -> bool {
+        matches!(self.proposal.operations.get(self.position), Some(Operation::Receive(..)))
+    }
+
     fn ordinal(&self) -> u16 {
         u16::try_from(self.first_ordinal + self.position)
             .expect("proposals beyond the entry limit are rejected earlier")

@@ -87,7 +87,9 @@ pub(crate) fn create(
             ExtentPlace::Stripe { stripe: *stripe, offset: *offset }
         }
     };
-    check_write(rows, new.id.write)?;
+    if !context.is_received() {
+        check_write(rows, new.id.write)?;
+    }
     if rows.get::<ExtentRow>(&new.id)?.is_some() {
         return Err(malformed("the extent already exists"));
     }

@@ -15,7 +15,7 @@ use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
-use crate::apply::{bucket, migration, object};
+use crate::apply::{bucket, migration, object, standby};
 use crate::arithmetic::Arithmetic;
 use crate::operation::HistoryChange;
 use crate::outcome::{Outcome, Rejection};
@@ -29,6 +29,7 @@ use crate::rows::history::{
 };
 use crate::rows::limit::LimitRow;
 use crate::rows::object::{ObjectRow, OlderVersionRow};
+use crate::rows::standby::UNSENT_PREFIX;
 
 pub(crate) fn change(
     rows: &mut Transaction<'_>,
@@ -42,7 +43,7 @@ pub(crate) fn change(
         }
         HistoryChange::SetFeed(retention) => set_feed(rows, context, bucket, *retention),
         HistoryChange::Listen => {
-            bucket::usable(rows, bucket)?;
+            bucket::readable(rows, bucket)?;
             update(rows, context, bucket, |history| history.listened = Some(context.time))
         }
         HistoryChange::CreateSnapshot { name, index, protected, administrator, scheduled } => {
@@ -50,8 +51,10 @@ pub(crate) fn change(
             if name.starts_with(SCHEDULED_PREFIX) != *scheduled || name.starts_with(UNDO_PREFIX) {
                 return Err(malformed("snapshot names that start with auto- or before-rewind- are reserved"));
             }
-            let payers = usage::payers(bucket::usable(rows, bucket)?.charged_account(), context.writer);
-            let index = readable_or_now(rows, context, bucket, *index)?;
+            let row = bucket::readable(rows, bucket)?;
+            let payers = usage::payers(row.charged_account(), context.writer);
+            check_configured(rows, bucket, *administrator)?;
+            let index = readable_or_now(rows, context, bucket, index.or(row.round))?;
             migration::check_outside(rows, bucket, index)?;
             let row = SnapshotRow { created: context.time.into(), protected: *protected, payers };
             add_snapshot(rows, (bucket, index, name), row, *administrator || *scheduled)?;
@@ -62,12 +65,17 @@ pub(crate) fn change(
             if rows.require::<SnapshotRow>(&(bucket, index, name.clone()))?.protected && !administrator {
                 return Err(needs_administrator("delete a protected snapshot"));
             }
+            if name.starts_with(UNSENT_PREFIX) {
+                standby::check_unsent_unlocked(rows, context, bucket)?;
+            }
             remove_snapshot(rows, (bucket, index, name)).map(|()| Outcome::Done)
         }
         HistoryChange::StartRewind { index, prefix, administrator } => {
+            check_configured(rows, bucket, *administrator)?;
             job::start_rewind(rows, context, bucket, (*index, prefix), *administrator)
         }
         HistoryChange::Fork { name, index, administrator } => {
+            check_configured(rows, bucket, *administrator)?;
             job::start_fork(rows, context, (bucket, *index), name, *administrator)
         }
         HistoryChange::CancelJob { id, administrator } => job::cancel(rows, context, bucket, *id, *administrator),
@@ -80,6 +88,12 @@ pub(crate) fn change(
         }
         HistoryChange::AdvanceJob { step, cursor } => job::advance(rows, context, (bucket, *step), cursor.as_ref()),
     }
+}
+
+/// Only an administrator can use the history that a bucket has for a standby, because it counts against no quota.
+fn check_configured(rows: &mut Transaction<'_>, bucket: BucketId, administrator: bool) -> Result<(), Stop> {
+    let is_implicit = standby::tracking(rows, bucket)?.is_some_and(|tracking| tracking.is_implicit);
+    if is_implicit && !administrator { Err(Rejection::NoHistory.into()) } else { Ok(()) }
 }
 
 fn needs_administrator(action: &str) -> Stop {
@@ -97,7 +111,7 @@ fn configure(
     let history = rows.get::<HistoryRow>(&bucket)?;
     let is_deleted = history.as_ref().is_some_and(|history| history.deleted && history.settings.is_some());
     let row = if is_deleted { None } else { Some(bucket::usable(rows, bucket)?) };
-    if history.as_ref().and_then(|history| history.settings) != from {
+    if history.as_ref().and_then(|history| history.configured()) != from {
         return Err(Rejection::Conflict.into());
     }
     if !administrator {
@@ -118,7 +132,7 @@ fn configure(
     if to.is_none() && history.is_some_and(|history| history.has_snapshots()) {
         return Err(Rejection::HistoryInUse.into());
     }
-    update(rows, context, bucket, |history| history.settings = to)
+    update(rows, context, bucket, |history| history.configure(to))
 }
 
 fn check_not_weakened(from: &HistorySettings, to: Option<&HistorySettings>) -> Result<(), Stop> {
@@ -137,7 +151,7 @@ fn has_quota(rows: &mut Transaction<'_>, row: &BucketRow) -> Result<bool, Stop> 
     Ok(row.quota.is_some() || limits.is_some_and(|limits| limits.quota != Quota::default()))
 }
 
-fn set_feed(
+pub(crate) fn set_feed(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
@@ -192,8 +206,10 @@ pub(crate) fn set_default(
 
 /// Gives a new bucket the cluster's default history, if there is one.
 pub(crate) fn start_default(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
-    let Some(settings) = rows.require::<ClusterRow>(&())?.default_history else { return Ok(()) };
-    rows.put(&bucket, HistoryRow { settings: Some(settings), ..HistoryRow::new(context.version(), context.time) })
+    if let Some(settings) = rows.require::<ClusterRow>(&())?.default_history {
+        rows.put(&bucket, HistoryRow { settings: Some(settings), ..HistoryRow::new(context.version(), context.time) })?;
+    }
+    standby::track(rows, context, bucket)
 }
 
 /// Ends the feed of a bucket that is being deleted. Returns whether it has history, and must be kept as a deleted bucket.
@@ -236,7 +252,7 @@ fn has_snapshot(
 }
 
 /// Adds a snapshot or a pin. `privileged` callers can exceed the limit and the quota, so that the owner cannot block them.
-fn add_snapshot(
+pub(crate) fn add_snapshot(
     rows: &mut Transaction<'_>,
     (bucket, index, name): (BucketId, LogIndex, &str),
     row: SnapshotRow,

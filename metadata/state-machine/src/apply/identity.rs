@@ -9,6 +9,7 @@ use cairn_core::WallTime;
 use minicbor::bytes::ByteVec;
 
 use crate::apply::context::Context;
+use crate::apply::standby;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::arithmetic::{OutOfRange, total};
 use crate::operation::IdentityChange;
@@ -39,11 +40,7 @@ pub(crate) fn apply(
             IdentityChange::Create(id, entity, created) => create(rows, context, *id, entity, *created),
             IdentityChange::Update(id, entity) => update(rows, context, *id, entity),
             IdentityChange::Delete(id) => delete(rows, context, *id),
-            IdentityChange::RevokeSessions(id) => {
-                let sessions_revoked = Some((context.index, context.time));
-                let row = EntityRow { sessions_revoked, ..(*existing(rows, *id)?).clone() };
-                put_changed(rows, context, *id, row)
-            }
+            IdentityChange::RevokeSessions(id) => revoke_sessions(rows, context, *id, context.time),
             IdentityChange::AddKey { id, owner, encrypted_secret, expires, created } => add_key(
                 rows,
                 id,
@@ -65,6 +62,16 @@ pub(crate) fn apply(
         }?;
     }
     Ok(Outcome::Done)
+}
+
+pub(crate) fn revoke_sessions(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    id: EntityId,
+    time: WallTime,
+) -> Result<(), Stop> {
+    let row = EntityRow { sessions_revoked: Some((context.index, time)), ..(*existing(rows, id)?).clone() };
+    put_changed(rows, context, id, row)
 }
 
 /// Also deletes more expired rows than it adds, so the table needs no other garbage collection.
@@ -307,6 +314,7 @@ fn new_key(context: &Context<'_>, owner: EntityId, encrypted_secret: &ByteVec) -
         expires: None,
         last_used: None,
         retired: false,
+        is_site_key: None,
     }
 }
 
@@ -334,7 +342,9 @@ fn add_key(rows: &mut Transaction<'_>, id: &String, key: AccessKeyRow) -> Result
     if key.is_root() && key.expires.is_some() {
         return Err(malformed("a root key cannot expire"));
     }
-    if rows.get::<AccessKeyRow>(id)?.is_some() {
+    // A standby retires root keys that the primary has removed, and whose ids it can therefore use again.
+    let is_received = standby::site(rows)?.is_some_and(|site| site.state.role.receives());
+    if rows.get::<AccessKeyRow>(id)?.is_some_and(|row| !(row.retired && is_received)) {
         return Err(Rejection::NameTaken.into());
     }
     if rows.keys::<LinkRow>(&LinkRow::prefix(owner.entity.account, key.owner), KEYS_PER_USER_MAX)?.len()
@@ -373,12 +383,14 @@ fn dispensable_key(rows: &mut Transaction<'_>, id: &String) -> Result<Rc<AccessK
     if !key.is_root() {
         return Ok(key);
     }
-    for other in keys_of(rows, ROOT, ROOT)? {
-        if other != *id && rows.require::<AccessKeyRow>(&other)?.active {
+    let is_site_key = key.is_site_key.is_some();
+    for other in keys_of(rows, ROOT, ROOT)?.iter().filter(|other| *other != id) {
+        let other = rows.require::<AccessKeyRow>(other)?;
+        if other.active && (other.is_site_key.is_some() || !is_site_key) {
             return Ok(key);
         }
     }
-    Err(Rejection::LastRootKey.into())
+    Err(if is_site_key { in_use("this site, as its last site key") } else { Rejection::LastRootKey.into() })
 }
 
 fn set_key_active(rows: &mut Transaction<'_>, context: &Context<'_>, id: &String, active: bool) -> Result<(), Stop> {

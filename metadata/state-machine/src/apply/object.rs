@@ -17,6 +17,7 @@
 
 mod foreign_id;
 pub(crate) mod import;
+pub(crate) mod received;
 mod stamp;
 
 use std::rc::Rc;
@@ -507,23 +508,37 @@ impl<'k> ObjectUpdate<'k> {
             (context.version(), self.versioning != Versioning::Enabled, context.time.into());
         if let Some(import) = &context.import {
             (null, modified) = (import.null || self.versioning == Versioning::Off, import.modified.into());
-            if let ImportPlace::Rank(rank) = import.place {
-                let version = ranked_version(import.migration, rank);
-                let foreign_id = self.new_foreign_id(context, version, null);
-                let row = ObjectRow {
-                    version,
-                    null,
-                    modified,
-                    kind,
-                    older_null: None,
-                    writer,
-                    since: None,
-                    origin: stamp::imported(context),
-                    foreign_id,
-                };
-                return self.add_beneath(rows, context, row);
-            }
         }
+        let ranked = context.import.as_ref().and_then(|import| match import.place {
+            ImportPlace::Rank(rank) => Some(ranked_version(import.migration, rank)),
+            ImportPlace::After(_) => None,
+        });
+        let version = ranked.unwrap_or(version);
+        let foreign_id = self.new_foreign_id(context, version, null);
+        let row = ObjectRow {
+            version,
+            null,
+            modified,
+            kind,
+            older_null: None,
+            writer,
+            since: None,
+            origin: None,
+            foreign_id,
+        };
+        match ranked {
+            Some(_) => self.add_beneath(rows, context, ObjectRow { origin: stamp::imported(context), ..row }),
+            None => self.add_on_top(rows, context, row),
+        }
+    }
+
+    fn add_on_top(
+        &mut self,
+        rows: &mut Transaction<'_>,
+        context: &Context<'_>,
+        row: ObjectRow,
+    ) -> Result<VersionSummary, Stop> {
+        let ObjectRow { version, null, .. } = row;
         let mut older_null = None;
         if let Some(replaced) = self.newest.clone() {
             assert!(replaced.version < version, "invariant 3: version ids increase in log order");
@@ -546,9 +561,7 @@ impl<'k> ObjectUpdate<'k> {
                 self.ledger.objects.decrease(1)?;
             }
         }
-        let origin = self.added_now(rows, context)?;
-        let foreign_id = self.new_foreign_id(context, version, null);
-        let row = ObjectRow { version, null, modified, kind, older_null, writer, since: None, origin, foreign_id };
+        let row = ObjectRow { older_null, origin: self.added_now(rows, context)?, ..row };
         self.ledger.objects.increase(u64::from(row.object().is_some()))?;
         self.register(rows, &row)?;
         let summary = VersionSummary::of(&row);
@@ -604,7 +617,8 @@ impl<'k> ObjectUpdate<'k> {
         row: &ObjectRow,
         bypass: Option<Bypass>,
     ) -> Result<(), Stop> {
-        if let Some(lock) = row.object().and_then(|(attributes, _)| attributes.lock) {
+        if let Some(lock) = row.object().and_then(|(attributes, _)| attributes.lock).filter(|_| !context.is_received())
+        {
             let start = row.period_start(&*clock::read(rows)?);
             if lock.corrected(row.modified, start).prevents_delete(context.lock_time, bypass) {
                 return Err(Rejection::Locked.into());

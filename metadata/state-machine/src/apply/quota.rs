@@ -99,6 +99,11 @@ pub(crate) fn add_bucket(rows: &mut Transaction<'_>, owner: &str) -> Result<(), 
     if row.buckets >= limit && owner != DEFAULT_OWNER {
         return Err(Rejection::TooManyBuckets { limit }.into());
     }
+    count_bucket(rows, owner)
+}
+
+pub(crate) fn count_bucket(rows: &mut Transaction<'_>, owner: &str) -> Result<(), Stop> {
+    let row = owner_row(rows, owner)?;
     put_owner_row(rows, owner, OwnerRow { buckets: row.buckets.plus(1)?, ..row })
 }
 

@@ -3,8 +3,9 @@
 //! Nothing else in the row changes, so Object Lock does not prevent it, and history keeps no copy with the old key. The target is
 //! named by its id and never as "the newest version", so an overwrite cannot receive the data key of the version that it replaced.
 
+use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{object, upload};
+use crate::apply::{object, standby, upload};
 use crate::operation::{Rewrap, RewrapTarget};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::BucketRow;
@@ -12,7 +13,7 @@ use crate::rows::encryption::Encryption;
 use crate::rows::history::PastRow;
 use crate::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
 
-pub(crate) fn apply(rows: &mut Transaction<'_>, rewrap: &Rewrap) -> Result<Outcome, Stop> {
+pub(crate) fn apply(rows: &mut Transaction<'_>, context: &Context<'_>, rewrap: &Rewrap) -> Result<Outcome, Stop> {
     let Rewrap { bucket, key, target, from, to } = rewrap;
     if !to.is_valid() || to.master.is_none() || to.holder != from.holder {
         return Err(malformed("a rewrap must name a master key and keep the encryption mode"));
@@ -36,6 +37,7 @@ pub(crate) fn apply(rows: &mut Transaction<'_>, rewrap: &Rewrap) -> Result<Outco
             rows.get::<BucketRow>(bucket)?.ok_or(Rejection::NoSuchBucket)?;
             let mut row = (*object::find(rows, *bucket, key, version)?.ok_or(Rejection::NoSuchVersion)?).clone();
             replace_in(&mut row)?;
+            standby::update_tracking(rows, *bucket, |it| [it.changed, it.rewrapped] = [context.index; 2])?;
             if rows.require::<ObjectRow>(&(*bucket, key.clone()))?.version == version {
                 rows.put(&(*bucket, key.clone()), row)?;
             } else {

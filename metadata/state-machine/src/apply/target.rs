@@ -1,6 +1,7 @@
 //! Adds, replaces and removes targets, and counts their users.
 
 use crate::apply::context::Context;
+use crate::apply::standby;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::arithmetic::Arithmetic;
 use crate::operation::TargetChange;
@@ -33,7 +34,9 @@ pub(crate) fn change(
         (TargetChange::Replace(changed, _), Some(before)) if *changed != before.changed => {
             return Err(Rejection::Conflict.into());
         }
-        (TargetChange::Replace(_, row), Some(before)) if before.users == 0 || row.kind == before.kind => {
+        (TargetChange::Replace(_, row), Some(before))
+            if before.users == 0 || row.kind == before.kind || context.is_received() =>
+        {
             let has_replica = before.users > 0 || row.address == before.address;
             (row, before.users, before.replica_of.clone().filter(|_| has_replica))
         }
@@ -70,7 +73,9 @@ pub(crate) fn acquire(
     bucket: &BucketRow,
     kinds: &[TargetKind],
 ) -> Result<(), Stop> {
-    let is_usable = |row: &TargetRow| kinds.contains(&row.kind) && row.admits_bucket(bucket);
+    // A standby receives rules from before their target was restricted to other buckets.
+    let is_received = standby::site(rows)?.is_some_and(|site| site.state.role.receives());
+    let is_usable = |row: &TargetRow| kinds.contains(&row.kind) && (is_received || row.admits_bucket(bucket));
     let Some(row) = rows.get::<TargetRow>(name)?.filter(|row| is_usable(row)) else {
         return Err(Rejection::TargetUnavailable { name: name.clone() }.into());
     };

@@ -51,6 +51,7 @@ use crate::rows::recovery::RecoveryRow;
 use crate::rows::repair::RepairSettingsRow;
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
+use crate::rows::standby::PeerRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
 use crate::rows::takeover::{PruneRow, TakeoverRow};
 use crate::rows::target::TargetRow;
@@ -106,6 +107,15 @@ macro_rules! tables {
         pub(crate) struct Tables {
             $($table: TableRows<$row>,)*
         }
+
+        const _: () = {
+            let mut lowest = 0;
+            $(
+                assert!(<$row as Row>::TABLE as u8 > lowest, "tables must be listed in order of their key prefix");
+                lowest = <$row as Row>::TABLE as u8;
+            )*
+            assert!(lowest < u8::MAX, "the end of the last table must be a key");
+        };
 
         $(impl Tabled for $row {
             fn of(tables: &Tables) -> &TableRows<Self> {
@@ -212,9 +222,10 @@ tables! {
     takeover: TakeoverRow,
     removed_imports: RemovedImportRow,
     profile_ledgers: ProfileLedgerRow,
-    alert_settings: AlertSettingsRow,
     paused_jobs: PausedJobsRow,
     job_cursors: JobCursorRow,
+    alert_settings: AlertSettingsRow,
+    peer: PeerRow,
 }
 
 #[allow(missing_debug_implementations, reason = "public only for tests")]

@@ -61,6 +61,21 @@ pub(super) fn history_has_a_bucket(rows: &Loaded, violations: &mut Vec<String>) 
     }
 }
 
+/// A tracked bucket has history, and during a round it keeps the index that clients see.
+pub(super) fn rounds_keep_their_index(rows: &Loaded, violations: &mut Vec<String>) {
+    for (id, bucket) in &rows.buckets {
+        let tracked = rows.histories.get(id).and_then(|history| Some((history, history.tracking?)));
+        let is_valid = tracked.map_or(bucket.round.is_none(), |(history, tracking)| {
+            history.settings.is_some()
+                && tracking.round == bucket.round
+                && bucket.round.is_none_or(|round| history.horizon <= round)
+        });
+        if !is_valid {
+            violations.push(format!("{id:?} is shown at {:?}, but has {tracked:?}", bucket.round));
+        }
+    }
+}
+
 pub(super) fn snapshots_have_one_name(rows: &Loaded, violations: &mut Vec<String>) {
     let snapshots: BTreeSet<_> = rows.snapshots.keys().filter(|(_, _, name)| !is_pin(name)).cloned().collect();
     let names = rows.snapshot_names.iter().map(|((bucket, name), row)| (*bucket, row.index, name.clone())).collect();

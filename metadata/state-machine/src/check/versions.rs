@@ -84,7 +84,7 @@ pub(super) fn locks_require_versioning(rows: &Loaded, violations: &mut Vec<Strin
     }
     for (bucket, key, row) in live_versions(rows) {
         let locked = row.object().is_some_and(|(attributes, _)| attributes.lock.is_some());
-        if locked && rows.buckets.get(bucket).is_none_or(|bucket| bucket.lock.is_none()) {
+        if locked && rows.buckets.get(bucket).is_none_or(|bucket| bucket.lock.is_none() && bucket.round.is_none()) {
             violations.push(format!("version {} of {key:?} is locked, but {bucket:?} has no Object Lock", row.version));
         }
     }

@@ -5,6 +5,7 @@ use minicbor::{Decode, Encode};
 
 use super::{NewExtent, Operation, PackChange};
 use crate::batch::{Batch, Proposal};
+use crate::operation::StandbyChange;
 use crate::rows::backup::{BackupDestination, BackupProgress, BackupTarget, BucketBackup, LogPoint};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -130,6 +131,7 @@ fn needs_backup(proposal: &Proposal) -> bool {
                 | Operation::GarbageCollected { .. }
                 | Operation::Backup(BackupChange::Report { .. } | BackupChange::Claim { .. })
         ) || matches!(operation, Operation::Backup(BackupChange::Pack { change, .. }) if change.is_routine())
+            || matches!(operation, Operation::Standby(change) if matches!(**change, StandbyChange::Report(_)))
     };
     let is_file = |operation: &Operation| matches!(operation, Operation::Backup(BackupChange::PutFile(..)));
     let operations = &proposal.operations;

@@ -47,6 +47,11 @@ impl Operation {
                 plain("MoveDrive", format!("drive={drive} from={from} to={to}"))
             }
             Self::PauseJob(job, paused) => plain("PauseJob", format!("{job:?} paused={paused}")),
+            Self::Standby(change) => {
+                let (name, detail) = change.describe();
+                plain(name, detail)
+            }
+            Self::Receive(_, received) => received.describe(),
             Self::SetAlerts(row) => plain("SetAlerts", format!("alerts={}", row.alerts.len())),
             Self::SaveJobCursor(job, cursor) => plain("SaveJobCursor", format!("{job:?} bytes={}", cursor.len())),
             Self::ControlRepair(command) => plain("ControlRepair", command.to_string()),

@@ -28,6 +28,8 @@ impl Operation {
             Self::Profile(ProfileChange::RenameClass { .. })
             | Self::AbandonDrive(..)
             | Self::SetAlerts(_)
+            | Self::Standby(_)
+            | Self::Receive(..)
             | Self::Backup(
                 BackupChange::SetBucket(..)
                 | BackupChange::AllowRemote(..)

@@ -40,6 +40,9 @@ pub struct AccessKeyRow {
     /// environment would otherwise take it for a new one and put it back.
     #[n(10)]
     pub retired: bool,
+    /// Set for a root key that is never copied to another site. Only such a key administers a standby.
+    #[n(11)]
+    pub is_site_key: Option<bool>,
 }
 
 impl AccessKeyRow {

@@ -167,9 +167,38 @@ pub struct BucketRow {
     /// Whether an administrator has allowed or forbidden transitions to remote storage classes.
     #[n(15)]
     pub allows_remote: Option<bool>,
+    /// Set while the bucket receives changes from another site. Clients see it as it was at this index, and cannot change it.
+    #[n(16)]
+    pub round: Option<LogIndex>,
 }
 
 impl BucketRow {
+    pub fn new(name: BucketName, owner: String, created: WallTime) -> Self {
+        Self {
+            name,
+            created,
+            owner,
+            versioning: Versioning::Off,
+            lock: None,
+            quota: None,
+            access_changed: None,
+            rate_limit: None,
+            filling: None,
+            migration: None,
+            id_prefix: None,
+            has_offloaded: None,
+            stamp_floor: None,
+            backup: None,
+            allows_remote: None,
+            round: None,
+        }
+    }
+
+    /// Whether its first copy from another site is unfinished.
+    pub fn is_incomplete(&self, id: BucketId) -> bool {
+        self.round == Some(creation_position(id).0)
+    }
+
     pub fn account(&self) -> EntityId {
         self.charged_account().unwrap_or(EntityId::DEFAULT_ACCOUNT)
     }
@@ -187,7 +216,7 @@ impl Row for BucketRow {
     fn weight(&self) -> usize {
         let optional = self.id_prefix.map_or(0, |_| 10) + self.stamp_floor.map_or(0, |_| 32);
         let flags = self.backup.map_or(0, |_| 2) + self.allows_remote.map_or(0, |_| 2);
-        152 + self.name.as_str().len() + self.owner.len() + optional + flags
+        152 + self.name.as_str().len() + self.owner.len() + optional + flags + self.round.map_or(0, |_| 10)
     }
 
     cbor_row!();

@@ -118,12 +118,15 @@ pub struct ChangeRow {
     /// when the change is replicated.
     #[n(12)]
     pub stamp_time: Option<WallTime>,
+    /// If the change came from another site, the index at which its round began.
+    #[n(13)]
+    pub round: Option<LogIndex>,
 }
 
 impl ChangeRow {
     /// Only lifecycle rules, rewinds and migrations delete without a client's request.
     pub fn by_lifecycle(&self) -> bool {
-        let is_internal = self.author.is_none() && !self.by_rewind && self.imported.is_none();
+        let is_internal = self.author.is_none() && !self.by_rewind && self.imported.is_none() && self.round.is_none();
         is_internal && matches!(self.event, Event::Delete | Event::DeleteMarker)
     }
 
@@ -165,7 +168,8 @@ impl Row for ChangeRow {
     type Key = (BucketId, VersionId);
 
     fn weight(&self) -> usize {
-        let optional = self.author.as_ref().map_or(0, String::len) + self.replica.map_or(0, |_| 24);
+        let optional =
+            self.author.as_ref().map_or(0, String::len) + self.replica.map_or(0, |_| 24) + self.round.map_or(0, |_| 16);
         let other = if let Current::Other(other) = &self.current { other.foreign_id.as_ref() } else { None };
         let ids = ForeignId::weight(self.subject.foreign_id.as_ref()) + ForeignId::weight(other);
         128 + 28 * self.past.len() + self.key.as_str().len() + optional + ids + HistoryPayers::weight(self.payers)

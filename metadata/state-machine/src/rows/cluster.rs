@@ -5,6 +5,7 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::history::HistorySettings;
+use crate::rows::standby::Site;
 use crate::source::{RowError, RowSource};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -29,6 +30,9 @@ pub struct ClusterRow {
     /// The zone in which the Raft leader should be.
     #[n(6)]
     pub leader_zone: Option<String>,
+    /// Set once the cluster has been paired with another site.
+    #[n(7)]
+    pub site: Option<Site>,
 }
 
 impl ClusterRow {
@@ -48,7 +52,9 @@ impl Row for ClusterRow {
     type Key = ();
 
     fn weight(&self) -> usize {
-        128 + 9 * self.full_nodes().len() + self.leader_zone.as_ref().map_or(0, String::len)
+        128 + self.site.map_or(0, |_| 96)
+            + 9 * self.full_nodes().len()
+            + self.leader_zone.as_ref().map_or(0, String::len)
     }
 
     cbor_row!();

@@ -124,6 +124,11 @@ impl ConfigKind {
         }
     }
 
+    /// Whether a standby site gets it.
+    pub fn is_copied(self) -> bool {
+        !matches!(self, Self::Profile | Self::Replication | Self::ReplicaMarkers)
+    }
+
     fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.iter().copied().find(|kind| *kind as u8 == byte)
     }

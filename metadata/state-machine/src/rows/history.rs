@@ -21,6 +21,7 @@ use crate::rows::config::BucketConfig;
 use crate::rows::limit::HistoryPayers;
 use crate::rows::migration::MigrationPeriod;
 use crate::rows::object::{ObjectRow, complement, write_descending};
+use crate::rows::standby::Tracking;
 
 /// The longest window, guaranteed age or feed retention: 100 years.
 pub const HISTORY_SECONDS_MAX: u64 = 100 * 365 * 86_400;
@@ -147,6 +148,8 @@ pub struct HistoryRow {
     /// The migrations that no longer have a row, oldest first.
     #[n(15)]
     pub migrations: Option<Vec<MigrationPeriod>>,
+    #[n(16)]
+    pub tracking: Option<Tracking>,
 }
 
 /// A pass over the past rows that releases what a deleted snapshot kept.
@@ -160,7 +163,7 @@ pub struct Sweep {
     pub repeat: bool,
 }
 
-fn is_older(time: WallTime, seconds: u64, now: WallTime) -> bool {
+pub(crate) fn is_older(time: WallTime, seconds: u64, now: WallTime) -> bool {
     now.0.checked_sub(time.0).is_some_and(|age| Duration::from_millis(age) >= Duration::from_secs(seconds))
 }
 
@@ -184,7 +187,38 @@ impl HistoryRow {
             consumed: None,
             listened: None,
             migrations: None,
+            tracking: None,
         }
+    }
+
+    /// The settings that a user has chosen. A tracked bucket has history without them too.
+    pub fn configured(&self) -> Option<HistorySettings> {
+        self.settings.filter(|_| !self.is_implicit())
+    }
+
+    pub(crate) fn is_implicit(&self) -> bool {
+        self.tracking.is_some_and(|tracking| tracking.is_implicit)
+    }
+
+    pub(crate) fn configure(&mut self, settings: Option<HistorySettings>) {
+        self.settings = settings;
+        if let Some(tracking) = &mut self.tracking {
+            tracking.is_implicit = settings.is_none();
+            self.settings.get_or_insert(HistorySettings { window: 0, guaranteed: 0, limit: None, schedule: None });
+        }
+    }
+
+    /// Whether it keeps something that a change from another site has replaced.
+    pub fn keeps_received(&self) -> bool {
+        self.tracking.is_some_and(|tracking| tracking.received > self.horizon)
+    }
+
+    /// Whether it is tracked, and only a pairing would need that.
+    pub fn may_untrack(&self) -> bool {
+        self.tracking.is_some_and(|it| it.round.is_none())
+            && !self.keeps_received()
+            && !self.has_snapshots()
+            && !self.deleted
     }
 
     pub fn records_changes(&self) -> bool {
@@ -207,7 +241,7 @@ impl HistoryRow {
 
     /// The oldest readable time.
     pub fn oldest_time(&self, clock: &ClockRow, now: WallTime) -> WallTime {
-        let window = self.settings.map_or(0, |settings| settings.window);
+        let window = if self.keeps_received() { u64::MAX } else { self.settings.map_or(0, |settings| settings.window) };
         clock
             .corrected(self.horizon_time, self.horizon)
             .max(WallTime(now.0.saturating_sub(window.saturating_mul(1000))))
@@ -218,12 +252,14 @@ impl HistoryRow {
         self.past_bytes.saturating_add(self.change_bytes)
     }
 
+    /// Received history cannot yield to the limit, so it must not make a promoted site refuse writes.
     pub fn is_at_limit(&self) -> bool {
-        self.settings.and_then(|settings| settings.limit).is_some_and(|limit| self.bytes() >= limit)
+        !self.keeps_received()
+            && self.settings.and_then(|settings| settings.limit).is_some_and(|limit| self.bytes() >= limit)
     }
 
     /// History yields a tenth before its limit, so that writes are refused only if nothing can be released.
-    fn is_near_limit(&self) -> bool {
+    pub(crate) fn is_near_limit(&self) -> bool {
         self.settings
             .and_then(|settings| settings.limit)
             .is_some_and(|limit| self.bytes() >= limit.saturating_sub(limit / 10))
@@ -279,7 +315,8 @@ impl Row for HistoryRow {
     type Key = BucketId;
 
     fn weight(&self) -> usize {
-        256 + self.sweep.as_ref().map_or(0, |sweep| sweep.next.len())
+        256 + self.tracking.map_or(0, |_| 128)
+            + self.sweep.as_ref().map_or(0, |sweep| sweep.next.len())
             + 40 * self.migrations.as_ref().map_or(0, Vec::len)
     }
 

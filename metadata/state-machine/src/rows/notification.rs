@@ -47,6 +47,7 @@ impl NotificationRule {
     pub fn matches(&self, change: &ChangeRow) -> bool {
         let (key, name) = (change.key.as_str(), event_name(change));
         change.imported.is_none()
+            && change.round.is_none()
             && self.prefix.as_deref().is_none_or(|prefix| key.starts_with(prefix))
             && self.suffix.as_deref().is_none_or(|suffix| key.ends_with(suffix))
             && self.events.iter().any(|pattern| selects(pattern, name))

@@ -80,6 +80,7 @@ pub(crate) fn consistent_rows() -> MapRows {
     let name = BucketName::new("bucket").unwrap();
     put(&mut rows, &name, BucketNameRow { id: BUCKET });
     let row = BucketRow {
+        round: None,
         name,
         created: WallTime(0),
         owner: "me".into(),
@@ -364,6 +365,13 @@ fn every_checker_can_fail() {
         ),
         ("version_ids_are_unique", Box::new(|rows| put(rows, &key("b"), crate::formats::foreign_ids::marker()))),
         ("foreign_ids_are_indexed", Box::new(|rows| put(rows, &key("b"), crate::formats::foreign_ids::marker()))),
+        (
+            "rounds_keep_their_index",
+            Box::new(|rows| {
+                let row = BucketRow::require(&*rows, &BUCKET).unwrap();
+                put(rows, &BUCKET, BucketRow { round: Some(LogIndex(3)), ..row });
+            }),
+        ),
         ("changes_are_ordered", Box::new(|rows| put(rows, &BUCKET, HistoryRow { trimmed: version(3), ..history() }))),
     ];
     let mut covered = BTreeSet::new();

@@ -216,6 +216,7 @@ trait Examples {
 #[expect(clippy::too_many_lines, reason = "one example per row")]
 fn every_row(on: &mut impl Examples) {
     let cluster = ClusterRow {
+        site: None,
         id: ClusterId(7),
         machine_version: 1,
         bootstrapped: WallTime(1),
@@ -273,6 +274,7 @@ fn every_row(on: &mut impl Examples) {
     let name = BucketName::new("photos").unwrap();
     on.row("bucket_name", &name, BucketNameRow { id: BucketId(9 << 16) });
     let bucket = BucketRow {
+        round: None,
         name,
         created: WallTime(5),
         owner: "AKIA".into(),
@@ -379,6 +381,7 @@ fn every_row(on: &mut impl Examples) {
     let name = BucketName::new("photos").unwrap();
     let (owner, lock) = ("AKIA".into(), Some(bucket_lock()));
     let bucket = BucketRow {
+        round: None,
         name,
         created: WallTime(5),
         owner,

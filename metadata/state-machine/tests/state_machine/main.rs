@@ -6,4 +6,5 @@ mod apply;
 mod audit;
 mod check;
 mod formats;
+mod roles;
 mod unit;

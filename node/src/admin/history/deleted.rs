@@ -107,6 +107,7 @@ pub async fn undelete(deps: Deps, caller: Caller, request: UndeleteRequest) -> R
 pub async fn release(deps: Deps, caller: Caller, request: DeletedBucketRequest) -> Result<Empty> {
     let name = BucketName::new(request.bucket).map_err(invalid)?;
     let (mut id, mut is_released) = (request.id, false);
+    let mut is_first = true;
     while !is_released {
         let decide = |scope: &Scope| {
             scope.authorize_cluster(action::PURGE_HISTORY)?;
@@ -115,11 +116,19 @@ pub async fn release(deps: Deps, caller: Caller, request: DeletedBucketRequest) 
             let mut changes: Vec<_> =
                 snapshots.map(|(_, name, _)| HistoryChange::DeleteSnapshot { name, administrator: true }).collect();
             (id, is_released) = (Some(bucket.to_string()), changes.len() < BATCH_MAX);
-            let (from, administrator) = (history.settings, true);
-            changes.extend(is_released.then_some(HistoryChange::Configure { from, to: None, administrator }));
+            let (from, administrator) = (history.configured(), true);
+            if is_first && from.is_none() && changes.is_empty() {
+                return Err(invalid("this history is kept for the pair of sites; see `cairn standby status`"));
+            }
+            changes.extend((is_released && from.is_some()).then_some(HistoryChange::Configure {
+                from,
+                to: None,
+                administrator,
+            }));
             Ok((None, changes.into_iter().map(|change| Operation::History(bucket, change)).collect()))
         };
         deps.commit(&caller, name.as_str(), decide).await?;
+        is_first = false;
     }
     Ok(Empty {})
 }
@@ -129,6 +138,12 @@ pub async fn purge(deps: Deps, caller: Caller, request: PurgeHistoryRequest) -> 
     let decide = |scope: &Scope| {
         scope.authorize_cluster(action::PURGE_HISTORY)?;
         let (id, _) = bucket::find(&scope.view, &request.bucket)?;
+        if HistoryRow::get(&scope.view, &id)?.is_some_and(|history| history.keeps_received()) {
+            crate::admin::standby::require_site_key(
+                &caller,
+                "purge the history that this site keeps of received changes",
+            )?;
+        }
         keys = keys_with_past(scope, id, &request)?;
         Ok((Some(id), keys.iter().map(|key| Operation::History(id, HistoryChange::PurgeKey(key.clone()))).collect()))
     };

@@ -26,6 +26,7 @@ fn describe(access: &Access<'_>, owner: &Stored, id: &str, row: &AccessKeyRow) -
         active: row.active,
         expired: row.expires.is_some_and(|expires| expires <= access.now()),
         undecryptable: !access.is_decryptable(id, row),
+        site_key: row.is_site_key.is_some(),
         created_ms: row.created.as_millis(),
         expires_ms: row.expires.map(WallTime::as_millis),
         last_used_ms: row.last_used.map(WallTime::as_millis),

@@ -60,6 +60,7 @@ pub enum Kind {
     /// A sixth member, so that one can be lost for good.
     SpareMember,
     SeveralDrives,
+    Standby,
 }
 
 /// Each kind, the percentages of seeds that select it beside other clients and with all features, and its weight among the requests.
@@ -199,7 +200,11 @@ impl Generator {
     }
 
     pub fn with_all_features(rng: StdRng) -> Self {
-        Self::new(rng, 1, 300)
+        let mut generator = Self::new(rng, 1, 300);
+        // This draws no number, so that the kept seeds still send the same requests.
+        let has_standby = !generator.has(Kind::RemoteClass) && !generator.kinds.len().is_multiple_of(3);
+        generator.kinds.extend(has_standby.then_some(Kind::Standby));
+        generator
     }
 
     /// Only the requests that change or read a listing, on these keys.

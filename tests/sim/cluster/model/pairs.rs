@@ -23,15 +23,17 @@ use crate::cluster::{World, upgrade};
 use crate::coverage;
 
 #[rustfmt::skip]
-pub const FEATURES: [Kind; 30] = [
+pub const FEATURES: [Kind; 31] = [
     Versioning, Lock, Encryption, KeyService, Rewrap, Compression, Multipart, Copy, Rename, Commit, History, Snapshot, Fork, Rewind,
     Quota, Expiration, Tiers, RemoteClass, Profile, Notifications, Replication, Migration, Backup, Recovery, Upgrade, StorageOnly,
-    DeepMetadata, Tables, Undelete, Purge,
+    DeepMetadata, Tables, Undelete, Purge, Kind::Standby,
 ];
 
 /// The pairs that Cairn refuses in this simulation, with the reason.
-pub const REFUSED: [(Kind, Kind, &str); 1] =
-    [(Lock, RemoteClass, "locked data can be remote only if the backup is locked, and a directory cannot be locked")];
+pub const REFUSED: [(Kind, Kind, &str); 2] = [
+    (Lock, RemoteClass, "locked data can be remote only if the backup is locked, and a directory cannot be locked"),
+    (RemoteClass, Kind::Standby, "a paired site cannot have a remote storage class"),
+];
 
 /// The labels of the catalog's objects begin here.
 const TABLE_LABELS: u32 = 1 << 31;

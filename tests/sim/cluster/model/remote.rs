@@ -39,6 +39,8 @@ type Exchange = (Call, oneshot::Sender<Response>);
 /// The network between the nodes' S3 clients and the gateways. It delays requests, and loses some of them or their responses.
 #[derive(Debug)]
 pub struct RemoteSite {
+    /// Leads to the standby site.
+    pub standby: Arc<crate::pair::site::Link>,
     sender: mpsc::UnboundedSender<Exchange>,
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Exchange>>>,
     /// The paths of the writes and deletes that may have taken effect after their sender had stopped waiting.
@@ -48,7 +50,12 @@ pub struct RemoteSite {
 impl RemoteSite {
     pub fn new() -> Arc<Self> {
         let (sender, receiver) = mpsc::unbounded();
-        Arc::new(Self { sender, receiver: Mutex::new(Some(receiver)), late_writes: Mutex::default() })
+        Arc::new(Self {
+            standby: Arc::default(),
+            sender,
+            receiver: Mutex::new(Some(receiver)),
+            late_writes: Mutex::default(),
+        })
     }
 
     /// Runs until it is dropped.
@@ -92,6 +99,9 @@ impl RemoteSite {
 
 impl S3Transport for RemoteSite {
     fn send(&self, request: http::Request<Bytes>) -> BoxFuture<'_, Result<http::Response<Bytes>, HttpError>> {
+        if request.uri().host() == Some("b.invalid") {
+            return self.standby.send(request);
+        }
         let (head, body) = request.into_parts();
         let mut call =
             Call::new(head.method.as_str(), head.uri.path().into(), head.uri.query().unwrap_or_default(), body);

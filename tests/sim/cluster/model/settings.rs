@@ -46,10 +46,10 @@ impl ModelClient<'_> {
         let data = self.generator.has(Kind::Backup);
         if data || self.generator.has(Kind::RemoteClass) {
             let backup = json!({"url": BACKUP_DIR, "key": hex::encode(KEY), "window_seconds": 0, "data": data});
-            self.setup.extend([
-                admin("POST", "backup/external", &backup),
-                admin("POST", "profiles/remote", &json!({"class": CLOUD})),
-            ]);
+            self.setup.push_back(admin("POST", "backup/external", &backup));
+            if !self.generator.has(Kind::Standby) {
+                self.setup.push_back(admin("POST", "profiles/remote", &json!({"class": CLOUD})));
+            }
         }
     }
 

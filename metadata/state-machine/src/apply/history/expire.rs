@@ -15,7 +15,7 @@ use cairn_core::{BucketId, ObjectKey, VersionId};
 use super::{has_snapshot, store, usage};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
-use crate::apply::{clock, content, extent};
+use crate::apply::{clock, content, extent, standby};
 use crate::arithmetic::Arithmetic;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -69,6 +69,7 @@ pub(super) fn purge_key(
     bucket: BucketId,
     key: &ObjectKey,
 ) -> Result<Outcome, Stop> {
+    standby::prepare_purge(rows, context, bucket)?;
     let history = rows.get::<HistoryRow>(&bucket)?.ok_or(Rejection::NoHistory)?;
     let mut expiry = Expiry { rows, context, bucket, history: (*history).clone() };
     let prefix = PastRow::key_prefix(bucket, key);
@@ -99,6 +100,7 @@ impl Expiry<'_, '_, '_> {
     /// This and the following methods return whether they have finished.
     fn expire(&mut self, low_on_space: bool) -> Result<bool, Stop> {
         let clock = clock::read(self.rows)?;
+        let site = standby::site(self.rows)?;
         for _ in 0..CHANGES_MAX / CHANGES_PER_PAGE {
             if !self.can_release() {
                 break;
@@ -106,6 +108,12 @@ impl Expiry<'_, '_, '_> {
             let page = self.changes_after(self.history.expired)?;
             for (position, change) in &page {
                 if !self.history.may_expire((*position, change), &clock, self.context.lock_time, low_on_space) {
+                    return Ok(true);
+                }
+                let time = (&*clock, self.context.lock_time);
+                if let Some(site) = site
+                    && site.holds(self.rows.base(), &self.history, (*position, change), time, low_on_space)?
+                {
                     return Ok(true);
                 }
                 if position.index > self.history.horizon {

@@ -45,6 +45,13 @@ pub(crate) struct Recorder<'k> {
     pub(crate) stamp_time: Option<WallTime>,
 }
 
+/// No quota counts what is recorded only for a standby, what a round replaces, or what cannot expire before that.
+fn is_charged(history: &HistoryRow) -> bool {
+    let has_readers = history.feed.is_some() || history.consumed.is_some() || history.listened.is_some();
+    !history.keeps_received()
+        && history.tracking.is_none_or(|tracking| tracking.round.is_none() && (has_readers || !tracking.is_implicit))
+}
+
 impl<'k> Recorder<'k> {
     pub(crate) fn open(
         rows: &mut Transaction<'_>,
@@ -69,7 +76,9 @@ impl<'k> Recorder<'k> {
         }
         match self.history.as_ref().filter(|it| it.is_at_limit()).and_then(|it| it.settings?.limit) {
             Some(limit) => Err(Rejection::HistoryFull { limit }.into()),
-            None if self.is_recording() => usage::admit(rows, usage::payers(self.account, context.writer)),
+            None if self.history.as_ref().is_some_and(is_charged) => {
+                usage::admit(rows, usage::payers(self.account, context.writer))
+            }
             None => Ok(()),
         }
     }
@@ -86,6 +95,7 @@ impl<'k> Recorder<'k> {
         if let Some(history) = self.history.as_mut().filter(|history| history.settings.is_some()) {
             // The writer of a version pays for its data for as long as it is stored.
             let payers = usage::payers(self.account, if removed { row.writer } else { context.writer });
+            let payers = payers.filter(|_| is_charged(history) && !history.is_implicit());
             let past = PastRow { until: context.version(), removed, row: row.clone(), payers };
             // No index sees a row that lived within one entry.
             if !past.retained_for().is_empty() {
@@ -138,8 +148,13 @@ impl<'k> Recorder<'k> {
             replica: self.replica.filter(|_| context.has_stamps()),
             stamp_time: stamp_time.filter(|time| *time > context.time && self.replica.is_none()),
             imported: context.import.as_ref().map(|_| true),
-            payers: usage::payers(self.account, context.writer),
+            payers: usage::payers(self.account, context.writer).filter(|_| is_charged(&history)),
+            round: history.tracking.and_then(|tracking| tracking.round),
         };
+        if let Some(tracking) = &mut history.tracking {
+            tracking.changed = context.index;
+            tracking.received = tracking.round.map_or(tracking.received, |_| context.index);
+        }
         usage::charge(rows, change.payers, change.bytes())?;
         history.change_bytes.increase(change.bytes())?;
         rows.put(&(self.bucket, context.version()), change)?;

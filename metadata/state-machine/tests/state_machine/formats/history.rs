@@ -40,6 +40,7 @@ pub(crate) fn change() -> ChangeRow {
     let (subject, past) = (VersionSummary::of(&object()), vec![PastId { older: Some(version()), since: LATER }]);
     let (current, author) = (Current::Other(VersionSummary { version: LATER, ..subject.clone() }), Some("AKIA".into()));
     ChangeRow {
+        round: None,
         time: TIME.into(),
         event: Event::Delete,
         key: key(),
@@ -194,6 +195,7 @@ fn sizes_of_history_rows_are_stable() {
 
 pub(super) fn bucket() -> BucketRow {
     BucketRow {
+        round: None,
         name: BucketName::new("photos").unwrap(),
         created: TIME,
         owner: "AKIA".into(),

@@ -28,6 +28,7 @@ fn user() -> Entity {
 pub(super) fn rows(on: &mut impl Examples) {
     let (created, changed) = (WallTime(4), LogIndex(9));
     let key = AccessKeyRow {
+        is_site_key: None,
         encrypted_secret: vec![9; 5].into(),
         owner: ID,
         created,

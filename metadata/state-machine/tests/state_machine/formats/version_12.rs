@@ -3,17 +3,27 @@
 use cairn_core::{BucketId, BucketName, DriveId, LogIndex, NodeId, VersionId, WallTime};
 use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::{
-    BackupChange, MigrationChange, Operation, PackChange, ProfileChange, RecoveryStart,
+    BackupChange, BucketSettings, MigrationChange, Operation, PackChange, Piece, ProfileChange, Received,
+    RecoveryStart, RoundChange, RoundStep, SentVersion, StandbyChange,
 };
 use cairn_state_machine::rows::alert::AlertSettingsRow;
 use cairn_state_machine::rows::backup::{
     BackupFailure, BackupFailureKind, BackupProgress, BackupTarget, BucketBackup, LogPoint,
 };
+use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
 use cairn_state_machine::rows::encryption::DefaultEncryption;
+use cairn_state_machine::rows::foreign_id::ForeignId;
+use cairn_state_machine::rows::history::HistoryRow;
+use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::logging::{BucketLogging, LogKeyFormat};
+use cairn_state_machine::rows::manifest::ManifestId;
 use cairn_state_machine::rows::migration::{Finding, MigrationProgress, MigrationReportRow};
+use cairn_state_machine::rows::object::{Attributes, Content, Etag, ExtentRange};
+use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::role::{RoleEvent, RoleState, SiteRole};
+use cairn_state_machine::rows::standby::{Base, Pairing, PeerAddress, PeerRow, Site, SyncReport, Tokens, Tracking};
 use cairn_state_machine::rows::topology::DriveLedgerRow;
 
 use super::{Examples, extent, key};
@@ -43,8 +53,101 @@ fn alerts() -> AlertSettingsRow {
     }
 }
 
+const POSITION: VersionId = VersionId { index: LogIndex(12), ordinal: 1 };
+const BASE: Base = Base { local: LogIndex(7), peer: LogIndex(8), peer_bucket: BUCKET };
+
+fn peer() -> PeerRow {
+    let report = SyncReport { synced: WallTime(1), is_first_copy: true, problem: Some("a".into()) };
+    PeerRow {
+        address: PeerAddress { url: "https://b".into(), ca_pem: Some("c".into()) },
+        encrypted_key: vec![1].into(),
+        report,
+    }
+}
+
+fn standby_operations() -> Vec<(&'static str, Operation)> {
+    let state = RoleState { role: SiteRole::Standby, term: 1 };
+    let tokens = Tokens { epoch: 2, current: 3, previous: Some(4), has_diverged: false };
+    let site = Site {
+        pairing: Pairing::Paired,
+        state,
+        has_odd_terms: false,
+        tokens,
+        hold: LogIndex(5),
+        keep: 6,
+        settings_changed: LogIndex(7),
+    };
+    let (fence, change) = (site.fence(), |change| Operation::Standby(Box::new(change)));
+    let round = |step| {
+        let change =
+            RoundChange { bucket: BUCKET, attempt: 2, step, extents: Vec::new(), profile: ProfileId::STANDARD };
+        Operation::Receive(fence, Received::Round(Box::new(change)))
+    };
+    let range = ExtentRange { extent: extent(), offset: 0, length: 1 };
+    let object = (Attributes::new(1, Etag { md5: [1; 16], parts: None }), Content::Ranges(vec![range]));
+    let version = SentVersion {
+        id: ForeignId::new("a").ok(),
+        modified: WallTime(1),
+        writer: None,
+        object: Some(Box::new(object)),
+    };
+    let settings = Box::new(BucketSettings {
+        name: BucketName::new("logs").unwrap(),
+        owner: "000000000000".into(),
+        created: WallTime(1),
+        versioning: Versioning::Enabled,
+        lock: None,
+        quota: None,
+        rate_limit: None,
+        history: None,
+        feed: Some(60),
+        configs: vec![BucketConfig::MfaDeleteDisabled],
+    });
+    vec![
+        ("standby_pair", change(StandbyChange::Pair(site, peer()))),
+        ("standby_accept", change(StandbyChange::Accept(fence, vec![1].into()))),
+        ("standby_role", change(StandbyChange::Role(Some(fence), RoleEvent::Peer(state)))),
+        ("standby_set_tokens", change(StandbyChange::SetTokens(fence, tokens))),
+        ("standby_hold", change(StandbyChange::Hold(fence, LogIndex(9)))),
+        ("standby_track", change(StandbyChange::Track(BUCKET))),
+        ("standby_untrack", change(StandbyChange::Untrack(BUCKET))),
+        ("standby_put_site_key", change(StandbyChange::PutSiteKey("a".into(), vec![1].into()))),
+        ("standby_set_keep", change(StandbyChange::SetKeep(60))),
+        ("standby_set_address", change(StandbyChange::SetAddress(peer().address))),
+        ("standby_report", change(StandbyChange::Report(peer().report))),
+        ("standby_remove", change(StandbyChange::Remove)),
+        ("receive_setting", Operation::Receive(fence, Received::Setting(Box::new(Operation::SetDefaultHistory(None))))),
+        ("receive_revocation", Operation::Receive(fence, Received::RevokeSessions(EntityId(0), WallTime(1)))),
+        ("receive_bucket", Operation::Receive(fence, Received::Bucket(settings.clone()))),
+        ("round_begin", round(RoundStep::Begin(Some(BASE), "a".into()))),
+        ("round_put", round(RoundStep::Put(key(), Some(POSITION), version.clone()))),
+        ("round_amend", round(RoundStep::Amend(key(), POSITION, version))),
+        ("round_remove", round(RoundStep::Remove(key(), POSITION))),
+        ("round_append", round(RoundStep::Append(ManifestId(extent().write), 0, Piece::Range(range)))),
+        ("round_finish", round(RoundStep::Finish(BUCKET, LogIndex(9), Some(settings)))),
+        ("round_delete", round(RoundStep::Delete)),
+        ("round_abandon", round(RoundStep::Abandon)),
+    ]
+}
+
 pub(super) fn rows(on: &mut impl Examples) {
     on.row("alert_settings", &(), alerts());
+    on.row("peer", &(), peer());
+    let tracking = Tracking {
+        epoch: Some(1),
+        base: Some(BASE),
+        round: Some(LogIndex(9)),
+        unsent: Some(LogIndex(9)),
+        locked_until: Some(WallTime(2)),
+        ..Tracking::default()
+    };
+    on.row(
+        "history_tracked",
+        &BUCKET,
+        HistoryRow { tracking: Some(tracking), ..HistoryRow::new(POSITION, WallTime(1)) },
+    );
+    let bucket = BucketRow::new(BucketName::new("logs").unwrap(), "a".into(), WallTime(1));
+    on.row("bucket_in_round", &BUCKET, BucketRow { round: Some(LogIndex(9)), ..bucket });
     for (name, config) in configs() {
         on.row(name, &(BUCKET, config.kind()), BucketConfigRow { config });
     }
@@ -71,7 +174,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         report: Some(MigrationReportRow { findings }),
         is_complete: false,
     };
-    vec![
+    let others = vec![
         ("migration_conflict", Operation::Migration(BUCKET, advance)),
         ("rename_class", Operation::Profile(change)),
         ("backup_report_displaced", Operation::Backup(report)),
@@ -93,7 +196,8 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
             }),
         ),
         ("abandon_drive", Operation::AbandonDrive(DriveId(3), LogIndex(9))),
-    ]
+    ];
+    [others, standby_operations()].concat()
 }
 
 #[test]

@@ -1,0 +1,137 @@
+//! A pair of sites: a primary, and a standby that follows it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// What a site is to the other one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum StandbyRole {
+    /// It accepts writes, and no site has used its token yet.
+    Inviting,
+    /// It accepts writes.
+    Primary,
+    /// A primary that has stopped its writes for a planned switch.
+    Stopped,
+    /// It follows the primary.
+    Standby,
+    /// A standby that is becoming the primary.
+    Candidate,
+    /// It neither accepts writes nor follows, until an operator decides.
+    Fenced,
+    /// It accepts writes, and has ended the pairing.
+    Unpaired,
+}
+
+display_as_json!(StandbyRole);
+
+/// The state of a pair, as one of its sites knows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyStatus {
+    /// The role of the responding site.
+    pub role: StandbyRole,
+    /// Rises with each change of roles.
+    pub term: u64,
+    /// The URL of the other site.
+    pub peer: String,
+    /// The standby has everything that the primary had this long ago. During the first copy, the time since that began.
+    pub lag_seconds: u64,
+    /// Whether the standby has never been complete.
+    pub first_copy: bool,
+    /// Why the standby does not catch up.
+    pub problem: Option<String>,
+    /// How long this site keeps what received changes replace.
+    pub keep_seconds: u64,
+    /// The buckets whose first copy to this site is unfinished.
+    pub incomplete: Vec<String>,
+    /// The buckets that accept no writes yet after a forced promotion.
+    pub read_only: Vec<String>,
+    /// The writes that the other site never received.
+    pub unsent: Vec<UnsentSnapshot>,
+}
+
+/// A bucket as it was before this site began to follow again.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UnsentSnapshot {
+    /// The name of the bucket.
+    pub bucket: String,
+    /// Whether the bucket no longer exists.
+    pub deleted: bool,
+    /// The name of the snapshot.
+    pub snapshot: String,
+    /// The bucket name under which S3 clients read it.
+    pub alias: String,
+}
+
+/// Invites another site.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AllowRequest {
+    /// The S3 endpoint of the standby.
+    pub url: String,
+    /// The S3 endpoint of this site, as the standby reaches it.
+    pub own_url: String,
+    /// CA certificates for verifying the standby.
+    pub ca_pem: Option<String>,
+    /// How long this site keeps what it replaces as a standby. The default is seven days.
+    pub keep_seconds: Option<u64>,
+}
+
+/// Makes a site the standby.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct FollowRequest {
+    /// From the primary. A fenced site needs none.
+    pub token: Option<String>,
+    /// Replaces the URL in the token.
+    pub url: Option<String>,
+    /// CA certificates for verifying the primary. Needs a token.
+    pub ca_pem: Option<String>,
+    /// How long this site keeps what received changes replace. Needs a token. The default is seven days.
+    pub keep_seconds: Option<u64>,
+    /// Only reports what a fenced site would do.
+    pub dry_run: bool,
+}
+
+cairn_core::opaque_debug!(FollowRequest);
+
+/// The result of inviting or following.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PairingResult {
+    /// For the standby. It can be used once.
+    pub token: Option<String>,
+    /// A root key of this site that is never copied. Empty if a fenced site follows.
+    pub site_access_key: String,
+    /// Its secret. Empty if the key existed before.
+    pub site_secret_key: String,
+    /// The primary's master keys that this node lacks.
+    pub missing_master_keys: Vec<String>,
+    /// This node's master keys that the primary lacks.
+    pub unshared_master_keys: Vec<String>,
+    /// The buckets that may have unsent writes, each with some of its changed keys.
+    pub unsent: BTreeMap<String, BTreeSet<String>>,
+}
+
+cairn_core::opaque_debug!(PairingResult);
+
+/// Makes a site the primary.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct PromoteRequest {
+    /// Does not wait for the other site, or for the changes that only it has.
+    pub force: bool,
+}
+
+/// Changes the settings of a paired site.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct StandbySettings {
+    /// The S3 endpoint of the other site.
+    pub url: Option<String>,
+    /// CA certificates for verifying it.
+    pub ca_pem: Option<String>,
+    /// How long this site keeps what received changes replace.
+    pub keep_seconds: Option<u64>,
+}

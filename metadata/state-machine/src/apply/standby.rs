@@ -1,0 +1,173 @@
+//! Pairing, the roles of the sites, and the check that only a primary accepts writes (invariant 37).
+
+mod content;
+mod round;
+
+pub(super) use round::receive;
+
+use std::rc::Rc;
+
+use cairn_core::BucketId;
+
+use crate::apply::context::Context;
+use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
+use crate::apply::{history, identity};
+use crate::operation::{Scope, StandbyChange};
+use crate::row::Table;
+use crate::rows::access_key::AccessKeyRow;
+use crate::rows::bucket::BucketRow;
+use crate::rows::cluster::ClusterRow;
+use crate::rows::history::HistoryRow;
+use crate::rows::identity::{EntityId, EntityRow};
+use crate::rows::standby::{Pairing, PeerRow, Site, Tracking};
+use crate::{Operation, Rejection};
+
+pub(super) fn site(rows: &mut Transaction<'_>) -> Result<Option<Site>, Stop> {
+    Ok(rows.require::<ClusterRow>(&())?.site)
+}
+
+fn store(rows: &mut Transaction<'_>, site: Site) -> Result<(), Stop> {
+    let cluster = rows.require::<ClusterRow>(&())?;
+    rows.put(&(), ClusterRow { site: Some(site), ..(*cluster).clone() })
+}
+
+pub(super) fn refused(reason: impl Into<String>) -> Stop {
+    Rejection::Paired(reason.into()).into()
+}
+
+pub(super) fn admit(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    site: Site,
+    operation: &Operation,
+) -> Result<(), Stop> {
+    match operation.scope() {
+        _ if site.pairing == Pairing::Removed => Ok(()),
+        Scope::Site => Ok(()),
+        Scope::Unpaired(feature) => {
+            Err(refused(format!("{feature} cannot be combined with a standby site; see `cairn standby rm`")))
+        }
+        _ if !site.is_primary() => Err(site.refusal(&*rows.require(&())?).into()),
+        Scope::Objects => Ok(()),
+        Scope::Setting => store(rows, Site { settings_changed: context.index, ..site }),
+    }
+}
+
+pub(super) fn change(rows: &mut Transaction<'_>, context: &Context<'_>, change: &StandbyChange) -> Result<(), Stop> {
+    if let StandbyChange::Pair(site, peer) = change {
+        return pair(rows, context, *site, peer);
+    }
+    let site = site(rows)?.ok_or_else(|| unknown("standby site"))?;
+    let peer = Rc::unwrap_or_clone(rows.require::<PeerRow>(&())?);
+    let is_paired = site.pairing == Pairing::Paired;
+    match change.clone() {
+        StandbyChange::Accept(fence, encrypted_key) if fence == site.fence() && site.pairing == Pairing::Invited => {
+            rows.put(&(), PeerRow { encrypted_key, ..peer })?;
+            store(rows, Site { pairing: Pairing::Paired, hold: context.index, ..site })
+        }
+        StandbyChange::Role(fence, event) if is_paired && fence.is_none_or(|fence| fence == site.fence()) => {
+            let state = site.state.after(event, site.has_odd_terms).unwrap_or(site.state);
+            let hold = if site.state.role.receives() { context.index } else { site.hold };
+            store(rows, Site { state, hold, ..site })
+        }
+        StandbyChange::SetTokens(fence, tokens) if fence == site.fence() => store(rows, Site { tokens, ..site }),
+        StandbyChange::Hold(fence, index) if fence == site.fence() => {
+            store(rows, Site { hold: site.hold.max(index.min(context.index)), ..site })
+        }
+        StandbyChange::Track(bucket) => track(rows, context, bucket),
+        StandbyChange::Untrack(bucket) if !is_paired => untrack(rows, context, bucket),
+        StandbyChange::PutSiteKey(id, encrypted_secret) => {
+            identity::put_root_key(rows, context, &id, &encrypted_secret)?;
+            let key = rows.require::<AccessKeyRow>(&id)?;
+            rows.put(&id, AccessKeyRow { is_site_key: Some(true), changed: context.index, ..(*key).clone() })
+        }
+        StandbyChange::SetKeep(keep) => store(rows, Site { keep, ..site }),
+        StandbyChange::SetAddress(address) => rows.put(&(), PeerRow { address, ..peer }),
+        StandbyChange::Report(report) => rows.put(&(), PeerRow { report, ..peer }),
+        StandbyChange::Remove if site.is_primary() => store(rows, Site { pairing: Pairing::Removed, ..site }),
+        StandbyChange::Remove => {
+            Err(refused(format!("only the primary can end the pairing; run the command at {}", peer.address.url)))
+        }
+        _ => Err(Rejection::Conflict.into()),
+    }
+}
+
+fn pair(rows: &mut Transaction<'_>, context: &Context<'_>, new: Site, peer: &PeerRow) -> Result<(), Stop> {
+    if site(rows)?.is_some_and(|site| site.pairing == Pairing::Paired) {
+        return Err(Rejection::Conflict.into());
+    }
+    let has_identities = rows.require::<EntityRow>(&EntityId::DEFAULT_ACCOUNT)?.counts != Some([0; 6]);
+    if !new.is_primary() && (has_identities || !rows.keys::<BucketRow>(&[Table::Bucket as u8], 1)?.is_empty()) {
+        return Err(malformed("a new standby must have no buckets and no users"));
+    }
+    rows.put(&(), peer.clone())?;
+    store(rows, Site { settings_changed: context.index, ..new })
+}
+
+/// Does nothing unless the site is paired and the bucket is complete.
+pub(super) fn track(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
+    let Some(site) = site(rows)?.filter(|site| site.pairing == Pairing::Paired) else { return Ok(()) };
+    if rows.get::<BucketRow>(&bucket)?.is_none_or(|row| row.filling.is_some()) {
+        return Ok(());
+    }
+    history::update(rows, context, bucket, |history| {
+        let configured = history.configured();
+        history.tracking.get_or_insert(Tracking { changed: context.index, ..Tracking::default() });
+        history.configure(configured);
+    })?;
+    store(rows, Site { settings_changed: context.index, ..site })
+}
+
+fn untrack(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
+    history::update(rows, context, bucket, |history| {
+        if history.may_untrack() {
+            history.settings = history.configured();
+            history.tracking = None;
+        }
+    })
+    .map(drop)
+}
+
+/// Does nothing unless the bucket is tracked.
+pub(super) fn update_tracking(
+    rows: &mut Transaction<'_>,
+    bucket: BucketId,
+    change: impl FnOnce(&mut Tracking),
+) -> Result<(), Stop> {
+    let Some(mut tracking) = tracking(rows, bucket)? else { return Ok(()) };
+    change(&mut tracking);
+    let history = rows.require::<HistoryRow>(&bucket)?;
+    rows.put(&bucket, HistoryRow { tracking: Some(tracking), ..(*history).clone() })
+}
+
+/// Reads no further row on a site that was never paired, so that the entries of version 11 keep their budget.
+pub(super) fn tracking(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<Option<Tracking>, Stop> {
+    if site(rows)?.is_none() {
+        return Ok(None);
+    }
+    Ok(rows.get::<HistoryRow>(&bucket)?.and_then(|history| history.tracking))
+}
+
+/// Rejects the removal of unsent writes while they stand in for locked versions, or may yet have to.
+pub(super) fn check_unsent_unlocked(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    bucket: BucketId,
+) -> Result<(), Stop> {
+    match tracking(rows, bucket)? {
+        Some(tracking) if tracking.unsent_of_round().is_some() => Err(Rejection::BucketInRound.into()),
+        Some(tracking) if tracking.locked_until > Some(context.lock_time) => {
+            Err(refused("the bucket's unsent writes have compliance locks that have not ended yet"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A purge changes what earlier indexes show, so a round that reads one must start again.
+pub(super) fn prepare_purge(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
+    check_unsent_unlocked(rows, context, bucket)?;
+    if tracking(rows, bucket)?.is_some_and(|tracking| tracking.round.is_some()) {
+        return Err(Rejection::BucketInRound.into());
+    }
+    update_tracking(rows, bucket, |tracking| tracking.purged = tracking.changed)
+}

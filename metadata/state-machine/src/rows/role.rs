@@ -1,0 +1,98 @@
+//! The roles of two paired sites. docs/design/standby.md has this table in words, and a model enumerates it.
+
+use minicbor::{Decode, Encode};
+
+/// A higher term is ignored, so that no peer can use up the terms.
+const TERM_MAX: u64 = 1 << 62;
+
+#[derive(Debug, Clone, Copy, Hash, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum SiteRole {
+    /// The only role that accepts writes.
+    #[n(0)]
+    Primary,
+    /// A primary that has stopped its writes for a planned switch.
+    #[n(1)]
+    Stopped,
+    #[n(2)]
+    Standby,
+    /// A standby that has asked for a planned switch.
+    #[n(3)]
+    Candidate,
+    /// It may have writes that the other site lacks, and waits for an operator.
+    #[n(4)]
+    Fenced,
+}
+
+impl SiteRole {
+    pub fn sends(self) -> bool {
+        matches!(self, Self::Primary | Self::Stopped)
+    }
+
+    pub fn receives(self) -> bool {
+        matches!(self, Self::Standby | Self::Candidate)
+    }
+}
+
+#[derive(Debug, Clone, Copy, Hash, PartialEq, Eq, Encode, Decode)]
+pub struct RoleState {
+    #[n(0)]
+    pub role: SiteRole,
+    #[n(1)]
+    pub term: u64,
+}
+
+#[derive(Debug, Clone, Copy, Hash, PartialEq, Eq, Encode, Decode)]
+pub enum RoleEvent {
+    /// Any message from the other site. It may be old.
+    #[n(0)]
+    Peer(#[n(0)] RoleState),
+    #[n(1)]
+    Promote,
+    #[n(2)]
+    Force,
+    #[n(3)]
+    Follow,
+    /// This site has everything that the other one had in this state.
+    #[n(4)]
+    Equal(#[n(0)] RoleState),
+    #[n(5)]
+    Timeout,
+    #[n(6)]
+    TokenRefused,
+}
+
+impl RoleState {
+    /// The next state, if the event changes it. A site creates either only odd terms or only even ones.
+    pub fn after(self, event: RoleEvent, has_odd_terms: bool) -> Option<Self> {
+        use SiteRole::{Candidate, Fenced, Primary, Standby, Stopped};
+        let is_own_term = self.term.is_multiple_of(2) != has_odd_terms;
+        let new_term = self.term.saturating_add(if is_own_term { 2 } else { 1 });
+        let (role, term) = match (self.role, event) {
+            (_, RoleEvent::Peer(peer)) if peer.term > self.term && peer.term <= TERM_MAX => {
+                match (self.role, peer.role) {
+                    (Primary | Stopped, Candidate) => (Stopped, peer.term),
+                    (Primary | Stopped, Standby | Fenced) => (Primary, peer.term),
+                    (Primary | Stopped | Fenced, Primary | Stopped) => (Fenced, peer.term),
+                    (Standby | Candidate, Primary | Stopped) => (Standby, peer.term),
+                    _ => return None,
+                }
+            }
+            (_, RoleEvent::Peer(peer)) if peer.term == self.term => match (self.role, peer.role) {
+                (Stopped, Primary) => (Standby, self.term),
+                // Only a rollback leads here.
+                (Primary, Primary) if !is_own_term => (Fenced, self.term),
+                _ => return None,
+            },
+            (Standby, RoleEvent::Promote) => (Candidate, new_term),
+            (Candidate, RoleEvent::Equal(Self { role: Stopped, term })) if term == self.term => (Primary, term),
+            (Candidate, RoleEvent::Timeout) => (Standby, new_term),
+            (Candidate, RoleEvent::TokenRefused) => (Fenced, new_term),
+            (Standby, RoleEvent::TokenRefused) => (Fenced, self.term),
+            (Fenced, RoleEvent::Follow) => (Standby, self.term),
+            (Stopped | Standby | Candidate | Fenced, RoleEvent::Force) => (Primary, new_term),
+            _ => return None,
+        };
+        Some(Self { role, term })
+    }
+}

@@ -1,0 +1,133 @@
+//! Handlers that pair two sites and change their roles, and the rule that only a site key administers a standby.
+
+use core::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin_api::api::standby::{
+    AllowRequest, FollowRequest, PairingResult, PromoteRequest, StandbySettings, StandbyStatus,
+};
+use cairn_admin_api::api::verdict::SafetyLevel;
+use cairn_admin_api::{ApiError, Empty, ErrorCode};
+use cairn_iam::SecretCipher;
+use cairn_identity::Caller;
+use cairn_metadata::View;
+use cairn_standby::{FollowPlan, Invitation, Standby};
+use cairn_state_machine::operation::StandbyChange;
+use cairn_state_machine::rows::history::HistoryRow;
+use cairn_state_machine::rows::standby::{PeerAddress, Site};
+use cairn_state_machine::{Operation, Row};
+
+use crate::api_error::{AdminError, Result, commit, invalid, not_found};
+use crate::config::credentials::Credentials;
+use crate::status::{StatusService, for_operator};
+
+const KEEP_SECONDS_DEFAULT: u64 = 7 * 86_400;
+
+/// How long a forced promotion waits for all buckets to accept writes.
+const UNDO_WAIT: Duration = Duration::from_secs(5);
+
+fn require(is_allowed: bool, reason: impl Display) -> Result<()> {
+    if is_allowed { Ok(()) } else { Err(AdminError(ApiError::new(ErrorCode::AccessDenied, reason))) }
+}
+
+/// All other credentials are copies, which an attacker at the other site has too.
+pub(super) fn require_site_key(caller: &Caller, action: &str) -> Result<()> {
+    let is_site_key = caller.principal.is_root() && caller.principal.key().is_some_and(|key| key.is_site_key.is_some());
+    require(
+        is_site_key,
+        format_args!("only a site key can {action}; it is in site-key.json in the server's state directory"),
+    )
+}
+
+/// Checks a request that may change something. The gateway has just brought the local rows up to date.
+pub(super) fn check_role(view: &View, caller: &Caller) -> Result<()> {
+    match Site::write_refusal(view)? {
+        Some(refusal) => require_site_key(caller, &format!("administer this site ({refusal})")),
+        None => Ok(()),
+    }
+}
+
+/// Authorizes a pairing. Returns the site's key, and a response that shows its secret only if it is new.
+async fn site_key(standby: &Standby, caller: &Caller) -> Result<(Credentials, PairingResult)> {
+    require(caller.principal.is_root(), "pairing gives another site access to everything, and needs a root key")?;
+    let view = standby.deps.client.read().await?;
+    // Pairing again must not be a way to shorten received history.
+    if HistoryRow::all(&view)?.iter().any(|(_, history)| history.keeps_received()) {
+        require_site_key(caller, "pair a site that keeps received history")?;
+    }
+    let existing = Credentials::site_key(&view, &SecretCipher::new(&standby.deps.cluster_secret))?;
+    let key = existing.clone().unwrap_or_else(|| Credentials::generate(&*standby.deps.entropy));
+    let site_secret_key = if existing.is_some() { String::new() } else { key.secret_key.clone() };
+    Ok((key.clone(), PairingResult { site_access_key: key.access_key, site_secret_key, ..PairingResult::default() }))
+}
+
+pub(super) async fn get(standby: Arc<Standby>, _: Empty) -> Result<StandbyStatus> {
+    let status = crate::status::standby::read(&standby.deps.client.read().await?, standby.deps.clock.wall())?;
+    status.ok_or_else(|| not_found("this site is not paired; see `cairn standby --help`"))
+}
+
+pub(super) async fn allow(standby: Arc<Standby>, caller: Caller, request: AllowRequest) -> Result<PairingResult> {
+    let AllowRequest { url, own_url, ca_pem, keep_seconds } = request;
+    let (key, result) = site_key(&standby, &caller).await?;
+    let keep = keep_seconds.unwrap_or(KEEP_SECONDS_DEFAULT);
+    let token = standby.allow(PeerAddress { url, ca_pem }, own_url, keep, (&key.access_key, &key.secret_key)).await?;
+    Ok(PairingResult { token: Some(token), ..result })
+}
+
+pub(super) async fn follow(standby: Arc<Standby>, caller: Caller, request: FollowRequest) -> Result<PairingResult> {
+    let (FollowPlan { missing_master_keys, unshared_master_keys, unsent }, result) = match request {
+        FollowRequest { token: Some(token), url, ca_pem, keep_seconds, dry_run: false } => {
+            let mut invitation = Invitation::parse(&token).map_err(invalid)?;
+            invitation.url = url.unwrap_or(invitation.url);
+            let (key, result) = site_key(&standby, &caller).await?;
+            let keep = keep_seconds.unwrap_or(KEEP_SECONDS_DEFAULT);
+            (standby.join(invitation, ca_pem, keep, (&key.access_key, &key.secret_key)).await?, result)
+        }
+        FollowRequest { token: None, url: None, ca_pem: None, keep_seconds: None, dry_run } => {
+            get(standby.clone(), Empty {}).await?;
+            require_site_key(&caller, "make this site follow")?;
+            (standby.follow(dry_run).await?, PairingResult::default())
+        }
+        _ => return Err(invalid("settings need a token, and a dry run cannot have one; see `cairn standby set`")),
+    };
+    Ok(PairingResult { missing_master_keys, unshared_master_keys, unsent, ..result })
+}
+
+pub(super) async fn promote(
+    (standby, service): (Arc<Standby>, Arc<StatusService>),
+    request: PromoteRequest,
+) -> Result<StandbyStatus> {
+    if !request.force
+        && for_operator(&service).await?.verdict.is_some_and(|verdict| verdict.level >= SafetyLevel::MayBeUnreadable)
+    {
+        return Err(invalid(
+            "the sites cannot switch now, because this one cannot read all of its data; see `cairn status`",
+        ));
+    }
+    let mut applied = standby.deps.client.watch_applied();
+    let incomplete = get(standby.clone(), Empty {}).await?.incomplete;
+    standby.promote(request.force).await?;
+    let deadline = tokio::time::Instant::now() + UNDO_WAIT;
+    loop {
+        let status = get(standby.clone(), Empty {}).await?;
+        if status.read_only.is_empty()
+            || !matches!(tokio::time::timeout_at(deadline, applied.changed()).await, Ok(Ok(())))
+        {
+            return Ok(StandbyStatus { incomplete: if request.force { incomplete } else { Vec::new() }, ..status });
+        }
+    }
+}
+
+pub(super) async fn set(standby: Arc<Standby>, caller: Caller, request: StandbySettings) -> Result<StandbyStatus> {
+    get(standby.clone(), Empty {}).await?;
+    require_site_key(&caller, "change these settings")?;
+    standby.configure(request.url, request.ca_pem, request.keep_seconds).await?;
+    get(standby, Empty {}).await
+}
+
+pub(super) async fn remove(standby: Arc<Standby>, _: Empty) -> Result<StandbyStatus> {
+    get(standby.clone(), Empty {}).await?;
+    commit(&standby.deps.client, vec![Operation::Standby(Box::new(StandbyChange::Remove))]).await?;
+    get(standby, Empty {}).await
+}

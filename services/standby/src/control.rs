@@ -1,0 +1,310 @@
+//! The commands of an operator: pairing, following again, and promotion.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use cairn_core::LogIndex;
+use cairn_jobs::catalog;
+use cairn_metadata::View;
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
+use cairn_state_machine::operation::StandbyChange;
+use cairn_state_machine::row::{read_cbor, write_cbor};
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::backup::BucketBackup;
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
+use cairn_state_machine::rows::change::end_of;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::history::HistoryRow;
+use cairn_state_machine::rows::identity::EntityRow;
+use cairn_state_machine::rows::migration::MigrationRow;
+use cairn_state_machine::rows::profile::ProfileRow;
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::role::{RoleEvent, RoleState, SiteRole};
+use cairn_state_machine::rows::standby::{Pairing, PeerAddress, PeerRow, Site, SyncReport, Tokens};
+use cairn_state_machine::{Operation, Row};
+use minicbor::{Decode, Encode};
+use tokio::time::{Instant, sleep};
+
+use crate::error::{StandbyError, invalid_response, refused, unavailable};
+use crate::job::{CLOSE_LAG, ROLE_INTERVAL, SWITCH_TIMEOUT};
+use crate::protocol::{Header, Overview, Request, Response};
+use crate::round::newest_base;
+use crate::{Result, Standby, paired_site, versions};
+
+const INVITATION_PREFIX: &str = "cairn-standby-";
+
+/// How many changed keys of each bucket a plan names.
+const SAMPLE_KEYS: usize = 5;
+
+/// What `allow` gives to `follow`.
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Invitation {
+    /// That of the primary.
+    #[n(0)]
+    pub url: String,
+    #[n(1)]
+    secret: minicbor::bytes::ByteArray<32>,
+}
+
+cairn_core::opaque_debug!(Invitation);
+
+impl Invitation {
+    pub fn parse(text: &str) -> Result<Self> {
+        let bytes = text.trim().strip_prefix(INVITATION_PREFIX).and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
+        bytes
+            .and_then(|bytes| read_cbor(&bytes).ok())
+            .ok_or_else(|| refused("this is not a complete token of `cairn standby allow`"))
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct FollowPlan {
+    /// The primary's master keys that this node lacks.
+    pub missing_master_keys: Vec<String>,
+    /// This node's master keys that the primary lacks.
+    pub unshared_master_keys: Vec<String>,
+    /// The buckets that will get a snapshot, each with some of its changed keys if those are known.
+    pub unsent: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// Refuses the features that cannot be combined with a standby. Afterwards the state machine does.
+fn check_pairable(view: &View) -> Result<()> {
+    let obstacles = [
+        (
+            Site::read(view)?.is_some_and(|site| site.pairing == Pairing::Paired),
+            "it is paired already, and a site can have only one peer; a primary can run `cairn standby rm`, and any other site must start empty",
+        ),
+        (ClusterRow::version(view)? < RELEASE_0_3_VERSION, "its upgrade is not final; run `cairn upgrade finalize`"),
+        (RecoveryRow::unfinished(view)?.is_some(), "a recovery or restore is unfinished; see `cairn recover status`"),
+        (
+            MigrationRow::all(view)?.iter().any(|(_, row)| !row.state.has_ended()),
+            "a migration is running; see `cairn migrate finish`",
+        ),
+        (ProfileRow::all(view)?.iter().any(|(_, row)| row.is_remote()), "it has a remote storage class"),
+        (
+            !BucketBackup::Excluded.buckets(view)?.is_empty(),
+            "a bucket is excluded from its backup; see `cairn backup include`",
+        ),
+    ];
+    let obstacle = obstacles.into_iter().find(|(applies, _)| *applies);
+    obstacle.map_or(Ok(()), |(_, reason)| Err(refused(format_args!("this site cannot be paired, because {reason}"))))
+}
+
+impl Standby {
+    fn new_pair(&self, role: SiteRole, address: PeerAddress, secret: &[u8; 32], keep: u64) -> Result<(Site, PeerRow)> {
+        self.connections(&address)?;
+        let (is_primary, entropy) = (role == SiteRole::Primary, &self.deps.entropy);
+        let site = Site {
+            pairing: if is_primary { Pairing::Invited } else { Pairing::Paired },
+            state: RoleState { role, term: 1 },
+            has_odd_terms: is_primary,
+            tokens: Tokens {
+                epoch: entropy.next_u64(),
+                current: entropy.next_u64(),
+                previous: None,
+                has_diverged: false,
+            },
+            hold: LogIndex(0),
+            keep,
+            settings_changed: LogIndex(0),
+        };
+        let report = SyncReport { synced: self.deps.clock.wall(), is_first_copy: true, problem: None };
+        Ok((site, PeerRow { address, encrypted_key: self.encrypt_key(secret), report }))
+    }
+
+    fn put_site_key(&self, (id, secret): (&str, &str)) -> Result<StandbyChange> {
+        Ok(StandbyChange::PutSiteKey(id.to_owned(), self.encrypt_secret(id, secret)?))
+    }
+
+    /// Returns the token for the other site. It replaces one that has not been used.
+    pub async fn allow(
+        &self,
+        address: PeerAddress,
+        own_url: String,
+        keep: u64,
+        site_key: (&str, &str),
+    ) -> Result<String> {
+        check_pairable(&self.view().await?)?;
+        self.connections(&PeerAddress { url: own_url.clone(), ca_pem: None })?;
+        let secret = self.random();
+        let (site, peer) = self.new_pair(SiteRole::Primary, address, &secret, keep)?;
+        self.change([StandbyChange::Pair(site, peer), self.put_site_key(site_key)?]).await?;
+        let mut bytes = Vec::new();
+        write_cbor(&Invitation { url: own_url, secret: secret.into() }, &mut bytes);
+        Ok(format!("{INVITATION_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
+    }
+
+    /// Makes this empty site a standby. Its root keys become site keys, except those that the primary has too.
+    pub async fn join(
+        &self,
+        invitation: Invitation,
+        ca_pem: Option<String>,
+        keep: u64,
+        site_key: (&str, &str),
+    ) -> Result<FollowPlan> {
+        let view = self.view().await?.into_rows_only();
+        check_pairable(&view)?;
+        if !BucketRow::page(&view, None, 1)?.is_empty() || EntityRow::page(&view, None, 2)?.len() > 1 {
+            return Err(refused("a new standby must be empty, but this site has buckets, users or policies"));
+        }
+        // Only this site can derive the pair's key, so it can repeat the command after a lost response, and no other site can.
+        let secret = blake3::derive_key(
+            "cairn 2027 key of a pair v1",
+            &[&invitation.secret[..], &*self.deps.cluster_secret].concat(),
+        );
+        let (site, peer) =
+            self.new_pair(SiteRole::Standby, PeerAddress { url: invitation.url, ca_pem }, &secret, keep)?;
+        let mut link = self.link_of(&site, peer.clone())?;
+        let (mut described, mut is_accepted) = (self.exchange(&link, &Request::Describe).await, true);
+        if let Err(StandbyError::Refused(_)) = described {
+            *link.key.secret = invitation.secret.into();
+            (described, is_accepted) = (self.exchange(&link, &Request::Describe).await, false);
+        }
+        let (header, overview) = match described {
+            Ok((header, Response::Overview(overview), _)) if header.state.term == site.state.term => (header, overview),
+            Err(StandbyError::Unavailable(reason)) => {
+                return Err(refused(format_args!("{reason}; if the primary has another address, use --url")));
+            }
+            _ => {
+                return Err(refused(format_args!(
+                    "{} does not accept this token; it was used or replaced, or is from another site",
+                    link.address.url
+                )));
+            }
+        };
+        let tokens = Tokens { previous: None, ..header.tokens };
+        let mut changes = vec![StandbyChange::Pair(Site { tokens, ..site }, peer), self.put_site_key(site_key)?];
+        for (id, key) in self.keys(&view)?.into_iter().filter(|(_, key)| key.active) {
+            match overview.root_keys.get(&id) {
+                None => changes
+                    .push(StandbyChange::PutSiteKey(id.clone(), AccessKeyRow::require(&view, &id)?.encrypted_secret)),
+                Some(hash) if blake3::hash(key.secret.as_bytes()) == *hash => {}
+                Some(_) => {
+                    return Err(refused(format_args!(
+                        "both sites have a root key {id}, with different secrets; give this site's key another id or the same secret"
+                    )));
+                }
+            }
+        }
+        if !is_accepted && self.exchange(&link, &Request::Accept(secret)).await?.1 != Response::Done {
+            return Err(unavailable("the primary could not record the pairing; repeat the command"));
+        }
+        self.change(changes).await?;
+        Ok(self.plan(&overview))
+    }
+
+    fn plan(&self, primary: &Overview) -> FollowPlan {
+        let own = self.master_keys();
+        let difference = |keys: &[(String, String)], others: &[_]| {
+            keys.iter().filter(|key| !others.contains(*key)).map(|(name, _)| name.clone()).collect()
+        };
+        FollowPlan {
+            missing_master_keys: difference(&primary.master_keys, &own),
+            unshared_master_keys: difference(&own, &primary.master_keys),
+            unsent: BTreeMap::new(),
+        }
+    }
+
+    async fn describe_primary(&self) -> Result<(Header, Overview)> {
+        let (header, Response::Overview(overview), _) = self.call(&Request::Describe).await? else {
+            return Err(invalid_response());
+        };
+        Ok((header, overview))
+    }
+
+    /// Makes a fenced site the standby of the other one.
+    pub async fn follow(&self, is_dry_run: bool) -> Result<FollowPlan> {
+        self.call(&Request::Hello).await?;
+        let view = self.view().await?.into_rows_only();
+        let site = paired_site(&view)?;
+        if site.state.role != SiteRole::Fenced {
+            return Err(refused("only a fenced site needs this command; see `cairn standby status`"));
+        }
+        let (mut header, overview) = self.describe_primary().await?;
+        let tokens_agree = site.tokens.agree_with(&header.tokens);
+        let mut plan = self.plan(&overview);
+        for (id, row) in BucketRow::all(&view)? {
+            let tracking = HistoryRow::get(&view, &id)?.and_then(|history| history.tracking).unwrap_or_default();
+            let base = newest_base(&site, &tracking, overview.bases.get(&id)).filter(|_| tokens_agree);
+            if (!tokens_agree || tracking.may_have_unsent(site.tokens.epoch, base))
+                && BucketLedgerRow::require(&view, &id)?.versions > 0
+            {
+                let changes =
+                    base.map(|base| versions::changes(&view, id, end_of(base.local), tracking.changed)).transpose()?;
+                let keys = changes.flatten().into_iter().flatten().map(|(_, change)| change.key.as_str().to_owned());
+                plan.unsent.insert(row.name.to_string(), keys.take(SAMPLE_KEYS).collect());
+            }
+        }
+        if is_dry_run {
+            return Ok(plan);
+        }
+        if !tokens_agree {
+            header = self.call(&Request::Diverge(header.tokens.epoch)).await?.0;
+            if header.tokens.epoch == site.tokens.epoch {
+                return Err(invalid_response());
+            }
+        }
+        let tokens = Tokens { previous: None, ..header.tokens };
+        let follow = StandbyChange::Role(Some(Site { tokens, ..site }.fence()), RoleEvent::Follow);
+        self.change([StandbyChange::SetTokens(site.fence(), tokens), follow]).await.map(|()| plan)
+    }
+
+    pub async fn configure(&self, url: Option<String>, ca_pem: Option<String>, keep: Option<u64>) -> Result<()> {
+        let before = self.link(&self.view().await?)?.address;
+        let address = PeerAddress { url: url.unwrap_or(before.url), ca_pem: ca_pem.or(before.ca_pem) };
+        self.connections(&address)?;
+        self.change([StandbyChange::SetAddress(address)].into_iter().chain(keep.map(StandbyChange::SetKeep))).await
+    }
+
+    /// Returns when this site is the primary.
+    pub async fn promote(&self, is_forced: bool) -> Result<()> {
+        let site = paired_site(&self.view().await?)?;
+        match site.state.role {
+            SiteRole::Primary => return Ok(()),
+            _ if is_forced => {
+                // An intruder at the other site may have added lifecycle rules, which would now delete the only copy.
+                let pause = Operation::PauseJob(catalog::EXPIRATION.name.to_owned(), true);
+                let force = Operation::Standby(Box::new(StandbyChange::Role(None, RoleEvent::Force)));
+                return self.commit([pause, force]).await;
+            }
+            SiteRole::Stopped | SiteRole::Fenced => {
+                return Err(refused("this site is not a standby; see `cairn standby status`"));
+            }
+            SiteRole::Standby | SiteRole::Candidate => self.check_switch().await?,
+        }
+        self.change([StandbyChange::Role(None, RoleEvent::Promote)]).await?;
+        let deadline = Instant::now() + 2 * SWITCH_TIMEOUT;
+        while Instant::now() < deadline {
+            let role = paired_site(&self.view().await?)?.state.role;
+            match role {
+                SiteRole::Candidate => sleep(ROLE_INTERVAL).await,
+                SiteRole::Primary => return Ok(()),
+                _ => break,
+            }
+        }
+        Err(refused(
+            "the switch did not finish; the other site accepts writes again once it hears of that. See `cairn standby status`",
+        ))
+    }
+
+    async fn check_switch(&self) -> Result<()> {
+        let described = self.describe_primary().await;
+        let (primary, overview) =
+            described.map_err(|error| refused(format_args!("{error}. If the primary is lost, use --force")))?;
+        let own = self.link(&self.view().await?)?.header;
+        let obstacle = if own.is_first_copy || Duration::from_millis(own.lag_ms) > CLOSE_LAG {
+            "this site has not caught up; see `cairn standby status`"
+        } else if own.machine_version != primary.machine_version {
+            "the sites have different releases; finish the upgrade of both"
+        } else if overview.has_jobs {
+            "the primary is rewinding or forking a bucket"
+        } else if let Err(error) = self.call(&Request::CallBack).await {
+            &format!("the primary cannot reach this site ({error})")
+        } else {
+            return Ok(());
+        };
+        Err(refused(format_args!("the sites cannot switch now, because {obstacle}")))
+    }
+}

@@ -1,0 +1,269 @@
+//! One pass of a standby: poll, copy the identities, and run a round for each bucket that differs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_core::{BucketId, BucketName, LogIndex, WallTime};
+use cairn_metadata::{View, query};
+use cairn_state_machine::operation::{BucketSettings, HistoryChange, Received, RoundStep, StandbyChange};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::config::BucketConfig;
+use cairn_state_machine::rows::job::{JobRow, JobState};
+use cairn_state_machine::rows::manifest::{ManifestRow, ManifestState};
+use cairn_state_machine::rows::role::{RoleEvent, SiteRole};
+use cairn_state_machine::rows::standby::{Base, Site, SyncReport, Tokens};
+use cairn_state_machine::rows::upload::UploadRow;
+use cairn_state_machine::{Operation, Row};
+use futures::{StreamExt, stream};
+
+use crate::error::{invalid_response, refused, unavailable};
+use crate::protocol::{Catalog, Head, Request, Response, Update};
+use crate::round::{Round, Source, newest_base, tracking};
+use crate::{Result, Standby, paired_site, settings};
+
+const ROUNDS_MAX: usize = 8;
+const ABORTS_PER_STEP: usize = 512;
+
+/// What the standby knows of the primary. It is valid for one term and epoch, and a new follower fetches it again.
+pub(crate) struct Follower {
+    standby: Arc<Standby>,
+    site: Site,
+    /// The index of the last update, and of the last one that was applied completely.
+    since: Option<LogIndex>,
+    synced: Option<LogIndex>,
+    catalog: Catalog,
+    is_catalog_applied: bool,
+    /// The primary's buckets that may differ.
+    pending: BTreeMap<BucketId, Head>,
+}
+
+fn is_same_bucket(settings: &BucketSettings, row: &BucketRow) -> bool {
+    (&settings.name, &settings.owner, settings.created) == (&row.name, &row.owner, row.created)
+}
+
+fn in_bucket(name: &BucketName, result: Result<()>) -> Result<()> {
+    result.map_err(|error| unavailable(format_args!("bucket {name}: {error}")))
+}
+
+impl Follower {
+    pub(crate) fn new(standby: Arc<Standby>, site: Site) -> Self {
+        Self {
+            standby,
+            site,
+            since: None,
+            synced: None,
+            catalog: Catalog::default(),
+            is_catalog_applied: false,
+            pending: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) async fn pass(&mut self) -> Result<()> {
+        let clock = self.standby.deps.clock.clone();
+        let started = clock.elapsed();
+        let Some(Update { state, index, catalog, heads, has_jobs, .. }) = self.poll().await? else { return Ok(()) };
+        if let Some(catalog) = catalog {
+            if !catalog.buckets.keys().eq(heads.keys()) {
+                return Err(unavailable("a bucket of the primary has no history yet"));
+            }
+            (self.catalog, self.is_catalog_applied) = (catalog, false);
+            self.pending.clear();
+        }
+        self.since = Some(index);
+        self.pending.extend(heads);
+        self.apply().await?;
+        self.synced = self.since;
+
+        let synced = WallTime(clock.wall().0.saturating_sub(clock.elapsed().since(started).as_millis() as u64));
+        let report = StandbyChange::Report(SyncReport { synced, is_first_copy: false, problem: None });
+        let may_switch = self.site.state.role == SiteRole::Candidate && !has_jobs;
+        let switch = may_switch.then_some(StandbyChange::Role(Some(self.site.fence()), RoleEvent::Equal(state)));
+        self.standby.change([report].into_iter().chain(switch)).await?;
+        self.standby.abandon_manifests().await
+    }
+
+    /// The new token is committed before anything of the update is used.
+    async fn poll(&mut self) -> Result<Option<Update>> {
+        let site = paired_site(&self.standby.view().await?)?;
+        if (site.state, site.tokens.epoch) != (self.site.state, self.site.tokens.epoch) {
+            return Ok(None);
+        }
+        let (token, update) =
+            match self.standby.call(&Request::Poll { since: self.since, synced: self.synced }).await?.1 {
+                Response::Diverged => {
+                    return self
+                        .standby
+                        .change([StandbyChange::Role(Some(site.fence()), RoleEvent::TokenRefused)])
+                        .await
+                        .map(|()| None);
+                }
+                Response::Token(token) => (token, None),
+                Response::Update(update) if update.catalog.is_some() || self.since.is_some() => {
+                    (update.token, Some(*update))
+                }
+                _ => return Err(invalid_response()),
+            };
+        let tokens = Tokens { current: token, previous: None, ..site.tokens };
+        self.standby.change((tokens != site.tokens).then_some(StandbyChange::SetTokens(site.fence(), tokens))).await?;
+        self.site = Site { tokens, ..site };
+        Ok(update)
+    }
+
+    async fn receive(&self, changes: Vec<Received>) -> Result<()> {
+        self.standby
+            .commit(Vec::from_iter(changes.into_iter().map(|change| Operation::Receive(self.site.fence(), change))))
+            .await
+    }
+
+    /// A bucket that fails does not stop the others.
+    async fn apply(&mut self) -> Result<()> {
+        let (mut result, mut old_targets) = (Ok(()), Vec::new());
+        if !self.is_catalog_applied {
+            self.end_own_work().await?;
+            let view = self.standby.view().await?;
+            let own = self.standby.catalog(&view, &self.site)?;
+            let identities = self.standby.plan_identities(&view, &own, &self.catalog)?;
+            let [new_targets, removals] = self.standby.plan_targets(&view, &own, &self.catalog)?;
+            for (id, key) in &self.catalog.keys {
+                if self.standby.conflicts_with_site_key(&view, id, key)? {
+                    result = Err(refused(format_args!(
+                        "{id} is a site key of the standby; remove the primary's key with this id"
+                    )));
+                }
+            }
+            drop((view, own));
+            self.receive(identities).await?;
+            result = result.and(self.receive(new_targets).await).and(self.replace_buckets().await);
+            old_targets = removals;
+        }
+        let follower = &*self;
+        let rounds = stream::iter(self.pending.clone())
+            .map(|(id, head)| async move { (id, follower.follow_bucket(id, head).await) });
+        let ended: Vec<_> = rounds.buffer_unordered(ROUNDS_MAX).collect().await;
+        for (id, outcome) in ended {
+            if outcome.is_ok() {
+                self.pending.remove(&id);
+            }
+            result = result.and(outcome);
+        }
+        result?;
+        self.receive(old_targets).await?;
+        self.is_catalog_applied = true;
+        Ok(())
+    }
+
+    /// A former primary cannot finish its rewinds, forks and multipart uploads.
+    async fn end_own_work(&self) -> Result<()> {
+        loop {
+            let view = self.standby.view().await?;
+            let mut operations = Vec::new();
+            for (bucket, job) in JobRow::all(&view)?.into_iter().filter(|(_, job)| job.state == JobState::Running) {
+                operations
+                    .push(Operation::History(bucket, HistoryChange::CancelJob { id: job.id, administrator: true }));
+            }
+            for ((bucket, key, upload), _) in UploadRow::page(&view, None, ABORTS_PER_STEP)? {
+                operations.push(Operation::AbortUpload { bucket, key, upload });
+            }
+            // This site may have been promoted since the pass began.
+            if operations.is_empty() || paired_site(&view)?.fence() != self.site.fence() {
+                return self.standby.track_buckets(&view).await;
+            }
+            self.standby.commit(operations).await?;
+        }
+    }
+
+    /// Deletes the buckets that the primary does not have, and creates those that only it has.
+    async fn replace_buckets(&self) -> Result<()> {
+        let mut missing: BTreeMap<_, _> =
+            self.catalog.buckets.values().map(|settings| (&settings.name, settings)).collect();
+        let mut result = Ok(());
+        let buckets = BucketRow::all(&self.standby.view().await?)?;
+        for (id, row) in buckets {
+            if missing.get(&row.name).is_some_and(|settings| is_same_bucket(settings, &row)) {
+                missing.remove(&row.name);
+                continue;
+            }
+            let base =
+                newest_base(&self.site, &tracking(&self.standby.view().await?, id)?, self.catalog.bases.get(&id));
+            let deleted = Round::run(&self.standby, self.site, (id, base), Source::Empty, RoundStep::Delete).await;
+            result = result.and(in_bucket(&row.name, deleted));
+        }
+        let view = self.standby.view().await?;
+        let created: Result<_> =
+            missing.into_values().map(|settings| self.localize(&view, settings).map(Received::Bucket)).collect();
+        result.and(self.receive(created?).await)
+    }
+
+    /// Replaces the id of the bucket that receives access logs.
+    fn localize(&self, view: &View, settings: &BucketSettings) -> Result<Box<BucketSettings>> {
+        let mut settings = Box::new(settings.clone());
+        for config in &mut settings.configs {
+            if let BucketConfig::Logging(logging) = config {
+                let target = self
+                    .catalog
+                    .buckets
+                    .get(&logging.target)
+                    .map(|it| query::bucket_by_name(view, &it.name))
+                    .transpose()?;
+                logging.target = target.flatten().map_or(BucketId(0), |(id, _)| id);
+            }
+        }
+        Ok(settings)
+    }
+
+    async fn follow_bucket(&self, peer_bucket: BucketId, head: Head) -> Result<()> {
+        let view = self.standby.view().await?;
+        let wanted = self.localize(&view, self.catalog.buckets.get(&peer_bucket).ok_or_else(invalid_response)?)?;
+        let name = wanted.name.clone();
+        let found = query::bucket_by_name(&view, &name)?.filter(|(_, row)| is_same_bucket(&wanted, row));
+        let (id, row) = found.ok_or_else(|| unavailable(format_args!("bucket {name} could not be created")))?;
+        let tracking = tracking(&view, id)?;
+        let settings = (settings::bucket(&view, id, row)? != *wanted).then_some(wanted);
+        drop(view);
+        let equal = Base { local: tracking.changed, peer: head.changed, peer_bucket };
+        if newest_base(&self.site, &tracking, None) == Some(equal) && tracking.round.is_none() && settings.is_none() {
+            return Ok(());
+        }
+        let base = newest_base(&self.site, &tracking, self.catalog.bases.get(&id));
+        let last = RoundStep::Finish(peer_bucket, head.changed, settings);
+        in_bucket(
+            &name,
+            Box::pin(Round::run(&self.standby, self.site, (id, base), Source::Peer(peer_bucket, head), last)).await,
+        )
+    }
+}
+
+impl Standby {
+    /// After a forced promotion, returns each bucket to the state that it shows. One without such a state keeps what it has.
+    pub(crate) async fn undo_rounds(self: &Arc<Self>) -> Result<()> {
+        let view = self.view().await?;
+        let (site, now, buckets) = (paired_site(&view)?, view.index(), BucketRow::all(&view)?);
+        drop(view);
+        let mut result = Ok(());
+        for (id, row) in buckets {
+            let Some(index) = row.round.filter(|_| site.is_primary()) else { continue };
+            if row.is_incomplete(id) {
+                tracing::warn!(bucket = %row.name, "the bucket is incomplete, because this site was promoted during its first copy");
+            }
+            let source = Source::Past(if row.is_incomplete(id) { now } else { index });
+            result =
+                result.and(in_bucket(&row.name, Round::run(self, site, (id, None), source, RoundStep::Abandon).await));
+        }
+        result.and(self.abandon_manifests().await)
+    }
+
+    /// Releases what interrupted rounds have fetched of versions that no longer exist.
+    async fn abandon_manifests(&self) -> Result<()> {
+        let (view, session) = (self.view().await?, self.deps.client.session());
+        let mut operations = Vec::new();
+        let manifests = self.manifests.lock().clone();
+        for manifest in manifests {
+            let is_pending =
+                ManifestRow::get(&view, &manifest)?.is_some_and(|head| head.state == ManifestState::Pending(session));
+            operations.extend(is_pending.then_some(Operation::AbandonManifest { manifest, session }));
+        }
+        self.commit(operations).await?;
+        self.manifests.lock().clear();
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! A standby site pulls the differences between two indexes of the primary, bucket by bucket (docs/design/standby.md).
+//!
+//! ```text
+//! standby   job -> follower -> settings, round -> plan -> transfer -> Receive operations
+//!                      |                  |                  |
+//!                    link ==== protocol: poll, keys, manifests, extents
+//!                      |
+//! primary            serve -> settings, versions
+//! ```
+//! `control` has the commands of an operator. The state machine decides about roles, locks and snapshots.
+
+mod control;
+mod error;
+mod follower;
+mod job;
+mod link;
+mod plan;
+pub mod protocol;
+mod round;
+mod serve;
+mod settings;
+mod transfer;
+mod versions;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+
+use cairn_core::lock::Mutex;
+use cairn_core::units::EXTENT_BYTES_MAX;
+use cairn_core::{Clock, Entropy};
+use cairn_events::Targets;
+use cairn_http_client::HttpClient;
+use cairn_jobs::{Runner, catalog};
+use cairn_metadata::{Client, View};
+use cairn_objects::ObjectStore;
+use cairn_s3_client::S3Transport;
+use cairn_state_machine::Operation;
+use cairn_state_machine::operation::StandbyChange;
+use cairn_state_machine::rows::manifest::ManifestId;
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::standby::{PeerAddress, Site};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+pub use self::control::{FollowPlan, Invitation};
+pub use self::error::{Result, StandbyError};
+
+/// What one transfer of extents can hold: the response, and its stripe.
+const TRANSFER_BYTES: u64 = 3 * EXTENT_BYTES_MAX;
+const TRANSFERS_MAX: usize = 8;
+
+pub struct Deps {
+    /// Has the gateway's session.
+    pub client: Client,
+    pub cluster_secret: Zeroizing<[u8; 32]>,
+    pub targets: Arc<Targets>,
+    pub clock: Arc<dyn Clock>,
+    pub entropy: Arc<dyn Entropy>,
+    /// `None` uses the network.
+    pub transport: Option<Arc<dyn S3Transport>>,
+    /// The memory for uploads, which clients do not use at a standby.
+    pub transfer_bytes: u64,
+}
+
+cairn_core::opaque_debug!(Deps);
+
+/// One node's part in a pair of sites, in any role.
+pub struct Standby {
+    pub deps: Deps,
+    objects: OnceLock<Arc<ObjectStore>>,
+    connections: Mutex<Option<(PeerAddress, HttpClient)>>,
+    last_response: Mutex<Instant>,
+    transfers: Semaphore,
+    /// The manifests that this node has begun since all buckets were last equal.
+    manifests: Mutex<BTreeSet<ManifestId>>,
+}
+
+cairn_core::opaque_debug!(Standby);
+
+impl Standby {
+    pub fn new(deps: Deps) -> Arc<Self> {
+        Arc::new(Self {
+            transfers: Semaphore::new(((deps.transfer_bytes / TRANSFER_BYTES) as usize).clamp(1, TRANSFERS_MAX)),
+            deps,
+            objects: OnceLock::new(),
+            connections: Mutex::default(),
+            last_response: Mutex::new(Instant::now()),
+            manifests: Mutex::default(),
+        })
+    }
+
+    /// Call it before the gateway serves requests. There is no runner if the metadata is read-only.
+    pub async fn start(self: &Arc<Self>, runner: Option<&Runner>, objects: Arc<ObjectStore>) {
+        self.objects.get_or_init(|| objects);
+        if let Some(runner) = runner {
+            self.confirm_role().await;
+            runner.spawn(catalog::STANDBY, self, job::StandbyJob::new);
+        }
+    }
+
+    fn objects(&self) -> &ObjectStore {
+        self.objects.get().expect("the standby is started before the gateway serves")
+    }
+
+    async fn view(&self) -> Result<View> {
+        Ok(self.deps.client.read().await?.for_background_job())
+    }
+
+    /// Proposes operations in as few entries as possible. The first rejection is an error, but does not stop the others.
+    async fn commit(&self, operations: impl IntoIterator<Item = Operation>) -> Result<()> {
+        let mut outcomes = Vec::new();
+        for batch in transfer::batches(operations, transfer::share_of_proposal) {
+            outcomes.extend(self.deps.client.propose(batch).await?);
+        }
+        error::check(outcomes)
+    }
+
+    async fn change(&self, changes: impl IntoIterator<Item = StandbyChange>) -> Result<()> {
+        self.commit(Vec::from_iter(changes.into_iter().map(|change| Operation::Standby(Box::new(change))))).await
+    }
+}
+
+/// A restore drill must never be taken for the site that it was restored from.
+fn paired_site(view: &View) -> Result<Site> {
+    let site = if RecoveryRow::is_drill(view)? { None } else { Site::read(view)? };
+    site.ok_or_else(|| error::refused("this site is not paired; see `cairn standby --help`"))
+}

@@ -1,0 +1,303 @@
+//! The messages between the sites. They are encrypted and authenticated with the pair's key, so they need no TLS.
+//!
+//! ```text
+//! salt (32 random bytes) | AES-256-GCM( CBOR: header, request or response | the bytes of extents )
+//! ```
+//! Each message has a key of its own, derived from its salt and its sender, and for a response also from the request's salt.
+//! A request can therefore be replayed, which has no effect, but a response cannot.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use cairn_core::frames::Frames;
+use cairn_core::units::{EXTENT_BYTES_MAX, MIB};
+use cairn_core::{BucketId, ExtentId, LogIndex, ObjectKey, VersionId, WallTime};
+use cairn_state_machine::operation::{BucketSettings, Piece, SentVersion};
+use cairn_state_machine::row::write_cbor;
+use cairn_state_machine::rows::history::HistorySettings;
+use cairn_state_machine::rows::identity::{Entity, EntityId};
+use cairn_state_machine::rows::limit::LimitRow;
+use cairn_state_machine::rows::manifest::ManifestId;
+use cairn_state_machine::rows::role::RoleState;
+use cairn_state_machine::rows::standby::{Base, Tokens};
+use cairn_state_machine::rows::target::TargetRow;
+use minicbor::{Decode, Encode};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use zeroize::Zeroizing;
+
+pub const PATH: &str = "/.cairn/standby";
+
+/// Lets a gateway refuse strangers before it reads their bodies.
+pub const PASS_HEADER: &str = "x-cairn-standby";
+
+/// The limit on a whole response. It has room for the largest extent.
+pub const RESPONSE_BYTES_MAX: usize = (EXTENT_BYTES_MAX + MIB) as usize;
+
+pub type Salt = [u8; 32];
+
+/// Takes the place of the request's salt in a request.
+pub const NO_REQUEST: Salt = [0; 32];
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Header {
+    #[n(0)]
+    pub machine_version: u8,
+    #[n(1)]
+    pub state: RoleState,
+    #[n(2)]
+    pub tokens: Tokens,
+    #[n(3)]
+    pub lag_ms: u64,
+    #[n(4)]
+    pub is_first_copy: bool,
+    #[n(5)]
+    pub problem: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Request {
+    /// Only exchanges the headers.
+    #[n(0)]
+    Hello,
+    #[n(1)]
+    Describe,
+    /// Uses up the invitation, and gives the pair this key.
+    #[n(2)]
+    Accept(#[n(0)] [u8; 32]),
+    /// Ends this epoch.
+    #[n(3)]
+    Diverge(#[n(0)] u64),
+    /// What has changed after `since`? The standby has everything up to `synced`.
+    #[n(4)]
+    Poll {
+        #[n(0)]
+        since: Option<LogIndex>,
+        #[n(1)]
+        synced: Option<LogIndex>,
+    },
+    #[n(5)]
+    Keys(#[n(0)] BucketId, #[n(1)] LogIndex, #[n(2)] Selection),
+    #[n(6)]
+    Manifest(#[n(0)] ManifestId),
+    /// The response has as many of them as fit, and at least one.
+    #[n(7)]
+    Extents {
+        #[n(0)]
+        ids: Vec<ExtentId>,
+        #[n(1)]
+        only_hashes: bool,
+    },
+    /// Asks whether the receiver can reach the sender, as it must after a switch.
+    #[n(8)]
+    CallBack,
+}
+
+cairn_core::opaque_debug!(Request);
+
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Response {
+    #[n(0)]
+    Done,
+    #[n(1)]
+    Failed(#[n(0)] String),
+    /// The tokens show that one of the sites was rolled back or cloned.
+    #[n(2)]
+    Diverged,
+    /// The standby has missed this token.
+    #[n(3)]
+    Token(#[n(0)] u64),
+    #[n(4)]
+    Overview(#[n(0)] Overview),
+    #[n(5)]
+    Update(#[n(0)] Box<Update>),
+    /// `None` if the change rows are no longer kept.
+    #[n(6)]
+    Keys(#[n(0)] Option<KeyPage>),
+    #[n(7)]
+    Manifest(#[n(0)] Vec<Piece>),
+    /// The stored length and the frames of each extent.
+    #[n(8)]
+    Extents(#[n(0)] Vec<(u32, Option<Frames>)>),
+    #[n(9)]
+    Hashes(#[n(0)] Vec<[u8; 32]>),
+}
+
+cairn_core::opaque_debug!(Response);
+
+/// What a site needs to know before it begins to follow, or asks for a switch.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Overview {
+    /// Their names and fingerprints.
+    #[n(0)]
+    pub master_keys: Vec<(String, String)>,
+    /// The ids of the root keys that would be copied, and hashes of their secrets.
+    #[n(1)]
+    pub root_keys: BTreeMap<String, [u8; 32]>,
+    #[n(2)]
+    pub bases: BTreeMap<BucketId, Base>,
+    /// Whether a rewind or a fork is running.
+    #[n(3)]
+    pub has_jobs: bool,
+}
+
+/// One view of the primary.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Update {
+    #[n(0)]
+    pub state: RoleState,
+    #[n(1)]
+    pub index: LogIndex,
+    /// It was committed after the index.
+    #[n(2)]
+    pub token: u64,
+    /// `None` if it has not changed.
+    #[n(3)]
+    pub catalog: Option<Catalog>,
+    /// The buckets that have changed, or with a catalog all.
+    #[n(4)]
+    pub heads: BTreeMap<BucketId, Head>,
+    #[n(5)]
+    pub has_jobs: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Head {
+    #[n(0)]
+    pub changed: LogIndex,
+    /// From an earlier base, all keys must be compared.
+    #[n(1)]
+    pub rewritten: LogIndex,
+}
+
+/// Everything but the versions. The secrets in it are not encrypted.
+#[derive(Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Catalog {
+    #[n(0)]
+    pub entities: BTreeMap<EntityId, SentEntity>,
+    #[n(1)]
+    pub keys: BTreeMap<String, SentKey>,
+    #[n(2)]
+    pub bucket_limits: BTreeMap<String, u64>,
+    #[n(3)]
+    pub default_history: Option<HistorySettings>,
+    #[n(4)]
+    pub targets: BTreeMap<String, TargetRow>,
+    #[n(5)]
+    pub buckets: BTreeMap<BucketId, BucketSettings>,
+    /// The bases from the time when the sender was the standby, by the receiver's ids and from its point of view.
+    #[n(6)]
+    pub bases: BTreeMap<BucketId, Base>,
+}
+
+cairn_core::opaque_debug!(Catalog);
+
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+pub struct SentEntity {
+    #[n(0)]
+    pub entity: Box<Entity>,
+    #[n(1)]
+    pub created: WallTime,
+    #[n(2)]
+    pub sessions_revoked: Option<WallTime>,
+    #[n(3)]
+    pub limits: LimitRow,
+}
+
+cairn_core::opaque_debug!(SentEntity);
+
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+pub struct SentKey {
+    #[n(0)]
+    pub owner: EntityId,
+    #[n(1)]
+    pub secret: String,
+    #[n(2)]
+    pub created: WallTime,
+    #[n(3)]
+    pub expires: Option<WallTime>,
+    #[n(4)]
+    pub active: bool,
+}
+
+cairn_core::opaque_debug!(SentKey);
+
+/// Which keys of a bucket to read.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Selection {
+    /// Those with a change after this position, each down to the first version that is unchanged since this base.
+    #[n(0)]
+    Changed(#[n(0)] VersionId, #[n(1)] LogIndex),
+    /// Those after this one.
+    #[n(1)]
+    All(#[n(0)] Option<ObjectKey>),
+    #[n(2)]
+    Named(#[n(0)] Vec<ObjectKey>),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct KeyPage {
+    #[n(0)]
+    pub keys: BTreeMap<ObjectKey, KeyVersions>,
+    #[n(1)]
+    pub next: Option<Selection>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct KeyVersions {
+    /// Newest first.
+    #[n(0)]
+    pub versions: Vec<SentVersion>,
+    /// Whether older versions may exist. They are left alone.
+    #[n(1)]
+    pub is_partial: bool,
+}
+
+#[derive(Clone)]
+pub struct PairKey {
+    pub secret: Zeroizing<[u8; 32]>,
+    /// Tells the two sites apart, so that neither accepts its own messages.
+    pub has_odd_terms: bool,
+}
+
+cairn_core::opaque_debug!(PairKey);
+
+impl PairKey {
+    pub fn pass(&self) -> blake3::Hash {
+        blake3::keyed_hash(&self.secret, b"pass")
+    }
+
+    fn cipher(&self, sender: bool, salt: &Salt, request: &Salt) -> (LessSafeKey, Nonce) {
+        let key = blake3::keyed_hash(&self.secret, &[&[u8::from(sender)][..], salt, request].concat());
+        let key = UnboundKey::new(&AES_256_GCM, key.as_bytes()).expect("a hash has the length of a key");
+        (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
+    }
+
+    pub fn encrypt(
+        &self,
+        (salt, request): (&Salt, &Salt),
+        header: &Header,
+        body: &impl Encode<()>,
+        data: &[Bytes],
+    ) -> Vec<u8> {
+        let mut message = salt.to_vec();
+        write_cbor(&(header, body), &mut message);
+        message.reserve_exact(data.iter().map(Bytes::len).sum::<usize>() + AES_256_GCM.tag_len());
+        data.iter().for_each(|bytes| message.extend_from_slice(bytes));
+        let (cipher, nonce) = self.cipher(self.has_odd_terms, salt, request);
+        let tag = cipher.seal_in_place_separate_tag(nonce, Aad::empty(), &mut message[salt.len()..]);
+        message.extend_from_slice(tag.expect("a message is shorter than 64 GiB").as_ref());
+        message
+    }
+
+    /// `None` unless the other site has made the message for this request.
+    pub fn decrypt<T: for<'b> Decode<'b, ()>>(&self, request: &Salt, message: Bytes) -> Option<(Header, T, Bytes)> {
+        let mut message = Vec::from(message);
+        let (salt, encrypted) = message.split_first_chunk_mut()?;
+        let (cipher, nonce) = self.cipher(!self.has_odd_terms, salt, request);
+        let plaintext = cipher.open_in_place(nonce, Aad::empty(), encrypted).ok()?;
+        let mut decoder = minicbor::Decoder::new(plaintext);
+        let (header, body) = decoder.decode().ok()?;
+        let data = salt.len() + decoder.position()..salt.len() + plaintext.len();
+        Some((header, body, Bytes::from(message).slice(data)))
+    }
+}

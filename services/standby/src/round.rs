@@ -1,0 +1,210 @@
+//! A round makes one bucket equal to its source. The same code makes the first copy, follows, fails back, and undoes a round.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cairn_core::{BucketId, DataKey, LogIndex, ObjectKey, VersionId, WallTime};
+use cairn_metadata::View;
+use cairn_metadata::query::Moment;
+use cairn_objects::ObjectError;
+use cairn_state_machine::operation::{NewExtent, Received, RoundChange, RoundStep, SentVersion};
+use cairn_state_machine::rows::change::end_of;
+use cairn_state_machine::rows::encryption::Encryption;
+use cairn_state_machine::rows::history::HistoryRow;
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::standby::{Base, Site, Tracking};
+use cairn_state_machine::{Operation, Row};
+
+use crate::error::{invalid_response, refused};
+use crate::protocol::{Head, KeyPage, KeyVersions, Request, Response, Selection};
+use crate::versions::Reader;
+use crate::{Result, Standby, plan, versions};
+
+#[derive(Clone, Copy)]
+pub(crate) enum Source {
+    Peer(BucketId, Head),
+    /// The bucket itself at an earlier index.
+    Past(LogIndex),
+    /// The primary has deleted the bucket.
+    Empty,
+}
+
+#[derive(Clone)]
+pub(crate) struct Round {
+    pub standby: Arc<Standby>,
+    pub site: Site,
+    pub bucket: BucketId,
+    attempt: u64,
+    source: Source,
+}
+
+pub(crate) fn tracking(view: &View, bucket: BucketId) -> Result<Tracking> {
+    HistoryRow::get(view, &bucket)?.and_then(|history| history.tracking).ok_or_else(versions::expired)
+}
+
+/// The newer of a bucket's own base and the one that the other site has for it.
+pub(crate) fn newest_base(site: &Site, tracking: &Tracking, of_peer: Option<&Base>) -> Option<Base> {
+    let own = tracking.base.filter(|_| tracking.epoch == Some(site.tokens.epoch));
+    own.into_iter().chain(of_peer.copied()).max_by_key(|base| (base.local, base.peer))
+}
+
+impl Round {
+    /// Ends with `last`. After an error, the bucket keeps showing its earlier state, and the next attempt continues.
+    pub(crate) async fn run(
+        standby: &Arc<Standby>,
+        site: Site,
+        (bucket, base): (BucketId, Option<Base>),
+        source: Source,
+        last: RoundStep,
+    ) -> Result<()> {
+        let attempt = tracking(&standby.view().await?, bucket)?.attempt + 1;
+        let round = Self { standby: standby.clone(), site, bucket, attempt, source };
+        let date = Moment::Time(WallTime(standby.deps.clock.wall().0 / 1000 * 1000));
+        standby
+            .commit([round.operation(RoundStep::Begin(base, date.to_string()), Vec::new(), ProfileId::STANDARD)])
+            .await?;
+        if !round.compare_changes(base).await? {
+            round.compare(Selection::All(None)).await?;
+        }
+        standby.commit([round.operation(last, Vec::new(), ProfileId::STANDARD)]).await
+    }
+
+    pub(crate) fn operation(&self, step: RoundStep, extents: Vec<NewExtent>, profile: ProfileId) -> Operation {
+        let change = RoundChange { bucket: self.bucket, attempt: self.attempt, step, extents, profile };
+        Operation::Receive(self.site.fence(), Received::Round(Box::new(change)))
+    }
+
+    /// Compares the keys that have changed at either site. Returns false if the change rows do not tell which those are.
+    async fn compare_changes(&self, base: Option<Base>) -> Result<bool> {
+        let tracking = tracking(&self.standby.view().await?, self.bucket)?;
+        match (self.source, base) {
+            (Source::Past(index), _) => self.compare_own_changes(index, tracking.changed).await,
+            (Source::Peer(id, head), Some(base))
+                if base.peer_bucket == id && head.rewritten <= base.peer && tracking.rewrapped <= base.local =>
+            {
+                // The primary's changes leave out old versions, which must be equal by then.
+                Ok(self.compare_own_changes(base.local, tracking.changed).await?
+                    && (head.changed <= base.peer
+                        || self.compare(Selection::Changed(end_of(base.peer), base.peer)).await?))
+            }
+            _ => Ok(false),
+        }
+    }
+
+    async fn compare_own_changes(&self, since: LogIndex, until: LogIndex) -> Result<bool> {
+        let mut after = end_of(since);
+        loop {
+            let Some(changes) = versions::changes(&self.standby.view().await?, self.bucket, after, until)? else {
+                return Ok(false);
+            };
+            let Some((last, _)) = changes.last() else { return Ok(true) };
+            after = *last;
+            self.compare(Selection::Named(changes.into_iter().map(|(_, change)| change.key).collect())).await?;
+        }
+    }
+
+    async fn fetch(&self, selection: Option<Selection>) -> Result<Option<KeyPage>> {
+        let Some(selection) = selection else { return Ok(None) };
+        let needs_changes = matches!(selection, Selection::Changed(..));
+        match self.source {
+            Source::Empty => Ok(Some(KeyPage::default())),
+            Source::Past(index) => {
+                versions::page(&self.standby.view().await?, self.bucket, index, selection, usize::MAX)
+            }
+            Source::Peer(id, head) => match self.call(&Request::Keys(id, head.changed, selection)).await?.0 {
+                Response::Keys(page) if page.is_some() || needs_changes => Ok(page),
+                _ => Err(invalid_response()),
+            },
+        }
+    }
+
+    /// Returns false if the source no longer has the change rows.
+    async fn compare(&self, mut selection: Selection) -> Result<bool> {
+        let mut fetched = self.fetch(Some(selection.clone())).await?;
+        while let Some(page) = fetched {
+            if let Selection::All(after) = selection {
+                self.remove_others(after, &page).await?;
+            }
+            (_, fetched) = futures::try_join!(self.make_equal(page.keys), self.fetch(page.next.clone()))?;
+            let Some(next) = page.next else { return Ok(true) };
+            selection = next;
+        }
+        Ok(false)
+    }
+
+    /// Removes the keys in the range of a page that the page does not have.
+    async fn remove_others(&self, mut after: Option<ObjectKey>, page: &KeyPage) -> Result<()> {
+        let end = page.keys.keys().next_back().filter(|_| page.next.is_some());
+        loop {
+            let mut keys = Reader::new(&self.standby.view().await?, self.bucket, None)?.keys_after(after.as_ref())?;
+            keys.retain(|key| end.is_none_or(|end| key <= end));
+            let Some(last) = keys.last() else { return Ok(()) };
+            after = Some(last.clone());
+            keys.retain(|key| !page.keys.contains_key(key));
+            self.make_equal(keys.into_iter().map(|key| (key, KeyVersions::default())).collect()).await?;
+        }
+    }
+
+    async fn make_equal(&self, keys: BTreeMap<ObjectKey, KeyVersions>) -> Result<()> {
+        /// Bounds the memory if this site has many versions to remove.
+        const STEPS_MAX: usize = 8192;
+        let reader = Reader::new(&self.standby.view().await?.into_rows_only(), self.bucket, None)?;
+        let (mut steps, mut usable_keys) = (Vec::new(), BTreeSet::new());
+        for (key, KeyVersions { versions: wanted, is_partial }) in keys {
+            let oldest = wanted.last().filter(|_| is_partial);
+            let (local, _) =
+                reader.versions(&key, |_, version| oldest.is_some_and(|oldest| oldest.id == version.id))?;
+            for step in plan::steps(&key, &local, wanted).ok_or_else(invalid_response)? {
+                self.check_data_key(&step, &local, &mut usable_keys).await?;
+                steps.push(step);
+            }
+            if steps.len() > STEPS_MAX {
+                self.transfer(std::mem::take(&mut steps)).await?;
+            }
+        }
+        drop(reader);
+        self.transfer(steps).await
+    }
+
+    /// A standby accepts only what it can decrypt, and no rewrap that would make a locked version unreadable.
+    async fn check_data_key(
+        &self,
+        step: &RoundStep,
+        local: &[(VersionId, SentVersion)],
+        usable: &mut BTreeSet<String>,
+    ) -> Result<()> {
+        let (position, version) = match step {
+            _ if self.site.is_primary() => return Ok(()),
+            RoundStep::Put(_, position, version) => (*position, version),
+            RoundStep::Amend(_, position, version) => (Some(*position), version),
+            _ => return Ok(()),
+        };
+        let Some(new @ Encryption { master: Some(name), .. }) =
+            version.attributes().and_then(|it| it.encryption.as_ref())
+        else {
+            return Ok(());
+        };
+        let own = local.binary_search_by(|(at, _)| position.cmp(&Some(*at))).ok().map(|at| &local[at].1);
+        let locked =
+            own.filter(|own| own.is_same(version)).and_then(SentVersion::attributes).filter(|it| it.lock.is_some());
+        let old = locked.and_then(|it| it.encryption.as_ref()).filter(|old| *old != new);
+        if usable.insert(name.clone()) || old.is_some() {
+            let key = self.data_key(new).await?;
+            if let Some(old) = old
+                && self.data_key(old).await?.as_bytes() != key.as_bytes()
+            {
+                return Err(invalid_response());
+            }
+        }
+        Ok(())
+    }
+
+    async fn data_key(&self, encryption: &Encryption) -> Result<DataKey> {
+        match self.standby.objects().keys().unwrap_key(Some(encryption), None).await {
+            Err(ObjectError::NoMasterKey { name }) => Err(refused(format_args!(
+                "the standby lacks the master key {name}; copy its line from the primary's key file, and run `cairn kms reload` at the standby"
+            ))),
+            key => key?.ok_or_else(invalid_response),
+        }
+    }
+}

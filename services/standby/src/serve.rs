@@ -1,0 +1,234 @@
+//! Responds to the other site. Any gateway can, because all state is in the rows.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use cairn_core::units::{EXTENT_BYTES_MAX, STRIPE_EXTENTS_MAX};
+use cairn_core::{BucketId, ExtentId, LogIndex};
+use cairn_metadata::View;
+use cairn_objects::budget::Reservation;
+use cairn_state_machine::Row;
+use cairn_state_machine::operation::StandbyChange;
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::extent::ExtentRow;
+use cairn_state_machine::rows::history::HistoryRow;
+use cairn_state_machine::rows::identity::EntityId;
+use cairn_state_machine::rows::job::{JobRow, JobState};
+use cairn_state_machine::rows::standby::{Pairing, Site, Tokens};
+use http::HeaderMap;
+
+use crate::error::{refused, unavailable};
+use crate::protocol::{Head, Header, NO_REQUEST, Overview, PASS_HEADER, RESPONSE_BYTES_MAX, Request, Response, Update};
+use crate::{Result, Standby, paired_site, settings, versions};
+
+/// The bytes of extents, and the memory that is reserved for them and for their encrypted copy.
+#[derive(Default)]
+struct Data(Vec<Bytes>, Option<Reservation>);
+
+struct Reserved {
+    message: Vec<u8>,
+    _memory: Option<Reservation>,
+}
+
+impl AsRef<[u8]> for Reserved {
+    fn as_ref(&self) -> &[u8] {
+        &self.message
+    }
+}
+
+impl Standby {
+    /// Whether the body of a request is worth reading.
+    pub fn admits(&self, headers: &HeaderMap) -> bool {
+        let pass = headers.get(PASS_HEADER).and_then(|pass| blake3::Hash::from_hex(pass).ok());
+        pass.is_some_and(|pass| self.link(&self.deps.client.read_stale()).is_ok_and(|link| link.key.pass() == pass))
+    }
+
+    /// An error must not be shown to the sender, who may be a stranger.
+    pub async fn serve(&self, message: Bytes) -> Result<Bytes> {
+        let key = self.link(&self.view().await?)?.key;
+        let request_salt = message.first_chunk().copied().unwrap_or(NO_REQUEST);
+        let (peer, request, _) =
+            key.decrypt(&NO_REQUEST, message).ok_or_else(|| refused("the message is not from the other site"))?;
+        let mut data = Data::default();
+        let response =
+            self.respond(&peer, request, &mut data).await.unwrap_or_else(|error| Response::Failed(error.to_string()));
+        let (header, salt) = (self.link(&self.view().await?)?.header, self.random());
+        let Data(parts, _memory) = data;
+        let bytes = parts.iter().map(Bytes::len).sum();
+        let encrypt = move || {
+            let message = key.encrypt((&salt, &request_salt), &header, &response, &parts);
+            if message.len() <= RESPONSE_BYTES_MAX {
+                return message;
+            }
+            let refusal = Response::Failed(
+                "the identities and settings take more than the 16 MiB that a standby can copy".into(),
+            );
+            key.encrypt((&salt, &request_salt), &header, &refusal, &[])
+        };
+        Ok(Bytes::from_owner(Reserved { message: self.objects().pool().run(bytes, encrypt).await, _memory }))
+    }
+
+    async fn respond(&self, peer: &Header, request: Request, data: &mut Data) -> Result<Response> {
+        self.observe(peer, false).await?;
+        let view = self.view().await?;
+        let site = paired_site(&view)?;
+        match request {
+            Request::Hello => Ok(Response::Done),
+            _ if site.pairing == Pairing::Removed => Err(refused(
+                "it has ended the pairing with `cairn standby rm`; to follow it again, start with empty drives and a new state directory",
+            )),
+            _ if !site.state.role.sends() => {
+                Err(refused("it is not the primary; if neither site is, run `cairn standby promote --force` at one"))
+            }
+            Request::CallBack => self.call_back().await.map(|()| Response::Done),
+            Request::Describe => self.overview(&view, &site).map(Response::Overview),
+            Request::Accept(secret) => self
+                .change([StandbyChange::Accept(site.fence(), self.encrypt_key(&secret))])
+                .await
+                .map(|()| Response::Done),
+            _ if site.pairing == Pairing::Invited => Err(refused("the invitation has not been accepted")),
+            Request::Diverge(epoch) => {
+                let tokens = Tokens {
+                    epoch: self.deps.entropy.next_u64(),
+                    current: self.deps.entropy.next_u64(),
+                    previous: None,
+                    has_diverged: true,
+                };
+                self.change((epoch == site.tokens.epoch).then_some(StandbyChange::SetTokens(site.fence(), tokens)))
+                    .await?;
+                Ok(Response::Done)
+            }
+            _ if !site.tokens.agree_with(&peer.tokens) => Ok(Response::Diverged),
+            _ if site.tokens.current != peer.tokens.current => Ok(Response::Token(site.tokens.current)),
+            Request::Poll { since, synced } => {
+                self.poll(view, since, synced).await.map(|update| Response::Update(Box::new(update)))
+            }
+            Request::Keys(bucket, index, selection) => {
+                versions::page(&view, bucket, index, selection, versions::KEY_BYTES_MAX).map(Response::Keys)
+            }
+            Request::Manifest(id) => versions::pieces(&view, id).map(Response::Manifest),
+            Request::Extents { ids, only_hashes: true } => self.hashes(&view, &ids).await.map(Response::Hashes),
+            Request::Extents { ids, only_hashes: false } => {
+                let (rows, parts, memory) = self.read_extents(&view, &ids).await?;
+                *data = Data(parts.concat(), Some(memory));
+                Ok(Response::Extents(rows.into_iter().map(|(_, row)| (row.length, row.frames)).collect()))
+            }
+        }
+    }
+
+    fn overview(&self, view: &View, site: &Site) -> Result<Overview> {
+        let keys = self.keys(view)?.into_iter().filter(|(_, key)| key.owner == EntityId::DEFAULT_ACCOUNT);
+        Ok(Overview {
+            master_keys: self.master_keys(),
+            root_keys: keys.map(|(id, key)| (id, blake3::hash(key.secret.as_bytes()).into())).collect(),
+            bases: settings::bases(view, site)?,
+            has_jobs: has_jobs(view)?,
+        })
+    }
+
+    pub(crate) fn master_keys(&self) -> Vec<(String, String)> {
+        self.objects()
+            .keys()
+            .master_keys()
+            .local()
+            .iter()
+            .map(|key| (key.name.clone(), key.wrapping.fingerprint()))
+            .collect()
+    }
+
+    /// Begins to track the buckets that existed before the pairing.
+    pub(crate) async fn track_buckets(&self, view: &View) -> Result<()> {
+        let mut changes = Vec::new();
+        for (id, row) in BucketRow::all(view)? {
+            let is_tracked = HistoryRow::get(view, &id)?.is_some_and(|history| history.tracking.is_some());
+            changes.extend((!is_tracked && row.filling.is_none()).then_some(StandbyChange::Track(id)));
+        }
+        self.change(changes).await
+    }
+
+    async fn poll(&self, mut view: View, since: Option<LogIndex>, synced: Option<LogIndex>) -> Result<Update> {
+        let mut site = paired_site(&view)?;
+        let fence = site.fence();
+        let is_new = |index| since.is_none_or(|since| index > since);
+        if is_new(site.settings_changed) {
+            self.track_buckets(&view).await?;
+            view = self.view().await?;
+            site = paired_site(&view)?;
+        }
+        let catalog = is_new(site.settings_changed).then(|| self.catalog(&view, &site)).transpose()?;
+        let mut heads = heads(&view)?;
+        heads.retain(|_, head| catalog.is_some() || is_new(head.changed));
+
+        let mut changes = Vec::from_iter(
+            synced.filter(|synced| *synced > site.hold).map(|synced| StandbyChange::Hold(fence, synced)),
+        );
+        // A rollback could reuse an index that no token follows, so the standby must not learn of one.
+        let unchanged = since.filter(|_| catalog.is_none() && heads.is_empty());
+        let mut token = fence.token;
+        if unchanged.is_none() {
+            token = self.deps.entropy.next_u64();
+            changes.push(StandbyChange::SetTokens(
+                fence,
+                Tokens { current: token, previous: Some(fence.token), ..site.tokens },
+            ));
+        }
+        self.change(changes).await?;
+        Ok(Update {
+            state: site.state,
+            index: unchanged.unwrap_or(view.index()),
+            token,
+            catalog,
+            heads,
+            has_jobs: has_jobs(&view)?,
+        })
+    }
+
+    /// Reads as many of the extents as fit in a response.
+    async fn read_extents(
+        &self,
+        view: &View,
+        ids: &[ExtentId],
+    ) -> Result<(Vec<(ExtentId, ExtentRow)>, Vec<Vec<Bytes>>, Reservation)> {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        for id in ids.iter().take(STRIPE_EXTENTS_MAX) {
+            let row = ExtentRow::get(view, id)?.ok_or_else(versions::expired)?;
+            if bytes + u64::from(row.length) > EXTENT_BYTES_MAX {
+                break;
+            }
+            bytes += u64::from(row.length);
+            rows.push((*id, row));
+        }
+        let memory = self.objects().read_budget().reserve(3 * bytes).await?;
+        let parts = self.objects().read_extents(view, &rows).await?;
+        Ok((rows, parts, memory))
+    }
+
+    pub(crate) async fn hashes(&self, view: &View, ids: &[ExtentId]) -> Result<Vec<[u8; 32]>> {
+        let (_, extents, _memory) = self.read_extents(view, ids).await?;
+        let bytes = extents.iter().flatten().map(Bytes::len).sum();
+        Ok(self
+            .objects()
+            .pool()
+            .run(bytes, move || extents.iter().map(|parts| blake3::hash(&parts.concat()).into()).collect())
+            .await)
+    }
+}
+
+fn has_jobs(view: &View) -> Result<bool> {
+    Ok(JobRow::all(view)?.iter().any(|(_, job)| job.state == JobState::Running))
+}
+
+fn heads(view: &View) -> Result<BTreeMap<BucketId, Head>> {
+    let clock = ClockRow::read(view)?;
+    let mut heads = BTreeMap::new();
+    for (id, history) in HistoryRow::all(view)? {
+        let Some(tracking) = history.tracking.filter(|_| !history.deleted) else { continue };
+        if tracking.round.is_some() {
+            return Err(unavailable("it is still undoing the round that its promotion has interrupted"));
+        }
+        let rewritten = versions::rewritten(&clock, &BucketRow::require(view, &id)?, &tracking);
+        heads.insert(id, Head { changed: tracking.changed.max(rewritten), rewritten });
+    }
+    Ok(heads)
+}

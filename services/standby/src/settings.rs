@@ -1,0 +1,246 @@
+//! Reads a site's identities and settings, and plans the ordinary operations that make them equal to another site's.
+
+use std::collections::BTreeMap;
+
+use cairn_core::{BucketId, LogIndex};
+use cairn_iam::SecretCipher;
+use cairn_identity::sso::ProviderCipher;
+use cairn_metadata::View;
+use cairn_state_machine::operation::{BucketSettings, IdentityChange, Received, TargetChange};
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::config::BucketConfigRow;
+use cairn_state_machine::rows::history::{HistoryRow, bucket_prefix};
+use cairn_state_machine::rows::identity::provider::Provider;
+use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityKind, EntityRow};
+use cairn_state_machine::rows::limit::{LimitRow, LimitScope};
+use cairn_state_machine::rows::owner::OwnerRow;
+use cairn_state_machine::rows::standby::{Base, Site};
+use cairn_state_machine::rows::target::{TargetKind, TargetRow};
+use cairn_state_machine::{Operation, Row, Table};
+use minicbor::bytes::ByteVec;
+
+use crate::error::{invalid_response, refused};
+use crate::protocol::{Catalog, SentEntity, SentKey};
+use crate::{Result, Standby};
+
+/// Each kind refers only to earlier ones.
+const CREATION_ORDER: [EntityKind; 6] = [
+    EntityKind::Account,
+    EntityKind::Policy,
+    EntityKind::Provider,
+    EntityKind::Group,
+    EntityKind::Role,
+    EntityKind::User,
+];
+
+pub(crate) fn bucket(view: &View, id: BucketId, row: BucketRow) -> Result<BucketSettings> {
+    let BucketRow { name, owner, created, versioning, lock, quota, rate_limit, .. } = row;
+    let (history, feed) =
+        HistoryRow::get(view, &id)?.map_or((None, None), |history| (history.configured(), history.feed));
+    let configs = BucketConfigRow::with_prefix(view, &bucket_prefix(Table::BucketConfig, id))?;
+    let configs = configs.into_iter().map(|(_, row)| row.config).filter(|config| config.kind().is_copied()).collect();
+    Ok(BucketSettings { name, owner, created, versioning, lock, quota, rate_limit, history, feed, configs })
+}
+
+/// The valid bases as the other site sees them, also those of deleted buckets.
+pub(crate) fn bases(view: &View, site: &Site) -> Result<BTreeMap<BucketId, Base>> {
+    let reverse = |(id, history): (BucketId, HistoryRow)| {
+        let base = history.tracking.filter(|tracking| tracking.epoch == Some(site.tokens.epoch))?.base?;
+        Some((base.peer_bucket, Base { local: base.peer, peer: base.local, peer_bucket: id }))
+    };
+    Ok(HistoryRow::all(view)?.into_iter().filter_map(reverse).collect())
+}
+
+/// The secrets of an identity provider, and the URL that they are bound to.
+fn provider_secrets(entity: &mut Entity) -> (&str, Vec<&mut ByteVec>) {
+    let Detail::Provider(provider) = &mut entity.detail else { return ("", Vec::new()) };
+    match &mut **provider {
+        Provider::Oidc(it) => {
+            (&it.issuer, it.encrypted_bearer_token.iter_mut().chain(&mut it.encrypted_client_secret).collect())
+        }
+        Provider::Ldap(it) => (&it.url, vec![&mut it.encrypted_bind_password]),
+    }
+}
+
+fn setting(operation: impl Into<Operation>) -> Received {
+    Received::Setting(Box::new(operation.into()))
+}
+
+impl Standby {
+    /// The keys that are copied. One that this site cannot decrypt does not work here either, and the status reports it.
+    pub(crate) fn keys(&self, view: &View) -> Result<BTreeMap<String, SentKey>> {
+        let cipher = SecretCipher::new(&self.deps.cluster_secret);
+        let copied = AccessKeyRow::all(view)?.into_iter().filter(|(_, row)| !row.retired && row.is_site_key.is_none());
+        let decrypt = |(id, row): (String, AccessKeyRow)| {
+            let secret = cipher.decrypt(&id, &row.encrypted_secret).ok()?.to_string();
+            Some((
+                id,
+                SentKey { owner: row.owner, secret, created: row.created, expires: row.expires, active: row.active },
+            ))
+        };
+        Ok(copied.filter_map(decrypt).collect())
+    }
+
+    pub(crate) fn encrypt_secret(&self, id: &str, secret: &str) -> Result<ByteVec> {
+        Ok(SecretCipher::new(&self.deps.cluster_secret)
+            .encrypt(id, secret, &*self.deps.entropy)
+            .map_err(refused)?
+            .into())
+    }
+
+    pub(crate) fn catalog(&self, view: &View, site: &Site) -> Result<Catalog> {
+        let mut catalog = Catalog { keys: self.keys(view)?, bases: bases(view, site)?, ..Catalog::default() };
+        let cipher = ProviderCipher::new(&self.deps.cluster_secret);
+        for (id, EntityRow { mut entity, created, sessions_revoked, .. }) in EntityRow::all(view)? {
+            let (url, secrets) = provider_secrets(&mut entity);
+            for secret in secrets {
+                *secret = cipher.decrypt(url, secret).map_err(refused)?.as_bytes().to_vec().into();
+            }
+            let (sessions_revoked, limits) =
+                (sessions_revoked.map(|(_, time)| time), LimitRow::get(view, &id)?.unwrap_or_default());
+            catalog.entities.insert(id, SentEntity { entity: Box::new(entity), created, sessions_revoked, limits });
+        }
+        catalog.bucket_limits =
+            OwnerRow::all(view)?.into_iter().filter_map(|(owner, row)| Some((owner, row.bucket_limit?))).collect();
+        catalog.default_history = ClusterRow::require(view, &())?.default_history;
+        for (name, row) in TargetRow::all(view)? {
+            if TargetKind::of_consumer(false).contains(&row.kind) && catalog.entities.contains_key(&row.account) {
+                let encrypted_settings = self.deps.targets.export(&name, &row).map_err(refused)?.into();
+                catalog.targets.insert(name, TargetRow { encrypted_settings, changed: LogIndex(0), users: 0, ..row });
+            }
+        }
+        for (id, row) in BucketRow::all(view)?.into_iter().filter(|(_, row)| row.filling.is_none()) {
+            catalog.buckets.insert(id, bucket(view, id, row)?);
+        }
+        Ok(catalog)
+    }
+
+    /// Removals of keys come first and additions last, so that no key works with permissions that are only half copied.
+    pub(crate) fn plan_identities(&self, view: &View, own: &Catalog, wanted: &Catalog) -> Result<Vec<Received>> {
+        let is_same = |a: &SentKey, b: &SentKey| (a.owner, &a.secret, a.expires) == (b.owner, &b.secret, b.expires);
+        let mut changes = Vec::new();
+        for (id, key) in &own.keys {
+            match wanted.keys.get(id) {
+                Some(other) if is_same(key, other) => {}
+                // A node that has this key in its environment must not put it back.
+                None if key.owner == EntityId::DEFAULT_ACCOUNT => {
+                    changes.push(setting(IdentityChange::RetireKey(id.clone())))
+                }
+                _ => changes.push(setting(IdentityChange::RemoveKey(id.clone()))),
+            }
+        }
+        self.plan_entities(view, own, wanted, &mut changes)?;
+        for (id, key @ &SentKey { owner, created, expires, active, .. }) in &wanted.keys {
+            let kept = own.keys.get(id).filter(|own| is_same(own, key));
+            if kept.is_none() {
+                if self.conflicts_with_site_key(view, id, key)? {
+                    continue;
+                }
+                let (id, encrypted_secret) = (id.clone(), self.encrypt_secret(id, &key.secret)?);
+                changes.push(match owner {
+                    EntityId::DEFAULT_ACCOUNT => setting(Operation::PutRootKey { id, encrypted_secret }),
+                    _ => setting(IdentityChange::AddKey { id, owner, encrypted_secret, expires, created }),
+                });
+            }
+            if kept.is_none_or(|own| own.active) != active {
+                changes.push(setting(IdentityChange::SetKeyActive(id.clone(), active)));
+            }
+        }
+        for owner in own.bucket_limits.keys().chain(wanted.bucket_limits.keys()) {
+            let limit = wanted.bucket_limits.get(owner);
+            changes.extend(
+                (own.bucket_limits.get(owner) != limit)
+                    .then(|| setting(Operation::SetBucketLimit(owner.clone(), limit.copied()))),
+            );
+        }
+        changes.extend(
+            (own.default_history != wanted.default_history)
+                .then(|| setting(Operation::SetDefaultHistory(wanted.default_history))),
+        );
+        Ok(changes)
+    }
+
+    /// Such a key is not copied. A site key whose secret the primary has too becomes an ordinary root key instead.
+    pub(crate) fn conflicts_with_site_key(&self, view: &View, id: &String, key: &SentKey) -> Result<bool> {
+        let own = AccessKeyRow::get(view, id)?.filter(|row| row.is_site_key.is_some() && !row.retired);
+        Ok(own.is_some_and(|row| {
+            let secret = SecretCipher::new(&self.deps.cluster_secret).decrypt(id, &row.encrypted_secret);
+            key.owner != row.owner || !secret.is_ok_and(|secret| *secret == key.secret)
+        }))
+    }
+
+    fn plan_entities(&self, view: &View, own: &Catalog, wanted: &Catalog, changes: &mut Vec<Received>) -> Result<()> {
+        // Another entity may take the name of one that is renamed or deleted.
+        for (id, SentEntity { entity, .. }) in &own.entities {
+            let name = format!("deleted-{id}");
+            if entity.name != name && wanted.entities.get(id).is_none_or(|other| other.entity.name != entity.name) {
+                changes.push(setting(IdentityChange::Update(
+                    *id,
+                    self.encrypt_entity(Entity { name, ..(**entity).clone() })?,
+                )));
+            }
+        }
+        for kind in CREATION_ORDER {
+            for (&id, sent) in wanted.entities.iter().filter(|(_, sent)| sent.entity.kind() == kind) {
+                let (own, entity) = (own.entities.get(&id), || self.encrypt_entity((*sent.entity).clone()));
+                match own {
+                    None => changes.push(setting(IdentityChange::Create(id, entity()?, sent.created))),
+                    Some(own) if own.entity != sent.entity => {
+                        changes.push(setting(IdentityChange::Update(id, entity()?)))
+                    }
+                    Some(_) => {}
+                }
+                let revoked =
+                    sent.sessions_revoked.filter(|time| own.is_none_or(|own| own.sessions_revoked != Some(*time)));
+                changes.extend(revoked.map(|time| Received::RevokeSessions(id, time)));
+                if own.map_or_else(LimitRow::default, |own| own.limits) != sent.limits {
+                    changes.push(setting(Operation::SetLimits(LimitScope::Entity(id), sent.limits)));
+                }
+            }
+        }
+        for kind in CREATION_ORDER.into_iter().rev() {
+            for (id, _) in
+                own.entities.iter().filter(|(id, own)| own.entity.kind() == kind && !wanted.entities.contains_key(id))
+            {
+                // An account stays, without keys, while history keeps one of its buckets.
+                if OwnerRow::get(view, &id.to_string())?.is_none_or(|owner| owner.buckets == 0) {
+                    changes.push(setting(IdentityChange::Delete(*id)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn encrypt_entity(&self, mut entity: Entity) -> Result<Box<Entity>> {
+        let (url, secrets) = provider_secrets(&mut entity);
+        for secret in secrets {
+            let text = str::from_utf8(secret).map_err(|_| invalid_response())?;
+            *secret = ProviderCipher::new(&self.deps.cluster_secret).encrypt(url, text, &*self.deps.entropy).into();
+        }
+        Ok(Box::new(entity))
+    }
+
+    /// The operations before the rounds, and those after them, when no bucket uses the old targets any more.
+    pub(crate) fn plan_targets(&self, view: &View, own: &Catalog, wanted: &Catalog) -> Result<[Vec<Received>; 2]> {
+        let mut additions = Vec::new();
+        for (name, row) in wanted.targets.iter().filter(|(name, row)| own.targets.get(*name) != Some(row)) {
+            let row = TargetRow {
+                encrypted_settings: self.deps.targets.import(name, row).map_err(refused)?.into(),
+                ..row.clone()
+            };
+            let existing = TargetRow::get(view, name)?;
+            if existing.iter().chain([&row]).any(|it| !TargetKind::of_consumer(false).contains(&it.kind)) {
+                return Err(refused(format_args!(
+                    "the standby has an S3 target named {name}; give the primary's target another name"
+                )));
+            }
+            let change = existing
+                .map_or(TargetChange::Add(row.clone()), |existing| TargetChange::Replace(existing.changed, row));
+            additions.push(setting(Operation::Target(name.clone(), change)));
+        }
+        let removed = own.targets.keys().filter(|name| !wanted.targets.contains_key(*name));
+        Ok([additions, removed.map(|name| setting(Operation::Target(name.clone(), TargetChange::Remove))).collect()])
+    }
+}

@@ -1,0 +1,212 @@
+//! Reads the versions and manifests of a bucket in the form in which the sites compare them.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
+use cairn_metadata::{View, query};
+use cairn_state_machine::operation::{Piece, SentVersion};
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Versioning};
+use cairn_state_machine::rows::change::{ChangeRow, end_of};
+use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::history::{HistoryRow, bucket_prefix};
+use cairn_state_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
+use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::standby::Tracking;
+use cairn_state_machine::{Cursor, Row, Table};
+
+use crate::Result;
+use crate::error::{StandbyError, refused, unavailable};
+use crate::protocol::{KeyPage, KeyVersions, Selection};
+
+/// A request that names this many of the longest keys is below its limit of 1 MiB.
+const PAGE_KEYS: usize = 960;
+
+/// A page ends after the key with which it exceeds this size.
+const PAGE_BYTES: usize = 2 << 20;
+
+/// The versions of a key must fit in one response. This is enough for about 50,000.
+pub(crate) const KEY_BYTES_MAX: usize = 14 << 20;
+
+pub(crate) fn expired() -> StandbyError {
+    unavailable("the state that the standby was copying has expired, so it continues with a newer one")
+}
+
+/// The last change without a change row. A correction of the clock can extend retention periods.
+pub(crate) fn rewritten(clock: &ClockRow, bucket: &BucketRow, tracking: &Tracking) -> LogIndex {
+    let correction = clock.corrections.last().filter(|_| bucket.lock.is_some());
+    correction.map_or(tracking.rewrapped, |correction| correction.index.max(tracking.rewrapped))
+}
+
+pub(crate) struct Reader {
+    view: View,
+    bucket: BucketId,
+    has_older: bool,
+    /// Only what is sent has a limit, so that a site can always remove or restore its own versions.
+    key_bytes_max: usize,
+    clock: ClockRow,
+    classes: BTreeMap<ProfileId, String>,
+}
+
+impl Reader {
+    /// Reads the bucket at an index, or else as it is now.
+    pub(crate) fn new(view: &View, bucket: BucketId, index: Option<LogIndex>) -> Result<Self> {
+        let (row, ledger) =
+            BucketRow::get(view, &bucket)?.zip(BucketLedgerRow::get(view, &bucket)?).ok_or_else(expired)?;
+        let history = HistoryRow::get(view, &bucket)?.ok_or_else(expired)?;
+        let oldest = history.tracking.ok_or_else(expired)?.purged.max(history.horizon);
+        if index.is_some_and(|index| index < oldest || index > view.index()) {
+            return Err(expired());
+        }
+        let profiles = ProfileRow::all(view)?.into_iter().filter(|(id, _)| *id != ProfileId::STANDARD);
+        Ok(Self {
+            view: index.map_or_else(|| view.clone(), |index| view.at(bucket, index, true)),
+            bucket,
+            has_older: row.versioning != Versioning::Off || ledger.versions != ledger.objects,
+            key_bytes_max: usize::MAX,
+            clock: ClockRow::read(view)?,
+            classes: profiles.map(|(id, row)| (id, row.class)).collect(),
+        })
+    }
+
+    /// The versions of a key with their positions, from the newest to the first that satisfies `is_last`, and whether one did.
+    pub(crate) fn versions(
+        &self,
+        key: &ObjectKey,
+        is_last: impl Fn(VersionId, &SentVersion) -> bool,
+    ) -> Result<(Vec<(VersionId, SentVersion)>, bool)> {
+        let (mut versions, mut bytes, mut is_partial) = (Vec::new(), 0, false);
+        let mut visit = |row: &ObjectRow| {
+            let version = self.convert(row);
+            bytes += version.weight();
+            is_partial = is_last(row.version, &version);
+            versions.push((row.version, version));
+            if is_partial || bytes > self.key_bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        if query::newest(&self.view, self.bucket, key)?.is_some_and(|newest| visit(&newest).is_continue())
+            && self.has_older
+        {
+            OlderVersionRow::scan(&self.view, &OlderVersionRow::prefix(self.bucket, key), |_, row| visit(&row.0))?;
+        }
+        if bytes > self.key_bytes_max {
+            return Err(refused(format_args!(
+                "the key {:?} has too many versions for a standby; delete its oldest ones",
+                key.as_str()
+            )));
+        }
+        Ok((versions, is_partial))
+    }
+
+    /// The other site knows neither the ids of this site's profiles nor the corrections of its clock.
+    fn convert(&self, row: &ObjectRow) -> SentVersion {
+        let mut version = SentVersion::of(row);
+        if let Some((attributes, _)) = version.object.as_deref_mut() {
+            attributes.lock = attributes
+                .lock
+                .map(|lock| lock.corrected(row.modified, self.clock.corrected(row.modified, row.version.index)));
+            attributes.headers.class =
+                attributes.headers.class.take().or_else(|| self.classes.get(&attributes.profile).cloned());
+            attributes.profile = ProfileId::STANDARD;
+        }
+        version
+    }
+
+    /// A page of keys. At an earlier index, it includes keys that had no versions then.
+    pub(crate) fn keys_after(&self, after: Option<&ObjectKey>) -> Result<Vec<ObjectKey>> {
+        let mut cursor = Cursor::new(&self.view, Table::Object, &bucket_prefix(Table::Object, self.bucket));
+        if let Some(after) = after {
+            cursor.seek(Some(&ObjectRow::successor(Some(&(self.bucket, after.clone())))));
+        }
+        let mut keys = Vec::new();
+        while keys.len() < PAGE_KEYS
+            && let Some((key, _)) = cursor.advance()?
+        {
+            keys.push(ObjectRow::parse_key(&key)?.1);
+        }
+        Ok(keys)
+    }
+}
+
+/// A page of the changes after a position and up to an index. `None` if some are no longer kept.
+pub(crate) fn changes(
+    view: &View,
+    bucket: BucketId,
+    after: VersionId,
+    until: LogIndex,
+) -> Result<Option<Vec<(VersionId, ChangeRow)>>> {
+    if HistoryRow::get(view, &bucket)?.is_none_or(|history| after < history.feed_start()) {
+        return Ok(None);
+    }
+    let mut page = Vec::new();
+    let [from, to] = [after, end_of(until).max(after)].map(|position| ChangeRow::key_after(bucket, position));
+    ChangeRow::scan_between(view, &from, Some(&to), |(_, position), change| {
+        page.push((position, change));
+        if page.len() < PAGE_KEYS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    Ok(Some(page))
+}
+
+/// `None` if the selection needs change rows that are no longer kept.
+pub(crate) fn page(
+    view: &View,
+    bucket: BucketId,
+    index: LogIndex,
+    selection: Selection,
+    key_bytes_max: usize,
+) -> Result<Option<KeyPage>> {
+    let reader = Reader { key_bytes_max, ..Reader::new(view, bucket, Some(index))? };
+    // Each key comes with the position below which its versions are unchanged.
+    let whole = |keys: Vec<ObjectKey>| keys.into_iter().map(|key| (key, None)).collect();
+    let mut positions = Vec::new();
+    let keys: Vec<(ObjectKey, Option<VersionId>)> = match &selection {
+        Selection::Named(keys) => whole(keys.clone()),
+        Selection::All(after) => whole(reader.keys_after(after.as_ref())?),
+        Selection::Changed(after, base) => {
+            let Some(changes) = changes(view, bucket, *after, index)? else { return Ok(None) };
+            positions.extend(changes.iter().map(|(position, _)| *position));
+            // A new null version removes the old one, wherever that is.
+            changes
+                .into_iter()
+                .map(|(_, it)| (it.key, (!it.subject.null).then_some(it.subject.version.min(end_of(*base)))))
+                .collect()
+        }
+    };
+    let mut floors = BTreeMap::<&ObjectKey, Option<VersionId>>::new();
+    for (key, floor) in &keys {
+        floors.entry(key).and_modify(|lowest| *lowest = (*lowest).min(*floor)).or_insert(*floor);
+    }
+    let (mut page, mut bytes) = (KeyPage::default(), 0);
+    for (number, (key, _)) in keys.iter().enumerate() {
+        if let Some(floor) = floors.remove(key) {
+            let (versions, is_partial) = reader.versions(key, |position, _| Some(position) < floor)?;
+            let versions = Vec::from_iter(versions.into_iter().map(|(_, version)| version));
+            bytes += key.as_str().len() + versions.iter().map(SentVersion::weight).sum::<usize>();
+            page.keys.insert(key.clone(), KeyVersions { versions, is_partial });
+        }
+        if bytes > PAGE_BYTES || number + 1 == PAGE_KEYS {
+            page.next = match selection {
+                Selection::Named(keys) => {
+                    (number + 1 < keys.len()).then(|| Selection::Named(keys[number + 1..].to_vec()))
+                }
+                Selection::All(_) => Some(Selection::All(Some(key.clone()))),
+                Selection::Changed(_, base) => Some(Selection::Changed(positions[number], base)),
+            };
+            break;
+        }
+    }
+    Ok(Some(page))
+}
+
+pub(crate) fn pieces(view: &View, id: ManifestId) -> Result<Vec<Piece>> {
+    let head = ManifestRow::get(view, &id)?.filter(|head| head.state != ManifestState::Retiring).ok_or_else(expired)?;
+    let mut pieces = Vec::new();
+    for page in 0..head.pages {
+        match head.parts {
+            None => pieces.extend(ManifestPageRow::require(view, &(id, page))?.ranges.into_iter().map(Piece::Range)),
+            Some(_) => pieces
+                .extend(ManifestPartsRow::require(view, &(id, page))?.parts.into_iter().map(Box::new).map(Piece::Part)),
+        }
+    }
+    Ok(pieces)
+}

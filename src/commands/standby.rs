@@ -1,0 +1,231 @@
+//! `cairn standby`: a second site that follows this one, and takes over.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use cairn_admin_api::api::standby::{
+    AllowRequest, FollowRequest, PairingResult, PromoteRequest, StandbySettings, StandbyStatus,
+};
+use cairn_admin_api::format::duration::elapsed;
+use cairn_admin_api::format::standby::{advice, remedy, summary};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_core::Clock as _;
+use cairn_core::clock::SystemClock;
+use cairn_loadgen::quantity::parse_duration;
+use clap::{Args, Subcommand};
+
+use super::target::secret;
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Text, confirm};
+
+#[derive(Debug, Subcommand)]
+pub enum StandbyCommand {
+    /// At the primary: print the token with which another site becomes its standby
+    #[command(after_help = "Example:\n  cairn standby allow https://b.example.org --own-url https://a.example.org")]
+    Allow {
+        /// The S3 endpoint of the standby
+        url: String,
+        /// The S3 endpoint of this site, as the standby and its clients reach it [default: the one that this command uses]
+        #[arg(long, value_name = "URL")]
+        own_url: Option<String>,
+        #[command(flatten)]
+        site: SiteArgs,
+    },
+    /// Make this site the standby: an empty site with a token, or a fenced site without one
+    ///
+    /// A fenced site first lists the buckets with writes that the primary never received, and keeps each in a snapshot. Its users and
+    /// settings are replaced, so the command exports them to a file in the current directory.
+    #[command(after_help = "Examples:\n  cairn standby follow TOKEN --keep 7d\n  cairn standby follow")]
+    Follow {
+        /// The token from `cairn standby allow`, or - to read it from standard input
+        token: Option<String>,
+        /// The S3 endpoint of the primary [default: the one in the token]
+        #[arg(long, requires = "token")]
+        url: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        site: SiteArgs,
+    },
+    /// At the standby: make this site the primary
+    ///
+    /// The primary stops its writes, sends its last changes and becomes the standby. That takes a few seconds.
+    #[command(after_help = "Examples:\n  cairn standby promote\n  cairn standby promote --force")]
+    Promote {
+        /// The primary is lost: continue without it, and without the changes that it has not sent
+        #[arg(long)]
+        force: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Show the role of this site, the lag of the standby, and unsent writes
+    #[command(after_help = "Example:\n  cairn standby status")]
+    Status(ConnectionArgs),
+    /// Change the address of the other site, or how long this one keeps what it replaces
+    #[command(after_help = "Examples:\n  cairn standby set --keep 1d\n  cairn standby set --url https://c.example.org")]
+    Set {
+        /// The S3 endpoint of the other site
+        #[arg(long)]
+        url: Option<String>,
+        #[command(flatten)]
+        site: SiteArgs,
+    },
+    /// At the primary: end the pairing
+    ///
+    /// The other site keeps its data. To follow again, it must start empty.
+    #[command(after_help = "Example:\n  cairn standby rm")]
+    Rm {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct SiteArgs {
+    /// How long this site, as the standby, keeps what the primary overwrites or deletes [default: 7d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    keep: Option<Duration>,
+    /// CA certificates (PEM) for verifying the other site [default: the system's roots]
+    #[arg(long, value_name = "FILE")]
+    target_ca: Option<PathBuf>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl SiteArgs {
+    fn settings(&self, url: Option<String>) -> anyhow::Result<StandbySettings> {
+        let read =
+            |path: &PathBuf| std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
+        Ok(StandbySettings {
+            url,
+            ca_pem: self.target_ca.as_ref().map(read).transpose()?,
+            keep_seconds: self.keep.map(|keep| keep.as_secs()),
+        })
+    }
+}
+
+pub async fn run(command: StandbyCommand) -> anyhow::Result<()> {
+    let (status, connection) = match command {
+        StandbyCommand::Allow { url, own_url, site } => return allow(url, own_url, site).await,
+        StandbyCommand::Follow { token, url, yes, site } => return follow(token, url, yes, site).await,
+        StandbyCommand::Status(connection) => {
+            (connection.client()?.call(endpoints::GET_STANDBY, &Empty {}).await?, connection)
+        }
+        StandbyCommand::Set { url, site } => {
+            (site.connection.client()?.call(endpoints::SET_STANDBY, &site.settings(url)?).await?, site.connection)
+        }
+        StandbyCommand::Promote { force, yes, connection } => {
+            let client = connection.client()?;
+            if force {
+                let status = client.call(endpoints::GET_STANDBY, &Empty {}).await?;
+                eprintln!("Before the promotion:\n{}", render(&status));
+                eprintln!(
+                    "Lifecycle rules will delete nothing until you have checked them and run `cairn jobs resume expiration`."
+                );
+                confirm(yes, "Become the primary without the changes that this site has not received?")?;
+            }
+            (client.call(endpoints::PROMOTE_STANDBY, &PromoteRequest { force }).await?, connection)
+        }
+        StandbyCommand::Rm { yes, connection } => {
+            confirm(yes, "End the pairing? The other site can follow again only if it starts empty.")?;
+            (connection.client()?.call(endpoints::REMOVE_STANDBY, &Empty {}).await?, connection)
+        }
+    };
+    output::print(connection.json, &status, render(&status))
+}
+
+fn render(status: &StandbyStatus) -> String {
+    let mut text = Text::default();
+    text.field("Role", summary(status));
+    text.field(
+        "Keeps",
+        format!("what the other site has overwritten or deleted, for {}", elapsed(status.keep_seconds)),
+    );
+    if !status.incomplete.is_empty() {
+        text.field("Incomplete", format!("{} (the first copy has not finished)", status.incomplete.join(", ")));
+    }
+    text.list(advice(status));
+    text.list(remedy(status.role));
+    text.into()
+}
+
+fn describe(result: &PairingResult) -> anyhow::Result<String> {
+    let mut text = String::new();
+    if !result.site_secret_key.is_empty() {
+        writeln!(
+            text,
+            "\nWhile this site is a standby, only its site key can administer it. Commands on the server find that key themselves."
+        )?;
+        writeln!(text, "  Access key: {}\n  Secret key: {}", result.site_access_key, result.site_secret_key)?;
+    }
+    if !result.missing_master_keys.is_empty() {
+        writeln!(
+            text,
+            "\nThis site lacks the primary's master keys: {}.",
+            output::escape(&result.missing_master_keys.join(", "))
+        )?;
+        writeln!(
+            text,
+            "It cannot copy a bucket that has objects with SSE-S3 or SSE-KMS until you add them to its key file and run `cairn kms reload`."
+        )?;
+    }
+    if !result.unshared_master_keys.is_empty() {
+        let names = output::escape(&result.unshared_master_keys.join(", ")).to_string();
+        writeln!(
+            text,
+            "\nThe primary lacks this site's master keys: {names}. Add them to its key file before a switch."
+        )?;
+    }
+    Ok(text)
+}
+
+async fn allow(url: String, own_url: Option<String>, site: SiteArgs) -> anyhow::Result<()> {
+    let client = site.connection.client()?;
+    let StandbySettings { ca_pem, keep_seconds, .. } = site.settings(None)?;
+    let own_url = own_url.unwrap_or_else(|| client.targets()[0].endpoint.clone());
+    anyhow::ensure!(url != own_url, "{url} is this site; give the URL of the standby");
+    let mut text = format!(
+        "Run this at {url}, which will connect to {own_url}. Until it is used, the token gives access to all data.\n"
+    );
+    let result = client.call(endpoints::ALLOW_STANDBY, &AllowRequest { url, own_url, ca_pem, keep_seconds }).await?;
+    write!(text, "\n  cairn standby follow {}\n{}", result.token.as_deref().unwrap_or_default(), describe(&result)?)?;
+    output::print(site.connection.json, &result, text)
+}
+
+async fn follow(token: Option<String>, url: Option<String>, yes: bool, site: SiteArgs) -> anyhow::Result<()> {
+    let client = site.connection.client()?;
+    let StandbySettings { url, ca_pem, keep_seconds } = site.settings(url)?;
+    let token = token.map(|token| if token == "-" { secret(token.into()) } else { Ok(token) }).transpose()?;
+    let request = FollowRequest { token, url, ca_pem, keep_seconds, dry_run: false };
+    if request.token.is_none() {
+        let plan = client.call(endpoints::FOLLOW_PRIMARY, &FollowRequest { dry_run: true, ..request.clone() }).await?;
+        for (bucket, keys) in &plan.unsent {
+            eprintln!("Bucket {bucket} may have unsent changes. A snapshot will keep them.");
+            keys.iter().for_each(|key| eprintln!("  {}", output::escape(key)));
+        }
+        eprintln!(
+            "Unsent changes to users, keys and settings are discarded. Repeat them at the primary, especially revocations."
+        );
+        confirm(yes, "Replace the objects, users and settings of this site with those of the primary?")?;
+        let path = format!("cairn-settings-{}.toml", SystemClock::start().wall().as_millis() / 1000);
+        let settings = cairn_apply::export(&client).await?;
+        std::fs::write(&path, settings)
+            .with_context(|| format!("cannot save the settings in {path}; use another working directory"))?;
+        eprintln!(
+            "The previous users and settings are saved. To compare them, run `cairn apply {path} --dry-run` at the primary."
+        );
+    }
+    let result = client.call(endpoints::FOLLOW_PRIMARY, &request).await?;
+    let text =
+        format!("This site is now the standby. `cairn standby status` shows its progress.\n{}", describe(&result)?);
+    output::print(site.connection.json, &result, text)
+}

@@ -1,0 +1,36 @@
+//! Two real sites. Most cases are simulated, in `tests/sim/pair`.
+
+use std::path::Path;
+use std::process::Command;
+
+use cairn_harness::{Testbed, page};
+
+use crate::CAIRN;
+
+#[test]
+fn standby_page_matches_real_output() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    for (machine, number) in [("one", 1), ("two", 2)] {
+        testbed.run_ok(machine, &format!("cairn init /srv/a /srv/b /srv/c --peer-listen 10.0.0.{number}:7000"));
+        testbed.start(machine);
+    }
+    testbed.run_until_ok("one", "cairn bucket add photos");
+    page::run(&mut testbed, include_str!("../../docs/how-to/standby.md"));
+    testbed.run_ok("two", "cairn bucket show photos");
+}
+
+#[test]
+fn applications_survive_switches_and_a_failover() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    let python = Path::new(env!("CARGO_TARGET_TMPDIR")).join("tables/clients/venv/bin/python");
+    if !python.exists() || Command::new("restic").arg("version").output().is_err() {
+        return cairn_harness::skip(
+            "it needs restic from conda-forge, and the clients that `cargo verify --test s3 tables` installs",
+        );
+    }
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/durability/standby.py");
+    assert!(Command::new(python).args(["-B", script, CAIRN]).status().unwrap().success());
+}

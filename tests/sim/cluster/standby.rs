@@ -1,0 +1,54 @@
+//! A standalone server as the standby of the simulated cluster, which it reaches through the unreliable remote network.
+
+use cairn_admin_api::api::standby::StandbyRole;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
+use crate::pair::site::{Site, admin, assert_equal, invite, wait_for_sync};
+
+pub(super) async fn pair(world: &World) -> Site {
+    let mut site = Site::new(world.env.seed, 3, world.remote_site.standby.clone(), world.remote_site.clone());
+    site.start().await;
+    let token = invite(&world.machines[0].wait_until_running().await.s3).await["token"].clone();
+    succeed(world, &site, "standby/follow", json!({ "token": token, "keep_seconds": world.env.seed % 2 * 3600 })).await;
+    site
+}
+
+async fn succeed(world: &World, site: &Site, path: &str, request: Value) {
+    let repeat = async {
+        while let Err(error) = admin(&site.own(), path, request.clone()).await {
+            world.note(&format!("{path}: {error}"));
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    world.within(REPAIR_TIMEOUT, path, repeat).await;
+}
+
+/// The cluster's objects have been compared with the model.
+pub(super) async fn compare(world: &World, site: Option<Site>, switches_first: bool) {
+    let mut site = match site {
+        Some(site) => site,
+        None => pair(world).await,
+    };
+    // A recovery may have rolled the cluster back.
+    if site.status().await.role == StandbyRole::Fenced {
+        succeed(world, &site, "standby/follow", json!({})).await;
+    }
+    wait_for_sync(&site.own()).await;
+    let cluster = world.machines[0].wait_until_running().await;
+    // Lifecycle rules would change the buckets during the comparison.
+    for client in [&cluster.s3, &site.own()] {
+        admin(client, "jobs/pause", json!({ "name": "expiration" })).await.unwrap();
+    }
+    if switches_first {
+        succeed(world, &site, "standby/promote", json!({})).await;
+    }
+    wait_for_sync(&site.own()).await;
+    assert_equal(&cluster.s3, &crate::client::Client { credentials: cluster.s3.credentials.clone(), ..site.own() })
+        .await;
+    assert_eq!(admin(&cluster.s3, "standby", Value::Null).await.unwrap()["unsent"], json!([]));
+    super::features::audit(world).await;
+    site.audit();
+    site.cut_power().await;
+}

@@ -1,0 +1,410 @@
+//! Scripted stories of two sites.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use bytes::Bytes;
+use cairn_admin_api::api::standby::StandbyRole;
+use cairn_core::ObjectKey;
+use cairn_harness::seed;
+use cairn_journal::files::faulty::FaultPlan;
+use cairn_metadata::query::Moment;
+use cairn_objects::MasterKeys;
+use cairn_standby::protocol::{NO_REQUEST, PairKey, Request, Response, Update};
+use cairn_state_machine::Row;
+use cairn_state_machine::row::{read_cbor, write_cbor};
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
+use cairn_state_machine::rows::history::HistoryRow;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::site::{Site, admin, get, invite, s3, versions, wait_for_sync};
+use super::{COMPLIANCE, Pair, with_pair};
+use crate::client::{Client, Ending};
+use crate::seeds::{Seeds, with_large_stack};
+
+use rand::prelude::*;
+
+const A: usize = 0;
+const B: usize = 1;
+
+fn story(scenario: impl AsyncFnOnce(&mut Pair) + Send) {
+    with_large_stack(|| with_pair(1, scenario));
+}
+
+async fn ok(client: &Client, line: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) {
+    let (code, _, body) = s3(client, line, headers, body).await;
+    assert!(code < 300, "{line}: {code} {body:?}");
+}
+
+async fn wait(seconds: u64) {
+    sleep(Duration::from_secs(seconds)).await;
+}
+
+#[track_caller]
+fn assert_refused(result: Result<Value, String>, reason: &str) {
+    assert!(result.as_ref().is_err_and(|error| error.contains(reason)), "{result:?}");
+}
+
+impl Pair {
+    async fn run(&self, at: usize, command: &str, request: Value) -> Result<Value, String> {
+        admin(&self.sites[at].own(), &format!("standby/{command}"), request).await
+    }
+
+    async fn fail_over(&self) -> Value {
+        self.cut(true);
+        self.run(B, "promote", json!({ "force": true })).await.unwrap()
+    }
+
+    async fn fail_back(&self) {
+        self.cut(false);
+        self.run(A, "follow", json!({})).await.unwrap();
+        self.assert_equal(A).await;
+    }
+
+    fn take_sent_bytes(&self, at: usize) -> usize {
+        std::mem::take(&mut self.sites[at].incoming.0.lock().response_bytes)
+    }
+
+    async fn has_lapse(&self, at: usize) -> bool {
+        admin(&self.client(at), "status", Value::Null).await.unwrap()["verdict"]["lapses"][0]["protection"] == "standby"
+    }
+
+    async fn assert_problem(&self, problem: &str) {
+        wait(15).await;
+        for site in &self.sites {
+            let status = site.status().await;
+            assert!(
+                status.lag_seconds > 10 && status.problem.as_ref().is_some_and(|it| it.contains(problem)),
+                "{status:?}"
+            );
+        }
+    }
+
+    async fn put_locked(&self, key: &str) {
+        s3(&self.client(A), "PUT /locked", &[("x-amz-bucket-object-lock-enabled", "true")], "").await;
+        ok(&self.client(A), &format!("PUT /locked/{key}"), &COMPLIANCE, "a record").await;
+    }
+
+    /// Changes or drops the responses of A, as someone who has the pair's key.
+    fn forge(&self, mut change: impl FnMut(Request, Response) -> Option<Response> + Send + 'static) {
+        let token = base64::engine::general_purpose::URL_SAFE_NO_PAD
+            .decode(self.token.strip_prefix("cairn-standby-").unwrap())
+            .unwrap();
+        let material = [&token[token.len() - 32..], self.sites[B].cluster.secret.expose()].concat();
+        let secret = blake3::derive_key("cairn 2027 key of a pair v1", &material);
+        let [a, b] = [true, false].map(|has_odd_terms| PairKey { secret: secret.into(), has_odd_terms });
+        self.sites[A].incoming.0.lock().tamper = Some(Box::new(move |request, response| {
+            let salt = request.first_chunk().unwrap();
+            assert!(b.decrypt::<Response>(&[1; 32], response.clone()).is_none(), "a response can be replayed");
+            let (header, response, data) = b.decrypt(salt, response).unwrap();
+            let response = change(a.decrypt(&NO_REQUEST, request.clone()).unwrap().1, response)?;
+            Some(a.encrypt((salt, salt), &header, &response, &[data]).into())
+        }));
+    }
+}
+
+#[test]
+fn forks_and_failback_transfer_only_new_data() {
+    story(async |pair| {
+        let (a, rng) = (pair.client(A), &mut StdRng::seed_from_u64(1));
+        assert_eq!(
+            a.upload("/first/parts", &[9 << 20, 10].map(|length| seed::bytes(rng, length)), Ending::Complete).await.0,
+            200
+        );
+        futures::future::join_all(
+            (0..2500).map(|number| format!("PUT /first/z{number}")).map(async |line| ok(&a, &line, &[], "z").await),
+        )
+        .await;
+        wait_for_sync(&a).await;
+        pair.take_sent_bytes(A);
+        admin(&a, "history/fork", json!({ "bucket": "first", "name": "fork" })).await.unwrap();
+        wait(10).await;
+        assert!(pair.take_sent_bytes(A) < 1 << 20);
+        assert_eq!(get(&pair.client(B), "/fork/parts?partNumber=2").await, Err(206));
+        assert_eq!(get(&pair.client(B), "/fork/z999").await.unwrap(), "z");
+
+        pair.fail_over().await;
+        ok(&a, "DELETE /first/parts", &[], "").await;
+        ok(&a, "PUT /first/unsent", &[], "only at A").await;
+        ok(&pair.client(B), "PUT /fork/new", &[], "").await;
+        pair.take_sent_bytes(B);
+        pair.fail_back().await;
+        assert!(pair.take_sent_bytes(B) < 10_000);
+        let [unsent] = &pair.sites[A].status().await.unsent[..] else { panic!("one bucket has unsent writes") };
+        assert_eq!(get(&a, &format!("/{}/unsent", unsent.alias)).await.unwrap(), "only at A");
+    });
+}
+
+#[test]
+fn interrupted_round_is_never_shown_and_is_undone() {
+    story(async |pair| {
+        let (a, b) = (pair.client(A), pair.client(B));
+        let before = versions(&b, "first").await;
+        pair.cut(true);
+        ok(&a, "DELETE /first/a", &[], "").await;
+        for number in 0..1000 {
+            ok(&a, &format!("PUT /first/{number}"), &[], if number < 990 { "" } else { "data" }).await;
+        }
+        pair.put_locked("a").await;
+        pair.forge(|request, response| (!matches!(request, Request::Extents { .. })).then_some(response));
+        pair.cut(false);
+        pair.assert_problem("connection reset").await;
+        let view = pair.sites[B].log().read_stale();
+        assert!(BucketLedgerRow::all(&view).unwrap()[0].1.objects > 900);
+        assert_eq!(versions(&b, "first").await, before);
+        assert_eq!(versions(&b, &format!("first--i{}-s3alias", view.index().0)).await, before);
+        assert_eq!(versions(&b, "locked").await, Err(503));
+        assert_eq!(pair.fail_over().await["incomplete"], json!(["locked"]));
+        assert_eq!(versions(&b, "first").await, before);
+        ok(&b, "PUT /first/b", &[], "").await;
+
+        // The locked version is now only in the snapshot.
+        pair.fail_back().await;
+        let (own, unsent) = (pair.sites[A].own(), pair.sites[A].status().await.unsent.remove(1));
+        assert_eq!(get(&a, &format!("/{}/a", unsent.alias)).await.unwrap(), "a record");
+        assert_refused(
+            admin(&own, "history/snapshots/remove", json!({ "bucket": "locked", "name": unsent.snapshot })).await,
+            "compliance",
+        );
+        assert_refused(
+            admin(&own, "buckets/purge-history", json!({ "bucket": "locked", "key": "a" })).await,
+            "compliance",
+        );
+    });
+}
+
+#[test]
+fn standby_outlasts_an_attacker_with_the_root_key() {
+    story(async |pair| {
+        let (a, b, own) = (pair.client(A), pair.client(B), pair.sites[B].own());
+        let (moment, purge) =
+            (format!("i{}", pair.sites[B].log().applied_index().0), json!({ "bucket": "first", "key": "a" }));
+        ok(&a, "DELETE /first/a", &[], "").await;
+        let settings = json!({ "window_seconds": 1, "guaranteed_seconds": 0, "limit_bytes": 1 });
+        admin(&a, "history/settings", json!({ "bucket": "first", "settings": settings })).await.unwrap();
+        wait_for_sync(&b).await;
+        admin(&a, "buckets/purge-history", purge.clone()).await.unwrap();
+        ok(&a, "DELETE /first", &[], "").await;
+        pair.assert_equal(B).await;
+        let (code, _, body) = s3(&b, "PUT /other", &[], "").await;
+        assert!(code == 403 && String::from_utf8_lossy(&body).contains("http://a.invalid"), "{body:?}");
+        for path in
+            ["standby/promote", "standby/remove", "standby/settings", "buckets/purge-history", "keys/root", "drain"]
+        {
+            assert_refused(admin(&b, path, json!({})).await, "site key");
+        }
+        assert_eq!(get(&Client { gateway: b.gateway.clone(), ..pair.sites[A].own() }, "/").await, Err(403));
+        wait(60).await;
+
+        pair.fail_over().await;
+        pair.run(B, "remove", json!({})).await.unwrap();
+        admin(&own, "history/undelete", json!({ "bucket": "first" })).await.unwrap();
+        assert_refused(admin(&b, "buckets/purge-history", purge).await, "site key");
+        assert_refused(admin(&b, "standby/settings", json!({ "keep_seconds": 0 })).await, "site key");
+        wait(60).await;
+        admin(&own, "history/rewind", json!({ "bucket": "first", "to": moment })).await.unwrap();
+        pair.cut(false);
+        wait(5).await;
+        assert_eq!(get(&own, "/first/a").await.unwrap(), "from before the pairing");
+        assert!(pair.sites[A].status().await.role == StandbyRole::Fenced && pair.has_lapse(A).await);
+    });
+}
+
+#[test]
+fn history_is_held_for_the_standby_until_the_pairing_ends() {
+    story(async |pair| {
+        let held = || {
+            HistoryRow::all(&pair.sites[A].log().read_stale()).unwrap().pop().map(|(_, history)| history.bytes() > 0)
+        };
+        ok(&pair.client(A), "PUT /first/a", &[], "sent").await;
+        wait(10).await;
+        assert!(held() == Some(false) && !pair.has_lapse(A).await && !pair.has_lapse(B).await);
+        pair.cut(true);
+        ok(&pair.client(A), "PUT /first/a", &[], "held").await;
+        wait(301).await;
+        assert!(held() == Some(true) && pair.has_lapse(A).await && pair.has_lapse(B).await);
+        assert_refused(pair.run(B, "promote", json!({})).await, "--force");
+        pair.run(A, "remove", json!({})).await.unwrap();
+        wait(30).await;
+        assert!(held().is_none() && !pair.has_lapse(A).await);
+    });
+}
+
+#[test]
+fn token_pairs_one_site_and_a_rebuilt_primary_gets_nothing() {
+    story(async |pair| {
+        let (to_a, to_b) = (pair.sites[A].incoming.clone(), pair.sites[B].incoming.clone());
+        let mut third = Site::new(2, 3, Arc::default(), to_a.clone());
+        third.start().await;
+        assert_refused(admin(&third.own(), "standby/follow", json!({ "token": pair.token })).await, "does not accept");
+        assert_refused(
+            pair.run(A, "allow", json!({ "url": "http://c", "own_url": "http://a" })).await,
+            "only one peer",
+        );
+
+        pair.sites[A].cut_power().await;
+        pair.sites[A] = Site::new(3, 4, to_a, to_b);
+        pair.sites[A].start().await;
+        wait(15).await;
+        assert!(pair.sites[B].status().await.problem.unwrap().contains("does not have the key"));
+        pair.run(B, "promote", json!({ "force": true })).await.unwrap();
+        pair.run(B, "remove", json!({})).await.unwrap();
+        pair.run(A, "follow", json!({ "token": invite(&pair.sites[B].own()).await["token"] })).await.unwrap();
+        wait(5).await;
+        pair.assert_equal(A).await;
+        get(&pair.client(A), "/first/a").await.unwrap();
+    });
+}
+
+#[test]
+fn missing_master_key_and_full_standby_are_reported_at_both_sites() {
+    story(async |pair| {
+        let (keys, all) = (&pair.sites[B].master_keys, &pair.sites[A].master_keys);
+        keys.replace(&MasterKeys::default()).unwrap();
+        ok(&pair.client(A), "PUT /first/a", &[("x-amz-server-side-encryption", "AES256")], "secret").await;
+        pair.assert_problem("lacks the master key").await;
+        pair.sites[B].files.set_plan(FaultPlan { filled: true, ..FaultPlan::default() });
+        wait(5).await;
+        keys.replace(all).unwrap();
+        pair.assert_problem("full").await;
+        assert_eq!(get(&pair.client(B), "/first/a").await.unwrap(), "from before the pairing");
+        pair.sites[B].files.set_plan(FaultPlan::default());
+        pair.assert_equal(B).await;
+    });
+}
+
+#[test]
+fn primary_cannot_remove_a_compliance_lock() {
+    story(async |pair| {
+        pair.put_locked("a").await;
+        wait_for_sync(&pair.client(B)).await;
+        pair.forge(|_, mut response| {
+            if let Response::Keys(Some(page)) = &mut response {
+                page.keys.insert(ObjectKey::new("a").unwrap(), Default::default());
+            }
+            Some(response)
+        });
+        pair.put_locked("b").await;
+        pair.assert_problem("compliance lock").await;
+        pair.fail_over().await;
+        assert_eq!(get(&pair.client(B), "/locked/a").await.unwrap(), "a record");
+    });
+}
+
+#[test]
+fn mutated_responses_destroy_nothing() {
+    Seeds { test: "mutated_responses", default_count: 2, long_count: 200 }.run(|seed| {
+        with_pair(seed, async |pair| {
+            pair.put_locked("a").await;
+            wait_for_sync(&pair.client(B)).await;
+            let (a, view) = (pair.client(A), pair.sites[B].log().read_stale().into_rows_only());
+            let mut rng = StdRng::seed_from_u64(seed);
+            pair.forge(move |_, response| {
+                let mut bytes = Vec::new();
+                write_cbor(&response, &mut bytes);
+                let mutate = |rng: &mut StdRng| {
+                    let mut bytes = bytes.clone();
+                    *bytes.choose_mut(rng).unwrap() ^= 1 << rng.random_range(0..8);
+                    read_cbor(&bytes).ok()
+                };
+                // Another token or index would only end the following.
+                Some(match ((0..rng.random_range(0..3)).find_map(|_| mutate(&mut rng)), response) {
+                    (Some(Response::Update(forged)), Response::Update(real)) => {
+                        Response::Update(Box::new(Update { token: real.token, index: real.index, ..*forged }))
+                    }
+                    (forged, real) => forged.unwrap_or(real),
+                })
+            });
+            for number in 0..100 {
+                pair.put_locked(["a", "b"][number % 2]).await;
+                a.upload("/first/a", &[number.to_string().into()], Ending::Complete).await;
+                ok(&a, ["PUT /other", "DELETE /other"][number % 2], &[], "").await;
+                wait(1).await;
+                pair.sites[B].audit();
+            }
+            pair.fail_over().await;
+            for ((id, _), expected) in
+                BucketRow::all(&view).unwrap().into_iter().zip(["from before the pairing", "a record"])
+            {
+                let alias = cairn_gateway::Alias {
+                    bucket: cairn_gateway::AliasBucket::Id(id),
+                    moment: Moment::Index(view.index()),
+                };
+                assert_eq!(get(&pair.sites[B].own(), &format!("/{alias}/a")).await.unwrap(), expected);
+            }
+        });
+        Vec::new()
+    });
+}
+
+#[test]
+fn copied_lifecycle_rule_deletes_nothing_after_a_failover() {
+    story(async |pair| {
+        let (a, b, job) = (pair.client(A), pair.client(B), json!({ "name": "expiration" }));
+        admin(&a, "jobs/pause", job.clone()).await.unwrap();
+        let rule = "<Status>Enabled</Status><Filter/><Expiration><Date>2020-01-01T00:00:00Z</Date></Expiration>";
+        let rules = format!("<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>");
+        ok(&a, "PUT /first?lifecycle=", &[], rules).await;
+        wait_for_sync(&b).await;
+        pair.fail_over().await;
+        wait(120).await;
+        get(&b, "/first/a").await.unwrap();
+        admin(&b, "jobs/resume", job).await.unwrap();
+        wait(120).await;
+        assert_eq!(get(&b, "/first/a").await, Err(404));
+    });
+}
+
+#[test]
+fn one_way_link_is_reported_and_prevents_a_switch() {
+    story(async |pair| {
+        pair.sites[B].incoming.0.lock().is_cut = true;
+        wait(15).await;
+        // The standby's requests still arrive, but they could be replays.
+        assert!(pair.sites[A].status().await.lag_seconds > 10);
+        assert_refused(pair.run(B, "promote", json!({})).await, "cannot reach this site");
+    });
+}
+
+#[test]
+fn root_key_can_be_replaced_at_the_standby_first() {
+    story(async |pair| {
+        let key = cairn_node::config::credentials::Credentials::generate(&*pair.sites[A].entropy);
+        for at in [B, A] {
+            pair.sites[at].cut_power().await;
+            pair.sites[at].key = key.clone();
+            pair.sites[at].start().await;
+        }
+        wait_for_sync(&pair.sites[B].own()).await;
+        assert_eq!(get(&pair.client(B), "/").await, Err(403));
+        assert_refused(pair.run(B, "promote", json!({})).await, "site key");
+    });
+}
+
+#[test]
+fn round_is_undone_for_a_key_with_more_versions_than_a_response_holds() {
+    story(async |pair| {
+        let (a, b) = (pair.client(A), pair.client(B));
+        let tags = Vec::from_iter((0..10).map(|number| format!("{number:0128}={number:0256}"))).join("&");
+        let metadata = "m".repeat(2000);
+        let headers = [("x-amz-tagging", &*tags), ("x-amz-meta-m", &*metadata)];
+        pair.put_locked("a").await;
+        for _ in 0..27 {
+            futures::future::join_all((0..100).map(|_| ok(&a, "PUT /locked/hot", &headers, ""))).await;
+            wait_for_sync(&b).await;
+        }
+        pair.cut(true);
+        ok(&a, "DELETE /locked/hot", &[], "").await;
+        futures::future::join_all((0..1000).map(|_| ok(&a, "PUT /locked/y", &[], ""))).await;
+        ok(&a, "PUT /locked/z", &[], "data").await;
+        pair.forge(|request, response| (!matches!(request, Request::Extents { .. })).then_some(response));
+        pair.cut(false);
+        // The second attempt at the round needs all versions of the key.
+        pair.assert_problem("too many versions").await;
+        pair.fail_over().await;
+        ok(&b, "PUT /locked/new", &[], "").await;
+        ok(&b, "GET /locked/hot", &[], "").await;
+    });
+}
