@@ -49,9 +49,6 @@ const FULL_BELOW_BYTES: u64 = 8 * MIB;
 /// It has space again from this much on. The gap is wider than what a flush frees, so that the state does not flap.
 const RESUME_FROM_BYTES: u64 = 24 * MIB;
 
-/// A node stays full until it has had space in this many rounds in a row, because another program may take what a reserve releases.
-const RESUME_ROUNDS: u8 = 4;
-
 /// What one append takes on a drive at most beside its entries: a block for the group's header, and padding.
 pub(crate) const APPEND_OVERHEAD_BYTES: u64 = 8 * KIB;
 
@@ -82,7 +79,6 @@ pub struct Plan {
     pub full_directories: BTreeSet<PathBuf>,
     /// Whether too few drives have space.
     pub is_full: bool,
-    rounds_until_resume: u8,
 }
 
 impl Plan {
@@ -98,9 +94,8 @@ impl Plan {
         let needed = next.max(self.reserve_bytes.unwrap_or(0));
         let lacks_space = |path: &&PathBuf| capacities[*path] < needed + margin(self.full_directories.contains(*path));
         let full_directories: BTreeSet<_> = capacities.keys().filter(lacks_space).cloned().collect();
-        let has_space = capacities.len() - full_directories.len() >= demand.copies.min(capacities.len());
-        let rounds_until_resume = if has_space { self.rounds_until_resume.saturating_sub(1) } else { RESUME_ROUNDS };
-        Self { reserve_bytes: Some(next), full_directories, is_full: rounds_until_resume > 0, rounds_until_resume }
+        let is_full = capacities.len() - full_directories.len() < demand.copies.min(capacities.len());
+        Self { reserve_bytes: Some(next), full_directories, is_full }
     }
 }
 

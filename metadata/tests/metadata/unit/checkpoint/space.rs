@@ -58,19 +58,9 @@ fn plan_settles_when_nothing_changes() {
         let capacities = drives(&[0, 1, 2, 3, 4, 5].map(|number| small + number * step));
         let before = Plan::default().next(DEMAND, &drives(&[if was_full { 0 } else { 9000 }; 6]), 6);
         assert_eq!(before.is_full, was_full);
-        let settled = (0..12).fold(before, |plan, _| plan.next(DEMAND, &capacities, 6));
+        let settled = (0..4).fold(before, |plan, _| plan.next(DEMAND, &capacities, 6));
         assert_eq!(settled.next(DEMAND, &capacities, 6), settled, "{capacities:?}");
     }
-}
-
-#[test]
-fn space_that_another_program_takes_again_does_not_end_the_full_state() {
-    let mut plan = Plan::default();
-    let states = [0, 9000, 9000, 0, 9000, 9000, 9000, 9000].map(|mib| {
-        plan = plan.next(DEMAND, &drives(&[mib; 6]), 6);
-        plan.is_full
-    });
-    assert_eq!(states, [true, true, true, true, true, true, true, false]);
 }
 
 #[test]
