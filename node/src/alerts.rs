@@ -27,6 +27,7 @@ use cairn_jobs::Runner;
 use cairn_journal::FileSystem;
 use cairn_state_machine::rows::alert::AlertSettingsRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::standby::Site;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -151,8 +152,14 @@ impl Monitor {
             *self.deliveries.lock() = Deliveries::default();
             self.describe(&settings);
             status.check_copies(&rows, &mut backup::read(&rows, &status.node, status.clock.wall())?.backups)?;
+            // A standby reports to its primary whether it can read its data.
+            let is_standby = Site::read(&rows)?.is_some_and(|site| site.state.role.receives());
             drop(rows);
-            return if number.is_multiple_of(CHECKS_PER_SURVEY) { status.cluster().await.map(drop) } else { Ok(()) };
+            return if is_standby || number.is_multiple_of(CHECKS_PER_SURVEY) {
+                status.cluster().await.map(drop)
+            } else {
+                Ok(())
+            };
         }
         drop(rows);
         let (problems, text) = self.observe().await;

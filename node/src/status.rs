@@ -30,6 +30,7 @@ pub mod upgrade;
 mod verdict;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use cairn_admin_api::api::alert::Alert;
@@ -101,6 +102,7 @@ pub struct EarlierFindings {
     stalled_at: Mutex<Option<LogIndex>>,
     /// The drives that could not be read after idleness. Each status tries them again.
     unreadable: Mutex<Vec<DriveId>>,
+    pub has_unreadable_data: Arc<AtomicBool>,
 }
 
 /// The status for an operator, with advice. Unlike metrics and health checks, it wakes the disks of an idle server.

@@ -261,7 +261,6 @@ impl<'a> Shared<'a> {
         let monitor =
             Monitor::new(env, self.locked.cluster(), self.locked.node(), status.clone(), self.targets.clone());
         Arc::new(Admin::new(AdminDeps {
-            status,
             monitor: Arc::new(monitor),
             standby: cairn_standby::Standby::new(cairn_standby::Deps {
                 client: core.client.clone(),
@@ -271,7 +270,9 @@ impl<'a> Shared<'a> {
                 entropy: env.entropy.clone(),
                 transport: env.s3_transport.clone(),
                 transfer_bytes: env.memory.transfers,
+                is_unreadable: status.earlier.has_unreadable_data.clone(),
             }),
+            status,
             targets: self.targets.clone(),
             backups,
             entropy: env.entropy.clone(),

@@ -1,12 +1,14 @@
 //! Gathers the observations for the verdict: from the repair leader, from every node, and from the local rows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::backup::Backups;
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::status::{ClusterStatus, DegradedObjects, ObjectCount};
+use cairn_admin_api::api::verdict::SafetyLevel;
 use cairn_admin_api::format::safety::standard_tolerance;
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{DriveId, Geometry, NodeId};
@@ -168,6 +170,9 @@ impl StatusService {
             broken_links,
             names,
         });
+        if verdict.level != SafetyLevel::Unknown {
+            self.earlier.has_unreadable_data.store(verdict.level >= SafetyLevel::MayBeUnreadable, Ordering::Relaxed);
+        }
         status.set_verdict(verdict);
         self.add_durability(&mut status, &view, &shared_disks, healing)?;
         Ok((status, probes))

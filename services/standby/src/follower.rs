@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use cairn_core::{BucketId, BucketName, LogIndex, WallTime};
 use cairn_metadata::{View, query};
@@ -73,6 +74,10 @@ impl Follower {
         self.pending.extend(heads);
         self.apply().await?;
         self.synced = self.since;
+        // Equal rows are not a complete copy. The lag must grow, so that the primary reports a lapse too.
+        if self.standby.deps.is_unreadable.load(Ordering::Relaxed) {
+            return Err(unavailable("it cannot read all of its data; see `cairn status` at the standby"));
+        }
 
         let synced = WallTime(clock.wall().0.saturating_sub(clock.elapsed().since(started).as_millis() as u64));
         let report = StandbyChange::Report(SyncReport { synced, is_first_copy: false, problem: None });

@@ -23,6 +23,7 @@ mod transfer;
 mod versions;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use cairn_core::lock::Mutex;
@@ -61,6 +62,8 @@ pub struct Deps {
     pub transport: Option<Arc<dyn S3Transport>>,
     /// The memory for uploads, which clients do not use at a standby.
     pub transfer_bytes: u64,
+    /// Whether the last verdict said that this site may be unable to read some of its data.
+    pub is_unreadable: Arc<AtomicBool>,
 }
 
 cairn_core::opaque_debug!(Deps);

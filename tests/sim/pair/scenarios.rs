@@ -408,3 +408,27 @@ fn round_is_undone_for_a_key_with_more_versions_than_a_response_holds() {
         ok(&b, "GET /locked/hot", &[], "").await;
     });
 }
+
+#[test]
+fn data_that_the_standby_has_lost_is_reported_at_both_sites() {
+    story(async |pair| {
+        ok(&pair.client(A), "PUT /first/large", &[], vec![1; 200_000]).await;
+        wait_for_sync(&pair.client(B)).await;
+        pair.sites[B].rot_chunks();
+        assert!(get(&pair.client(B), "/first/large").await.is_err());
+        wait(400).await;
+        pair.assert_problem("cannot read all of its data").await;
+        assert!(pair.has_lapse(A).await);
+        assert_refused(pair.run(B, "promote", json!({})).await, "cannot read all of its data");
+    });
+}
+
+#[test]
+fn key_of_the_primary_cannot_replace_a_site_key() {
+    story(async |pair| {
+        pair.sites[A].cut_power().await;
+        pair.sites[A].key.access_key = pair.sites[B].key.access_key.clone();
+        pair.sites[A].start().await;
+        pair.assert_problem("is a site key of the standby").await;
+    });
+}

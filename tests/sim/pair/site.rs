@@ -153,6 +153,12 @@ impl Site {
         drop(timeout(Duration::from_secs(60), Box::pin(runtime.stop())).await);
     }
 
+    pub fn rot_chunks(&self) {
+        for drive in 1..=self.drives {
+            assert!(self.files.rot(Path::new(&format!("/data/drive-{drive}/chunks")), 1.0) > 0);
+        }
+    }
+
     pub fn log(&self) -> &cairn_metadata::Client {
         self.running.as_ref().unwrap().0.client()
     }
