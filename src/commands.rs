@@ -3,6 +3,7 @@
 mod alert;
 mod apply;
 mod audit;
+mod aws_endpoint;
 mod backup;
 mod bench;
 mod bucket;
@@ -11,6 +12,7 @@ mod console;
 mod doctor;
 mod drain;
 mod drive;
+mod du;
 mod env;
 mod grammar;
 mod health;
@@ -31,6 +33,7 @@ mod raft;
 mod rebalance;
 mod recover;
 mod repair;
+mod report;
 mod scrub;
 mod secret;
 mod server;
@@ -52,7 +55,7 @@ use std::path::PathBuf;
 use std::process::{ExitCode, Termination};
 use std::time::Duration;
 
-use cairn_node::config::node::LogConfig;
+use cairn_node::config::node::NodeConfig;
 use clap::{FromArgMatches as _, Parser, Subcommand};
 use tokio::runtime::Builder;
 
@@ -166,7 +169,7 @@ enum Command {
     /// Show which drives store an object
     #[command(subcommand)]
     Placement(placement::PlacementCommand),
-    /// Read the operation log
+    /// Show who changed what
     #[command(subcommand)]
     Log(log::LogCommand),
     /// Show live requests from all nodes, with the reason of each denial
@@ -177,12 +180,27 @@ enum Command {
         after_help = "Examples:\n  cairn trace\n  cairn trace --user app --status 403    # why is this user denied?\n  cairn trace --bucket photos --min-duration 500ms --for 1m\n  cairn trace --errors --count 10 --json"
     )]
     Trace(trace::TraceArgs),
-    /// Watch request rates, throughput, latency and running jobs
+    /// Watch the traffic, and see who causes it
     ///
-    /// Shows the last five seconds, and sparklines of the last three minutes. Refreshes until interrupted. With --json, or if standard
-    /// output is not a terminal, prints one snapshot.
-    #[command(after_help = "Examples:\n  cairn top\n  cairn top --json")]
-    Top(ConnectionArgs),
+    /// Shows the last five seconds, and sparklines of the last three minutes. With --by, shows the busiest clients and the requests
+    /// that are running now. Refreshes until interrupted. With --json, or if standard output is not a terminal, prints one snapshot.
+    #[command(after_help = "Examples:\n  cairn top\n  cairn top --by user\n  cairn top --by address --json")]
+    Top(top::TopArgs),
+    /// Show what uses the space, by bucket, folder or user
+    ///
+    /// Separates current objects, old versions, history and unfinished uploads. Sizes are those that clients see: they include
+    /// neither parity nor compression, and each copy of an object counts. For the space on the drives, see `cairn drive ls`.
+    #[command(after_help = "Examples:\n  cairn du\n  cairn du photos/2026/\n  cairn du --by user --json")]
+    Du(du::DuArgs),
+    /// Write an archive to attach to a bug report
+    ///
+    /// It has the status and the jobs, and each node's release, settings, drives, recent log lines and metrics. If no node
+    /// responds, it describes the drives of this machine.
+    ///
+    /// It has no secret, and no name or data of an object. The text of errors is left out, because it may quote them. It does
+    /// have host names, addresses, paths of drives, and the names of buckets and targets.
+    #[command(after_help = "Examples:\n  cairn report\n  cairn report --output bug.tar.gz /mnt/disk-1 /mnt/disk-2")]
+    Report(report::ReportArgs),
     /// Print a one-time link that logs in to the web console
     ///
     /// The link logs in with the credentials that this command uses. It works once, and expires after an hour.
@@ -266,6 +284,9 @@ enum Command {
     #[command(subcommand)]
     Profile(profile::ProfileCommand),
     /// Show, pause and throttle repair
+    ///
+    /// Repair rebuilds the data of a failed drive by itself. If too much was lost for that, see `cairn restore --help` or
+    /// `cairn recover --help`; to undo a mistake, see `cairn bucket rewind --help` or `cairn bucket undelete --help`.
     #[command(subcommand)]
     Repair(repair::RepairCommand),
     /// Redistribute data after drives or zones have changed
@@ -309,6 +330,9 @@ enum Command {
     Sso(sso::SsoCommand),
     /// Recover from a lost quorum, or rebuild the metadata from the drives
     ///
+    /// Use it if the drives have the data but the server cannot start. For a backup, see `cairn restore --help`; for one failed
+    /// drive, `cairn repair --help`; and to undo a mistake, `cairn bucket rewind --help` or `cairn bucket undelete --help`.
+    ///
     /// Run it on one stopped node, with the settings of `cairn server`, and start `cairn server` on the other survivors. It takes the
     /// most advanced copy of the metadata, shows what may be lost, and on confirmation makes this node the only voter of a new
     /// generation of the cluster. The other nodes then join it. It is refused while a quorum answers.
@@ -325,6 +349,9 @@ enum Command {
     )]
     Recover(Box<recover::RecoverArgs>),
     /// Restore an external backup, onto new drives or the cluster's own
+    ///
+    /// It replaces everything. For one bucket, see `cairn bucket rewind --help` or `cairn bucket undelete --help`; if the drives
+    /// are intact, `cairn recover --help`; and for one failed drive, `cairn repair --help`.
     ///
     /// Run it on one stopped node, with the settings of `cairn server`. It reads and verifies the backup, shows what may be lost, and
     /// on confirmation makes this node the only voter of a new generation of the cluster. It is refused while a quorum answers. It also
@@ -365,14 +392,17 @@ enum Command {
 
 impl Cli {
     /// Parses the process's arguments. Exits after printing help or a usage error.
-    pub fn from_arguments() -> Self {
+    pub fn from_arguments() -> anyhow::Result<Self> {
         let mut arguments: Vec<OsString> = std::env::args_os().collect();
         // The default command of the container image, for platforms on which only variables can be set.
         if arguments.len() == 2 && arguments[1] == "--command-from-env" {
             arguments.pop();
             arguments.extend(std::env::var("CAIRN_COMMAND").unwrap_or_default().split_whitespace().map(OsString::from));
         }
-        Self::parse_with(&mut help::command(), arguments).unwrap_or_else(|error| error.exit())
+        let definition = &mut help::command();
+        let arguments = grammar::move_shared_options(definition, arguments);
+        let arguments = aws_endpoint::apply(definition, arguments)?;
+        Ok(Self::parse_with(definition, arguments).unwrap_or_else(|error| error.exit()))
     }
 
     fn parse_with(definition: &mut clap::Command, arguments: Vec<OsString>) -> Result<Self, clap::Error> {
@@ -386,7 +416,7 @@ impl Cli {
         match self.command {
             Command::Dev(mut args) => {
                 let (config, options, _temporary_dir) = dev::prepare(&mut args)?;
-                serve(&config.log.clone(), dev::run(args, config, options))
+                serve(&NodeConfig { state: args.dir.clone(), ..config.clone() }, dev::run(args, config, options))
             }
             Command::Server(args) => server::run(args),
             Command::Init(args) => setup::init(&args),
@@ -396,6 +426,8 @@ impl Cli {
             Command::Health(args) => client(health::run(args)),
             Command::Trace(args) => client(trace::run(args)),
             Command::Top(args) => client(top::run(args)),
+            Command::Du(args) => client(du::run(args)),
+            Command::Report(args) => client(report::run(args)),
             Command::Doctor(args) => client(doctor::run(args)),
             Command::Audit(args) => client(audit::run(args)),
             Command::Unreadable(args) => client(unreadable::run(args)),
@@ -463,10 +495,11 @@ fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resu
 const BLOCKING_THREADS_MAX: usize = 4096;
 
 /// Runs a server until it shuts down.
-fn serve(log: &LogConfig, server: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
-    logging::init(log)?;
+fn serve(config: &NodeConfig, server: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
+    logging::init(&config.log)?;
+    cairn_node::report::set_config(config);
     if let Some(warning) = cairn_platform::startup_warning() {
-        tracing::warn!("{warning}");
+        tracing::warn!(%warning, "this platform has limits");
     }
     cairn_node::file_limit::raise_limit();
     let runtime = Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;

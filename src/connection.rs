@@ -28,7 +28,7 @@ pub struct ConnectionArgs {
     #[arg(long, value_name = "DIR", conflicts_with = "endpoint")]
     pub dir: Option<PathBuf>,
     /// Server URL. Credentials are read from CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or from AWS_ACCESS_KEY_ID,
-    /// AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN
+    /// AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN [default: AWS_ENDPOINT_URL, or the server on this machine]
     #[arg(long, value_name = "URL")]
     pub endpoint: Option<String>,
     /// CA certificates (PEM) for verifying the server [default: the system's roots, or the certificate of a local server]
@@ -186,7 +186,7 @@ pub fn state_directory(given: Option<PathBuf>) -> PathBuf {
 }
 
 /// The directory that a flag or a variable selects.
-fn named_directory(given: Option<PathBuf>) -> Option<PathBuf> {
+pub fn named_directory(given: Option<PathBuf>) -> Option<PathBuf> {
     let variable = |name| std::env::var_os(name).filter(|dir| !dir.is_empty()).map(PathBuf::from);
     // A file that cannot be used is the server's problem; the defaults may still be right.
     let configured = || Some(Settings::from_file(&variable("CAIRN_CONFIG")?).resolve().ok()?.state);

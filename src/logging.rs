@@ -22,7 +22,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 /// socket error.
 const DEFAULT_FILTER: &str = "warn,s3s=off,openraft=off,chitchat=off";
 
-/// Wraps a formatter and appends the current request id.
+/// Wraps a formatter and appends the current request id. It also keeps the event for `cairn report`.
 struct WithRequestId<F> {
     format: F,
     json: bool,
@@ -35,6 +35,7 @@ where
     F: FormatEvent<S, N>,
 {
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        cairn_node::report::record(event);
         let Some(id) = request_id::current() else { return self.format.format_event(context, writer, event) };
         let mut line = String::new();
         self.format.format_event(context, Writer::new(&mut line), event)?;

@@ -15,7 +15,7 @@ use cairn_node::peers::duplicate::{AlreadyRunning, RefusedEarlier};
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    Cli::from_arguments().run().unwrap_or_else(|error| {
+    Cli::from_arguments().and_then(Cli::run).unwrap_or_else(|error| {
         // Standard error may be closed.
         writeln!(std::io::stderr(), "cairn: {}", with_connection(&one_line(&error))).unwrap_or_default();
         // The systemd unit does not retry after this code.

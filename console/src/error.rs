@@ -30,7 +30,7 @@ impl Error {
     }
 
     pub fn internal(message: impl Display) -> Self {
-        tracing::error!(%message, "a console request failed");
+        tracing::error!(error = %message, "a console request failed");
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     }
 

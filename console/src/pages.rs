@@ -9,6 +9,7 @@ mod cluster;
 pub mod login;
 mod objects;
 mod overview;
+mod space;
 mod transfers;
 
 use futures::future::BoxFuture;
@@ -39,6 +40,7 @@ fn all() -> impl Iterator<Item = &'static Route> {
         cluster::ROUTES,
         buckets::ROUTES,
         objects::ROUTES,
+        space::ROUTES,
         transfers::ROUTES,
         access::ROUTES,
         activity::ROUTES,

@@ -46,6 +46,7 @@ use crate::protocol::alias::BucketOrAlias;
 use crate::recording::bucket_logs::{BucketLogs, Delivery};
 use crate::recording::record::RequestObserver;
 use crate::recording::recorder::Recorder;
+use crate::recording::running::RunningRequests;
 use crate::recording::sampler::TraceSampler;
 use crate::request::admin_route::diagnostics::Diagnostics;
 use crate::request::admin_route::{AdminApi, AdminRoute};
@@ -301,6 +302,7 @@ impl<'a> Assembly<'a> {
         Recorder {
             observers: self.config.observers.clone(),
             sampler: self.config.sampler.clone(),
+            running: RunningRequests::new(self.hosts.clone()),
             bucket_logs: BucketLogs::new(delivery, self.config.bucket_logging_interval),
             authorizer: authorizer.clone(),
             hosts: self.hosts.clone(),
@@ -386,6 +388,10 @@ impl Gateway {
 
     pub fn register_record_metrics(&self, registry: &mut Registry) {
         self.service.recorder.register(registry);
+    }
+
+    pub fn running_requests(&self) -> Arc<RunningRequests> {
+        Arc::clone(&self.service.recorder.running)
     }
 
     /// The number of single sign-on logins, by protocol and result.

@@ -13,4 +13,5 @@ mod delivery;
 pub mod log_line;
 pub mod record;
 pub mod recorder;
+pub mod running;
 pub mod sampler;

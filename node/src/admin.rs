@@ -11,6 +11,7 @@ mod alert;
 mod audit;
 mod backup;
 mod bucket;
+mod clients;
 mod clock;
 mod console;
 mod consumer;
@@ -31,7 +32,9 @@ mod raft;
 mod rebalance;
 mod recovery;
 mod repair;
+mod report;
 mod router;
+mod space;
 mod sso;
 mod standby;
 pub mod storage_only;
@@ -39,6 +42,7 @@ mod target;
 mod trace;
 mod unreadable;
 mod upgrade;
+mod user_names;
 
 use std::sync::Arc;
 
@@ -63,8 +67,8 @@ use crate::kms::Kms;
 use crate::metrics_history::History;
 use crate::peers::forward;
 use crate::peers::rpc::{
-    ADD_DRIVE, ALERT_STATE, BACKUP_LABEL, CONFIRM_CLOCK, JOBS, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, TRACE,
-    UNREADABLE,
+    ADD_DRIVE, ALERT_STATE, BACKUP_LABEL, CLIENTS, CONFIRM_CLOCK, JOBS, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT,
+    TRACE, UNREADABLE,
 };
 use crate::status::nodes::NodeDirectory;
 use crate::status::{StatusService, quorum};
@@ -199,6 +203,9 @@ impl Service for Admin {
                 }
                 ALERT_STATE => forward::reply(&Ok(self.monitor.deliveries())),
                 JOBS => forward::reply(&Ok(self.status.jobs.statuses())),
+                CLIENTS => {
+                    forward::reply(&clients::sample_locally(&self.tracer, &forward::decode(&request.head)?).await)
+                }
                 TRACE => forward::reply(&self.tracer.read_local(&forward::decode(&request.head)?)),
                 METRICS_HISTORY => {
                     forward::reply(&metrics::read_local(&self.history, forward::decode(&request.head)?).await)

@@ -15,7 +15,7 @@ pub(crate) mod opening;
 pub(crate) mod raft_identity;
 pub mod read_only;
 pub mod registry;
-pub(crate) mod remembered;
+pub mod remembered;
 pub(crate) mod replacement;
 pub mod report;
 pub mod topology;

@@ -24,6 +24,7 @@ pub mod otlp;
 pub mod peers;
 pub mod process;
 pub mod recovery;
+pub mod report;
 pub mod request_log;
 pub mod setup;
 pub mod start;

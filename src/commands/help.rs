@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use clap::{Command, CommandFactory as _};
+use cairn_node::config::settings::SECTIONS;
+use clap::{Arg, Command, CommandFactory as _};
 
 use super::{Cli, grammar};
 use crate::output::Text;
@@ -11,42 +12,38 @@ use crate::output::Text;
 /// Appended to the help of commands that do not document their own exit codes.
 const EXIT_CODES: &str = "Exit code: 0 on success, 1 on failure, 2 on a usage error.";
 
-const GROUPS: [(&str, &[&str]); 6] = [
-    ("Run", &["dev", "server", "init", "join"]),
-    ("Inspect", &["status", "health", "top", "doctor", "audit", "unreadable", "placement", "log", "trace"]),
+const GROUPS: [(&str, &[&str]); 8] = [
     (
-        "Operate",
-        &[
-            "node",
-            "drive",
-            "bucket",
-            "snapshot",
-            "tables",
-            "limit",
-            "zone",
-            "profile",
-            "jobs",
-            "repair",
-            "rebalance",
-            "scrub",
-            "alert",
-            "backup",
-            "recover",
-            "restore",
-            "raft",
-            "upgrade",
-            "secret",
-            "kms",
-        ],
+        "Common commands",
+        &["dev", "server", "status", "console", "env", "bucket", "user", "drive", "backup", "alert", "du", "top"],
     ),
-    ("Transfer", &["target", "notification", "replication", "standby", "migrate"]),
-    ("Identity", &["user", "key", "group", "role", "policy", "account", "sso"]),
-    ("Tools", &["apply", "export", "commit", "console", "env", "bench", "completions", "man"]),
+    ("Find a problem", &["doctor", "health", "log", "trace", "jobs", "unreadable", "placement", "audit", "report"]),
+    ("Protect and recover", &["snapshot", "standby", "scrub", "repair", "restore", "recover"]),
+    ("Clusters", &["init", "join", "node", "zone", "rebalance", "raft", "secret", "upgrade"]),
+    ("Storage", &["profile", "limit", "kms", "tables", "commit"]),
+    ("Other servers", &["migrate", "target", "notification", "replication"]),
+    ("Identity", &["key", "group", "role", "policy", "account", "sso"]),
+    ("Tools", &["apply", "export", "bench", "completions", "man"]),
 ];
+
+/// Several commands accept the server's settings, but only the help of `cairn server` lists them.
+fn hide_settings(command: Command) -> Command {
+    let is_setting = |argument: &Arg| {
+        !argument.is_positional() && SECTIONS.iter().any(|(heading, _)| argument.get_help_heading() == Some(heading))
+    };
+    if command.get_name() == "server" || !command.get_arguments().any(is_setting) {
+        return command;
+    }
+    let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let command = command.mut_args(|argument| if is_setting(&argument) { argument.hide(true) } else { argument });
+    command.after_help(format!(
+        "It also accepts the server's settings. `cairn server --help` describes them.\n\n{examples}"
+    ))
+}
 
 /// The complete command-line definition.
 pub fn command() -> Command {
-    let command = with_exit_codes(grammar::apply(Cli::command()));
+    let command = with_exit_codes(grammar::apply(Cli::command().mut_subcommands(hide_settings)));
     // clap cannot group subcommands, so the list is written into the template.
     let mut groups = Text::default();
     for (heading, names) in GROUPS {

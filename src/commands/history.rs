@@ -41,6 +41,9 @@ pub enum HistoryCommand {
     Diff(DiffArgs),
     /// Return a bucket or a prefix to an earlier moment
     ///
+    /// It needs the bucket's history. For a deleted bucket, first see `cairn bucket undelete --help`; for a backup,
+    /// `cairn restore --help`; and after a hardware failure, `cairn repair --help` or `cairn recover --help`.
+    ///
     /// Shows a plan and asks first. A snapshot is taken before the rewind starts, and a rewind to that snapshot undoes it. Keys
     /// that clients write in the meantime are left as they are. With --json, prints the job, or the plan if no job was started.
     ///
@@ -63,7 +66,8 @@ pub enum HistoryCommand {
     Job(job::JobArgs),
     /// List deleted buckets that have history, or bring one back
     ///
-    /// The bucket returns empty and private, with its history. `cairn bucket rewind` refills it.
+    /// The bucket returns empty and private, with its history. `cairn bucket rewind` refills it, and is also the command for
+    /// deleted objects. Without history, see `cairn restore --help`; after a hardware failure, `cairn repair --help` or `cairn recover --help`.
     #[command(after_help = "Examples:\n  cairn bucket undelete\n  cairn bucket undelete photos --as photos-old")]
     Undelete(UndeleteArgs),
     /// Remove the past of a key, a prefix or a deleted bucket for good, also from snapshots

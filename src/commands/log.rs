@@ -3,8 +3,12 @@
 use std::io;
 
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
-use cairn_admin_api::api::log::{LogChange, LogOutcome, LogRequest, is_bucket_filter};
+use cairn_admin_api::api::log::{LogChange, LogOutcome, LogPage, LogRequest, is_bucket_filter};
+use cairn_admin_api::client::Client;
 use cairn_admin_api::endpoints;
+use cairn_admin_api::format::{duration, parse_timestamp};
+use cairn_core::Clock;
+use cairn_core::clock::SystemClock;
 use clap::{Args, Subcommand};
 
 use crate::connection::ConnectionArgs;
@@ -12,21 +16,33 @@ use crate::output::{self, escape};
 
 #[derive(Debug, Subcommand)]
 pub enum LogCommand {
-    /// Print operations, oldest first, with their index, time, principal and outcome
+    /// Print changes, oldest first, with their index, time, user and outcome
     ///
     /// By default the log retains seven days, 1 GiB or 5 % of a drive, whichever is least. The server's --log-retention-days and
     /// --log-retention-mib change that.
     #[command(
-        after_help = "Examples:\n  cairn log tail                               # the last 100 entries\n  cairn log tail --from 0 --json               # all retained entries, as JSON Lines\n  cairn log tail --follow --bucket photos"
+        after_help = "Examples:\n  cairn log tail                               # the last 100 changes\n  cairn log tail --bucket photos --key cat.jpg # who deleted this?\n  cairn log tail --user app --since 2h\n  cairn log tail --from 0 --all --json         # all retained entries, as JSON Lines\n  cairn log tail --follow --bucket photos"
     )]
     Tail(TailArgs),
 }
 
 #[derive(Debug, Args)]
 pub struct TailArgs {
-    /// Start at this log index [default: the last 100 entries]
+    /// Start at this log index [default: the last 100 changes that match]
     #[arg(long, value_name = "INDEX")]
     from: Option<u64>,
+    /// Start this long ago, such as 2h, or at a time such as 2026-12-25T18:00:00Z
+    #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = parse_since)]
+    since: Option<u64>,
+    /// Show only changes to objects whose key begins with this
+    #[arg(long, value_name = "PREFIX")]
+    key: Option<String>,
+    /// Show only changes by this user or access key id
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Also show the server's own housekeeping
+    #[arg(long)]
+    all: bool,
     /// Keep printing new entries until interrupted
     #[arg(long)]
     follow: bool,
@@ -37,13 +53,47 @@ pub struct TailArgs {
     connection: ConnectionArgs,
 }
 
+fn parse_since(text: &str) -> Result<u64, &'static str> {
+    let ago = |seconds: u64| SystemClock::start().wall().as_millis().saturating_sub(seconds.saturating_mul(1000));
+    let time = parse_timestamp(text).map(|time| time.as_millis()).or_else(|| duration::parse(text).ok().map(ago));
+    time.ok_or("expected an age such as 2h, or a time such as 2026-12-25T18:00:00Z")
+}
+
+/// The last changes that match. The log can be read only forwards, so this reads ever larger parts from further back.
+async fn last_changes(client: &Client, mut request: LogRequest) -> anyhow::Result<LogPage> {
+    const COUNT: usize = 100;
+    let applied = client.call(endpoints::READ_LOG, &request).await?.applied;
+    let (mut changes, mut end, mut length) = (Vec::new(), applied + 1, COUNT as u64);
+    while changes.len() < COUNT && end > 0 {
+        let mut start = end.saturating_sub(length);
+        let (mut earlier, mut next) = (Vec::new(), start);
+        while next < end {
+            request.from = Some(next);
+            let page = client.call(endpoints::READ_LOG, &request).await?;
+            if page.from > next {
+                // Nothing older is retained.
+                start = 0;
+            }
+            earlier.extend(page.changes.into_iter().filter(|change| change.index < end));
+            earlier.drain(..(earlier.len() + changes.len()).saturating_sub(COUNT));
+            next = page.next.max(next + 1);
+        }
+        changes.splice(..0, earlier);
+        (end, length) = (start, 4 * length);
+    }
+    Ok(LogPage { from: end, next: applied + 1, applied, changes })
+}
+
 pub async fn run(command: LogCommand) -> anyhow::Result<()> {
-    let LogCommand::Tail(TailArgs { from, follow, bucket, connection }) = command;
+    let LogCommand::Tail(TailArgs { from, since, key, user, all, follow, bucket, connection }) = command;
     let client = connection.client()?;
     anyhow::ensure!(bucket.as_deref().is_none_or(is_bucket_filter), "--bucket is not a valid bucket name or id");
-    let mut request = LogRequest { from, bucket, wait: 0 };
+    let mut request = LogRequest { from, since_ms: since, key, user, hide_internal: !all, bucket, wait: 0 };
     loop {
-        let page = client.call(endpoints::READ_LOG, &request).await?;
+        let page = match request.from.or(since) {
+            Some(_) => client.call(endpoints::READ_LOG, &request).await?,
+            None => last_changes(&client, request.clone()).await?,
+        };
         if let Some(from) = request.from.filter(|from| *from < page.from && *from <= page.applied) {
             output::notice(format_args!(
                 "the log starts at index {}; earlier entries from {from} are no longer retained",

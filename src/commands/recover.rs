@@ -131,7 +131,7 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         (Some(RecoverCommand::Online(command)), _) => return super::block_on(online::run(command)),
         (Some(RecoverCommand::Rejoin(args)), _) => {
             let (config, env) = args.load(&[])?;
-            return super::serve(&config.log, rejoin(&args, &config, &env));
+            return super::serve(&config, rejoin(&args, &config, &env));
         }
         (None, None) => None,
         (None, Some(patterns)) => {
@@ -152,7 +152,7 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         (None, None) => Source::Survivors,
     };
     let point = point_choice(args.to, args.timeline);
-    super::serve(&config.log, rebuild(&args.offline, &config, &env, source, point, args.drill))
+    super::serve(&config, rebuild(&args.offline, &config, &env, source, point, args.drill))
 }
 
 pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
@@ -184,7 +184,7 @@ pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         None => Source::Backup { open: Box::new(open), location: from.clone(), point },
     };
     let point = PointChoice { force: args.force, ..point_choice(args.to, args.timeline) };
-    super::serve(&config.log, rebuild(&args.offline, &config, &env, source, point, args.drill))
+    super::serve(&config, rebuild(&args.offline, &config, &env, source, point, args.drill))
 }
 
 fn point_choice(to: Option<RestoreTarget>, timeline: Option<u64>) -> PointChoice {

@@ -81,7 +81,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
         );
     }
     let options = ServerOptions { form, accept_new_secret, without, accept_loss, truncate_log, state_machine_version };
-    let served = super::serve(&config.log, server::run(config.clone(), options));
+    let served = super::serve(&config, server::run(config.clone(), options));
     // A volume of another user is a common cause, and the error of a read does not have the remedy.
     served.map_err(|error| {
         let dirs = config.drives.iter().chain([&config.state]).filter(|_| is_image() && !error.is::<NotWritable>());
@@ -93,7 +93,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub fn run_node(config: NodeConfig, options: NodeOptions) -> anyhow::Result<ExitCode> {
-    super::serve(&config.log.clone(), cluster_node::run(config, options))
+    super::serve(&config.clone(), cluster_node::run(config, options))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use cairn_admin_api::api::clients::{ClientGroup, Clients, ClientsRequest};
 use cairn_admin_api::api::metrics::{HistoryRequest, MetricsHistory, Traffic};
 use cairn_admin_api::api::repair::RepairJob;
 use cairn_admin_api::api::status::ClusterStatus;
@@ -15,7 +16,7 @@ use cairn_admin_api::{Empty, endpoints};
 use serde::Serialize;
 
 use crate::connection::ConnectionArgs;
-use crate::output::{self, Table, Text};
+use crate::output::{self, Table, Text, escape};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -48,33 +49,66 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-pub async fn run(args: ConnectionArgs) -> anyhow::Result<()> {
-    let client = args.client()?;
-    let mut fetched = Ok::<_, ClientError>(fetch(&client).await?);
-    if args.json || !io::stdout().is_terminal() {
-        let fetched = fetched?;
-        let snapshot = Snapshot::new(&fetched);
-        return output::print(args.json, &snapshot, render(&snapshot));
+#[derive(Debug, clap::Args)]
+pub struct TopArgs {
+    /// Show the busiest clients and the running requests. Unless you are an operator, you see only your own
+    #[arg(long, value_name = "user|bucket|address")]
+    by: Option<ClientGroup>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub async fn run(TopArgs { by, connection }: TopArgs) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    let (value, mut text) = fetch(&client, by).await?;
+    if connection.json || !io::stdout().is_terminal() {
+        return output::print(connection.json, &value, text);
     }
     output::println(CLEAR_SCREEN);
     loop {
-        let text = match &fetched {
-            Ok(fetched) => render(&Snapshot::new(fetched)),
-            Err(error) => format!("{error}\nTrying again.\n"),
-        };
         let lines = text.replace('\n', &format!("{CLEAR_LINE_END}\n"));
         output::print(false, &(), format!("{CURSOR_HOME}{lines}{CLEAR_BELOW}"))?;
-        tokio::time::sleep(REFRESH_INTERVAL).await;
-        fetched = fetch(&client).await;
+        let (fetched, ()) = tokio::join!(fetch(&client, by), tokio::time::sleep(REFRESH_INTERVAL));
+        text = fetched.map_or_else(|error| format!("{error}\nTrying again.\n"), |(_, text)| text);
     }
 }
 
-async fn fetch(client: &Client) -> Result<(ClusterStatus, MetricsHistory), ClientError> {
+/// One screen, as JSON and as text.
+async fn fetch(client: &Client, by: Option<ClientGroup>) -> Result<(serde_json::Value, String), ClientError> {
+    if let Some(by) = by {
+        let clients = client.call(endpoints::GET_CLIENTS, &ClientsRequest { by }).await?;
+        return Ok((serde_json::to_value(&clients)?, render_clients(&clients, by)));
+    }
     let request = HistoryRequest { seconds: Some(SECONDS), until_ms: None };
-    tokio::try_join!(
+    let fetched = tokio::try_join!(
         client.call(endpoints::GET_STATUS, &Empty {}),
         client.call(endpoints::GET_METRICS_HISTORY, &request)
-    )
+    )?;
+    let snapshot = Snapshot::new(&fetched);
+    Ok((serde_json::to_value(&snapshot)?, render(&snapshot)))
+}
+
+fn render_clients(clients: &Clients, by: ClientGroup) -> String {
+    /// Both tables then fit on a screen.
+    const ROWS_MAX: usize = 10;
+    let name = by.to_string().to_uppercase();
+    let mut groups = Table::new(&[&name, "REQUESTS", "ERRORS", "DATA", "SLOWEST", "RUNNING"]).align_right(1..=5);
+    for (name, group) in clients.ranked().into_iter().take(ROWS_MAX) {
+        let [requests, errors, data, slowest, running] = traffic::client_columns(group);
+        groups.row(&[&escape(name), &requests, &errors, &data, &slowest, &running]);
+    }
+    let mut running = Table::new(&["RUNNING FOR", "DATA", "USER", "ADDRESS", "REQUEST"]).align_right(0..=1);
+    for it in clients.running.iter().take(ROWS_MAX) {
+        let request = escape(&format!("{} {}", it.method, it.target));
+        running.row(&[&latency(Some(it.duration_micros)), &bytes(it.bytes), &escape(&it.user), &it.address, &request]);
+    }
+    let mut text = Text::default();
+    text.line(groups.render_or("There were no requests in the last two seconds."));
+    text.append(&running.render_or("No request is running."));
+    text.list(
+        clients.missing_nodes.iter().map(|it| format!("requests of node {} are missing: {}", it.node, it.reason)),
+    );
+    text.into()
 }
 
 fn render(Snapshot { safety, verdict, jobs, history }: &Snapshot<'_>) -> String {

@@ -68,7 +68,7 @@ async fn message_waits_for_its_receiver_and_the_url_stays_secret() {
     destroy(home.path().join("drive-1"));
     wait_for("the failure is shown", || server.cli(&["status"]).0.contains("the alert ntfy could not be delivered"));
     assert_eq!(server.cli(&["alert", "test"]).1, 3);
-    for command in ["alert ls", "alert test", "target ls", "status", "doctor", "log tail"] {
+    for command in ["alert ls", "alert test", "target ls", "status", "doctor", "log tail --all"] {
         let (text, _) = server.cli(&Vec::from_iter(command.split(' ').chain(["--json"])));
         assert!(!text.is_empty() && !text.contains(SECRET), "{command}: {text}");
     }

@@ -102,7 +102,8 @@ async fn directory_backup_follows_changes_and_verify_finds_tampering() {
     let (text, _) = server.cli(&["status", "--verbose"]);
     assert!(text.lines().any(|line| line.contains("external: ") && line.ends_with(" ago")), "{text}");
 
-    let (key, log) = (fs::read_to_string(home.path().join("key")).unwrap(), server.cli(&["log", "tail", "--json"]).0);
+    let (key, log) =
+        (fs::read_to_string(home.path().join("key")).unwrap(), server.cli(&["log", "tail", "--all", "--json"]).0);
     assert!(log.contains("SetExternalBackup") && !log.contains(key.trim()), "{log}");
     let stored = files(&dir);
     assert!(stored.iter().all(|(_, bytes)| memchr::memmem::find(bytes, b"confidential").is_none()));
@@ -207,7 +208,7 @@ async fn s3_backup_survives_restarts_and_an_outage_of_its_server() {
     expect(enable(&server, &target, &target), 0, "s3://backups/a+b/ at http://127.0.0.1");
     catch_up(&server);
     let first = contents(&server)[1].ranges[0].first;
-    for command in [&["status", "--json"][..], &["backup", "status", "--json"], &["log", "tail", "--json"]] {
+    for command in [&["status", "--json"][..], &["backup", "status", "--json"], &["log", "tail", "--all", "--json"]] {
         assert!(!server.cli(command).0.contains(&target.credentials().secret_key));
     }
 

@@ -31,7 +31,7 @@ fn cluster_page_matches_real_output() {
     let pages = [
         CLUSTER_PAGE,
         include_str!("../../docs/how-to/cluster-operations.md"),
-        include_str!("../../docs/how-to/bucket-quotas.md"),
+        include_str!("../../docs/how-to/rate-limits.md"),
     ];
     // Long enough to observe an unreachable node before it is declared dead.
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(12);
@@ -55,7 +55,7 @@ async fn lost_majority_is_recovered_from_its_disks() {
         testbed.stop(machine);
         std::fs::remove_dir_all(testbed.path(machine, "/var")).unwrap();
     }
-    page::run(&mut testbed, include_str!("../../docs/how-to/many-failures.md"));
+    page::run(&mut testbed, page::section(include_str!("../../docs/how-to/disaster-recovery.md"), "Move the disks"));
     let started = Instant::now();
     loop {
         // Retry until the first node finds the disks at their new address.

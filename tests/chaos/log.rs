@@ -64,7 +64,7 @@ async fn log_tail_attributes_changes_and_follows() {
         ("DeleteObject", "small", "done"),
     ];
     assert_eq!(operations, expected);
-    let all = changes(&server, &["--from", "0"]);
+    let all = changes(&server, &["--from", "0", "--all"]);
     let indexes: Vec<u64> = all.iter().map(|change| change["index"].as_u64().unwrap()).collect();
     assert!(indexes.is_sorted() && indexes[0] == 0, "{indexes:?}");
     assert!(all.iter().any(|change| change["operation"] == "RegisterSession" && change["access_key"].is_null()));

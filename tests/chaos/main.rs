@@ -4,6 +4,7 @@
 
 mod alerts;
 mod backup;
+mod bug_report;
 mod capacity;
 mod change_feed;
 mod checked_client;

@@ -157,7 +157,7 @@ async fn small_objects_survive_kill_9_during_packing() {
 }
 
 fn first_log_index(cluster: &Cluster, node: &Node) -> Option<u64> {
-    let (lines, _) = cluster.cli_on(node, &["log", "tail", "--from", "0", "--json"]);
+    let (lines, _) = cluster.cli_on(node, &["log", "tail", "--all", "--from", "0", "--json"]);
     lines.lines().find_map(|line| serde_json::from_str::<Value>(line).ok()?["index"].as_u64())
 }
 

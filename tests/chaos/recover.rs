@@ -260,7 +260,7 @@ async fn drive_that_was_lost_at_the_recovered_index_returns_to_service() {
     let server = launch.start();
     testbed.run_until_ok("one", "cairn drive ls | grep 'disk-3 .* active '");
     assert!(
-        server.cli(&["log", "tail"]).0.contains("SetDriveState"),
+        server.cli(&["log", "tail", "--all"]).0.contains("SetDriveState"),
         "the drive must have been lost after the recovery"
     );
     assert_eq!(server.s3().get("films", "kept").await.ok(), body(1));

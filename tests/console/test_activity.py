@@ -117,7 +117,7 @@ def test_log_is_paged_newest_first(server, tab):
     put(server, "other", "unrelated")
     tab.open("log")
     expect(tab.row("other/unrelated")).to_be_visible()
-    expect(tab.locator("td.principal").filter(has_not_text=re.compile("^[A-Z0-9]+$"))).to_have_count(0)
+    expect(tab.locator("td.principal").filter(has_not_text=re.compile("^root$"))).to_have_count(0)
     apply_filters(tab, {"Bucket": "logged", "Include internal operations": True})
     expect(tab.row(HOSTILE)).to_contain_text(HOSTILE + r"\u{1b}")
     assert "logged/key-119" in server.shell(tab.command())
@@ -142,6 +142,45 @@ def test_log_follows_new_operations(server, tab):
     put(server, "followed", "photos/summit.jpg", HOSTILE)
     expect(tab.row("followed/photos/summit.jpg")).to_be_visible()
     tab.audit("log")
+
+
+def test_busiest_clients_include_a_running_download(server, tab):
+    put(server, "busy")
+    server.s3.put_object(Bucket="busy", Key=HOSTILE, Body=bytes(40 << 20))
+    with server.s3.get_object(Bucket="busy", Key=HOSTILE)["Body"] as _download:
+        tab.open("clients", by="bucket")
+        expect(tab.row(f"GET busy/{HOSTILE}")).to_contain_text("root at 127.0.0.1")
+        tab.audit("clients")
+
+
+def test_space_leads_from_a_bucket_to_its_folders(server, tab):
+    put(server, "sized", f"{HOSTILE}/a")
+    server.s3.put_bucket_versioning(Bucket="sized", VersioningConfiguration={"Status": "Enabled"})
+    for key, size in [("videos/2026/a", 300), ("videos/2026/a", 100), ("photos/b", 200)]:
+        server.s3.put_object(Bucket="sized", Key=key, Body=bytes(size << 10))
+    tab.open("buckets")
+    tab.link("What uses the space").click()
+    tab.locator(".space a", has_text="sized").click()
+    expect(tab.locator(".space a").first).to_contain_text("videos/400")
+    tab.audit("space")
+    tab.locator(".space a").first.click()
+    expect(tab.locator(".space bdi")).to_have_text(["2026/"])
+    assert "videos/2026/" in server.shell(tab.command())
+    tab.open("objects", bucket="sized")
+    expect(tab.row("videos/")).to_contain_text("100")
+
+
+def test_only_public_folders_have_a_warning(server, tab):
+    put(server, "partly", "open/a", "closed/a")
+    tab.open("bucket-settings", bucket="partly")
+    tab.open_dialog("Make public")
+    tab.enter({"Key prefix": "open/"})
+    tab.keyboard.press("Enter")
+    tab.enter({"Type partly to confirm": "partly"})
+    tab.submit("Make public", "public")
+    for folder, count in [("", 1), ("open/", 1), ("closed/", 0)]:
+        tab.open("objects", bucket="partly", prefix=folder)
+        expect(tab.get_by_text("bucket is public.").and_(tab.locator("strong"))).to_have_count(count)
 
 
 def test_tabs_follow_the_permissions(server, new_tab):

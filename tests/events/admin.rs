@@ -68,10 +68,15 @@ impl Operator {
 
     /// Checks the output of all commands, the log and the drives. `visible` proves that the search can find something on them.
     fn assert_not_revealed(self, secrets: &[&str], visible: &str) {
-        for line in ["target ls", "target status", "status", "doctor", "log tail", "export"] {
+        for line in ["target ls", "target status", "status", "doctor", "log tail --all", "export"] {
             self.run_with(line, "", &[]);
             self.run_with(&format!("{line} --json"), "", &[]);
         }
+        let archive = self.home.path().join("report.tar.gz");
+        self.expect(&format!("report --output {}", archive.display()), 0, "wrote");
+        tar::Archive::new(flate2::read::GzDecoder::new(std::fs::File::open(archive).unwrap()))
+            .unpack(&self.home)
+            .unwrap();
         std::fs::write(self.home.path().join("printed"), self.printed.take()).unwrap();
         self.server.stop();
         let files_with = |text: &str| {

@@ -584,12 +584,29 @@ fn every_crate_has_a_readme() {
 #[test]
 fn adr_index_is_complete_and_has_no_gaps() {
     let index = fs::read_to_string(root().join("docs/adr/README.md")).unwrap();
-    let numbers: Vec<u32> = index.lines().filter_map(|row| row.strip_prefix("| ")?.get(..4)?.parse().ok()).collect();
+    let cells = index.lines().filter_map(|row| row.split('|').nth(1));
+    let mut numbers: Vec<u32> =
+        cells.flat_map(|cell| cell.split(',')).filter_map(|it| it.trim().parse().ok()).collect();
+    numbers.sort_unstable();
     assert_eq!(numbers, (1..=numbers.len() as u32).collect::<Vec<_>>());
     for path in files(".md").iter().filter(|path| path.parent().unwrap().ends_with("docs/adr")) {
         let name = path.file_name().unwrap().to_str().unwrap();
         assert!(name == "README.md" || index.contains(&format!("]({name}")), "{name} is not in the index");
     }
+}
+
+#[test]
+fn documents_stay_short() {
+    let (mut all, mut guides) = (0, 0);
+    for path in files(".md") {
+        let (name, words) = (relative(&path), fs::read_to_string(&path).unwrap().split_whitespace().count());
+        all += words;
+        if name.starts_with("docs/how-to/") {
+            assert!(words <= 1_500, "{name} has {words} words");
+            guides += words;
+        }
+    }
+    assert!(guides <= 30_000 && all <= 130_000, "the guides have {guides} words, and all documents {all}");
 }
 
 #[test]
@@ -641,4 +658,32 @@ fn first_level_modules_have_no_import_cycle() {
         }
         assert!(imports.is_empty(), "import cycle in {dir} among {:?}", imports.keys());
     }
+}
+
+/// `cairn report` keeps the message of a log event, and leaves out most of its fields.
+#[test]
+fn log_messages_are_constant() {
+    let mut wrong = Vec::new();
+    for path in files(".rs").into_iter().filter(|path| !relative(path).contains("tests")) {
+        let text = fs::read_to_string(&path).unwrap();
+        for call in ["info!(", "warn!(", "::error!("].iter().flat_map(|name| text.split(name).skip(1)) {
+            let (mut depth, mut in_string) = (1, false);
+            let call = call.replace("\\\"", "");
+            for (at, character) in call.char_indices() {
+                let is_field = !in_string && ["message,", "message ="].iter().any(|name| call[at..].starts_with(name));
+                match character {
+                    '"' => in_string = !in_string,
+                    '(' if !in_string => depth += 1,
+                    ')' if !in_string && depth == 1 => break,
+                    ')' if !in_string => depth -= 1,
+                    '{' if in_string && depth == 1 => wrong.push(relative(&path)),
+                    _ if is_field && !call[..at].trim_end_matches(['%', ' ']).ends_with(['=', '.']) => {
+                        wrong.push(relative(&path))
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "put the values in fields that are not named `message`: {wrong:#?}");
 }

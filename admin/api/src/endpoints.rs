@@ -7,9 +7,9 @@ use http::{Method, StatusCode};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::api::{
-    Empty, alert, audit, backup, bucket, clock, console, consumer, drain, drive, history, identity, jobs, kms, limit,
-    log, metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso,
-    standby, status, target, trace, unreadable, upgrade,
+    Empty, alert, audit, backup, bucket, clients, clock, console, consumer, drain, drive, history, identity, jobs, kms,
+    limit, log, metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, report,
+    secret, space, sso, standby, status, target, trace, unreadable, upgrade,
 };
 
 /// The common prefix of all paths.
@@ -20,6 +20,9 @@ pub const IDENTITY: &str = "identity";
 
 /// The endpoints below this path require their action on the bucket that the request names, instead of on the cluster.
 const BUCKET_SCOPE: &str = "history/";
+
+/// Below this path, a caller who lacks the action gets a response that covers only their own usage.
+const OWN_SCOPE: &str = "usage/";
 
 /// The client's timeout for a read.
 const SHORT: Duration = Duration::from_secs(30);
@@ -67,7 +70,7 @@ pub enum Input {
 impl Route {
     /// Whether the handler authorizes the caller, because the resource depends on the request.
     pub fn is_authorized_by_handler(&self) -> bool {
-        self.action == IDENTITY || self.path.starts_with(BUCKET_SCOPE)
+        self.action == IDENTITY || self.path.starts_with(BUCKET_SCOPE) || self.path.starts_with(OWN_SCOPE)
     }
 
     /// Where the fields of a request are sent.
@@ -351,6 +354,12 @@ endpoints! {
     READ_LOG: GET "log", log::LogRequest => OK log::LogPage, SHORT, "cairn:ReadLog";
     /// Returns the requests that all nodes have served since a cursor, and waits up to two seconds for one.
     GET_TRACE: GET "trace", trace::TraceRequest => OK trace::TracePage, SHORT, "cairn:GetTrace";
+    /// Counts requests for two seconds, and lists the running ones. Without the action, callers see only their own.
+    GET_CLIENTS: GET "usage/clients", clients::ClientsRequest => OK clients::Clients, SHORT, "cairn:GetTrace";
+    /// Returns a page of a scan of the used space. Without the action, callers see the buckets whose history they may list.
+    GET_SPACE: GET "usage/space", space::SpaceRequest => OK space::SpacePage, SHORT, "cairn:GetSpace";
+    /// Returns the settings, drives, recent log lines and metrics of one node, without secrets and object names.
+    GET_REPORT: GET "report", report::ReportRequest => OK report::ReportFiles, SHORT, "cairn:GetReport";
     /// Returns the S3 traffic of all nodes over a range of time, and the space of their drives.
     GET_METRICS_HISTORY: GET "metrics/history", metrics::HistoryRequest => OK metrics::MetricsHistory, SHORT, "cairn:GetMetricsHistory";
     /// Returns the progress or result of an audit.

@@ -1,5 +1,6 @@
 //! The activity pages: the live request trace and the operation log.
 
+mod clients;
 mod log;
 mod trace;
 
@@ -11,14 +12,15 @@ use crate::reply::{Page, Section};
 use crate::ui;
 use crate::url::url;
 
-pub static ROUTES: &[Route] =
-    routes![GET "activity" => trace::page, GET "trace" => trace::poll, GET "log" => log::page];
+pub static ROUTES: &[Route] = routes![GET "activity" => trace::page, GET "trace" => trace::poll, GET "clients" => clients::page, GET "log" => log::page];
 
 const TRACE: &str = "Live requests";
+const CLIENTS: &str = "Busiest clients";
 const LOG: &str = "Operation log";
 
 fn frame(cx: &Context<'_>, tab: &str, body: Markup) -> Page {
-    let tabs = [(TRACE, "activity", "cairn:GetTrace"), (LOG, "log", "cairn:ReadLog")];
+    let tabs =
+        [(TRACE, "activity", "cairn:GetTrace"), (CLIENTS, "clients", "cairn:GetTrace"), (LOG, "log", "cairn:ReadLog")];
     let tabs = tabs.into_iter().filter(|(.., action)| cx.may(action)).map(|(label, route, _)| (label, url!(route)));
     let body = html! {
         (ui::header("Activity", "The requests of clients, and the changes that the cluster has recorded.", html! {}))

@@ -31,7 +31,7 @@ use cairn_gateway::BucketSetting;
 use cairn_iam::history::GET_HISTORY;
 use maud::{Markup, html};
 
-pub(super) use self::public_access::{is_known_public, public_warning};
+pub(super) use self::public_access::{folder_warning, is_known_public};
 use self::settings::{Card, Editor};
 use super::{Route, routes};
 use crate::context::Context;

@@ -34,13 +34,18 @@ use crate::recording::log_line::{self, LogDetails};
 use crate::recording::record::{
     self, KEY_BYTES_MAX, NAME_BYTES_MAX, NO_RESPONSE, REASON_BYTES_MAX, RequestObserver, RequestRecord, bounded,
 };
+use crate::recording::running::{Entry, Registration, RunningRequests};
 use crate::recording::sampler::{SampledRequest, TraceSampler};
+
+/// A shorter response fits in the buffer of its socket, so its request no longer counts as running.
+const LONG_RESPONSE_BYTES: u64 = 128 * 1024;
 
 #[derive(Debug)]
 pub struct Recorder {
     pub observers: Vec<Arc<dyn RequestObserver>>,
     pub sampler: Option<Arc<dyn TraceSampler>>,
     pub bucket_logs: BucketLogs,
+    pub running: Arc<RunningRequests>,
     /// Finds the logging configuration for a request that failed before it was authorized.
     pub authorizer: Authorizer,
     pub hosts: Hosts,
@@ -70,6 +75,7 @@ pub struct Recording<'r> {
     notes: Arc<Mutex<Notes>>,
     /// Taken when the request ends.
     head: Option<Head>,
+    registration: Option<Registration>,
     sampled: Option<Box<dyn SampledRequest>>,
 }
 
@@ -79,6 +85,7 @@ impl Recorder {
         request: &Request<Body>,
         summary: &'r RequestSummary,
         monitor: &'r BodyMonitor,
+        transfer: Arc<Transfer>,
         id: RequestId,
         started: MonotonicTime,
     ) -> Recording<'r> {
@@ -99,7 +106,10 @@ impl Recorder {
             .and_then(|sampler| sampler.sample(headers, head.peer.is_some_and(|peer| peer.secure)));
         let is_recorded = sampled.is_some() || self.is_observed();
         let notes = Arc::new(Mutex::new(Notes { is_recorded, ..Notes::default() }));
-        Recording { recorder: self, summary, monitor, notes, head: Some(head), sampled }
+        let source = head.peer.map(|peer| peer.address.to_canonical());
+        let entry = Entry { id, started, source, summary: summary.clone(), notes: Arc::clone(&notes), transfer };
+        let registration = Some(self.running.register(entry));
+        Recording { recorder: self, summary, monitor, notes, head: Some(head), registration, sampled }
     }
 
     fn is_observed(&self) -> bool {
@@ -140,14 +150,23 @@ impl Recording<'_> {
 
     /// Records the request when the body of `response` has been written or dropped.
     pub fn finish(mut self, response: HttpResponse) -> HttpResponse {
-        let Some(mut pending) = self.end(response.status().as_u16()) else { return response };
-        pending.details.object_size = object_size(&pending.record, response.headers());
-        if response.body().is_end_stream() || self.summary.method == Method::HEAD {
+        let has_body = !response.body().is_end_stream() && self.summary.method != Method::HEAD;
+        let declared = content_length(response.headers()).unwrap_or_else(|| response.body().size_hint().lower());
+        let registration = self.registration.take().filter(|_| has_body && declared >= LONG_RESPONSE_BYTES);
+        // `end` takes the notes, but the list of running requests still needs the caller.
+        let principal = registration.as_ref().and_then(|_| self.notes.lock().principal.clone());
+        let mut pending = self.end(response.status().as_u16());
+        self.notes.lock().principal = principal;
+        if let Some(pending) = &mut pending {
+            pending.details.object_size = object_size(&pending.record, response.headers());
+            let transfer = transfer::current().filter(|_| has_body);
+            pending.body = transfer.map(|transfer| (transfer.bytes(), declared, transfer));
+        }
+        if !has_body || (pending.is_none() && registration.is_none()) {
             return response;
         }
-        let declared = content_length(response.headers()).unwrap_or_else(|| response.body().size_hint().lower());
-        pending.body = transfer::current().map(|transfer| (transfer.bytes(), declared, transfer));
-        response.map(|body| Body::http_body_unsync(Attached { inner: body, pending: Arc::new(pending) }))
+        response
+            .map(|body| Body::http_body_unsync(Attached { inner: body, pending: Arc::new((registration, pending)) }))
     }
 
     /// Builds the record, unless no consumer wants it.
@@ -297,7 +316,7 @@ impl Drop for PendingRecord {
 /// A response body, or one of its frames. Frames outlive the body in the connection's queue, so each keeps the record pending.
 struct Attached<T> {
     inner: T,
-    pending: Arc<PendingRecord>,
+    pending: Arc<(Option<Registration>, Option<PendingRecord>)>,
 }
 
 impl AsRef<[u8]> for Attached<Bytes> {

@@ -179,7 +179,7 @@ impl Service {
             let started = self.clock.elapsed();
             let summary = RequestSummary::from_request(&request);
             let context = ResponseContext { request: &summary, hosts: &self.hosts, region: self.region(), id };
-            let recording = self.recorder.begin(&request, &summary, &monitor, id, started);
+            let recording = self.recorder.begin(&request, &summary, &monitor, Arc::clone(&transfer), id, started);
             let scope = recording.scope(transfer);
             scope.run(self.respond_and_record(request, &monitor, context, recording, started)).await
         })

@@ -7,16 +7,18 @@ use std::time::Duration;
 
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::log::{LogChange, LogOutcome, LogPage, LogRequest, is_bucket_filter};
-use cairn_core::{BucketId, LogIndex, SessionId};
+use cairn_admin_api::format::timestamp;
+use cairn_core::{BucketId, LogIndex, SessionId, WallTime};
+use cairn_iam::entity;
 use cairn_metadata::{Client, LogContent, LogEntry, LogReadError, MetadataNode, View};
 use cairn_state_machine::operation::HistoryChange;
+use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::bucket::{BucketRow, bucket_id_at, creation_position};
 use cairn_state_machine::rows::history::DeletedBucketRow;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Batch, Operation, Proposal, Row, RowError};
 
 use crate::api_error::{Result, invalid};
-use cairn_admin_api::format::timestamp;
 
 /// The number of entries returned if the request has no start index.
 const ENTRIES_DEFAULT: u64 = 100;
@@ -28,9 +30,10 @@ pub(super) async fn read((node, client): (MetadataNode, Client), request: LogReq
     if let Some(bucket) = request.bucket.as_ref().filter(|bucket| !is_bucket_filter(bucket)) {
         return Err(invalid(format_args!("{bucket:?} is not a bucket name or id")));
     }
-    let from = match request.from {
-        Some(from) => LogIndex(from),
-        None => LogIndex((client.read_stale().index().0 + 1).saturating_sub(ENTRIES_DEFAULT)),
+    let from = match (request.from, request.since_ms) {
+        (Some(from), _) => LogIndex(from),
+        (None, Some(since)) => first_since(&node, client.applied_index(), WallTime(since)).await?,
+        (None, None) => LogIndex((client.read_stale().index().0 + 1).saturating_sub(ENTRIES_DEFAULT)),
     };
     if request.wait > 0 {
         let waited =
@@ -50,7 +53,29 @@ pub(super) async fn read((node, client): (MetadataNode, Client), request: LogReq
     for entry in &page.entries {
         builder.entry(entry, request.bucket.as_deref(), &mut changes).await?;
     }
+    changes.retain(|change| is_match(change, &request));
     Ok(LogPage { from: from.0, next: page.next.0, applied: page.applied.0, changes })
+}
+
+fn is_match(change: &LogChange, LogRequest { key, user, hide_internal, .. }: &LogRequest) -> bool {
+    let mut names = [&change.user, &change.access_key].into_iter().flatten();
+    user.as_ref().is_none_or(|user| names.any(|name| name.eq_ignore_ascii_case(user)))
+        && key.as_ref().is_none_or(|prefix| change.object.as_ref().is_some_and(|key| key.starts_with(prefix)))
+        && (!hide_internal || change.access_key.is_some() || change.object.is_some())
+}
+
+/// Finds the first entry at or after a time by binary search.
+async fn first_since(node: &MetadataNode, last: LogIndex, since: WallTime) -> Result<LogIndex> {
+    let mut range = node.first_log_index().0..last.0 + 1;
+    while !range.is_empty() {
+        let middle = range.start.midpoint(range.end);
+        let time = node.read_log(LogIndex(middle)).await?.entries.iter().find_map(|entry| match &entry.content {
+            LogContent::Batch(batch) => Some(batch.time),
+            LogContent::Blank | LogContent::Members(_) => None,
+        });
+        if time.is_some_and(|time| time < since) { range.start = middle + 1 } else { range.end = middle }
+    }
+    Ok(LogIndex(range.start))
 }
 
 /// Builds the changes of one page, and caches the names that it looks up.
@@ -70,19 +95,10 @@ impl<'a> PageBuilder<'a> {
     async fn entry(&mut self, entry: &LogEntry, filter: Option<&str>, changes: &mut Vec<LogChange>) -> Result<()> {
         let raft_change = |operation: &str, detail: String| LogChange {
             index: entry.index.0,
-            ordinal: 0,
-            time: None,
             term: entry.term,
-            access_key: None,
-            session: None,
-            role: None,
             operation: operation.to_owned(),
-            bucket: None,
-            bucket_id: None,
-            object: None,
             detail,
-            outcome: LogOutcome::Done,
-            refusal: None,
+            ..LogChange::default()
         };
         match &entry.content {
             LogContent::Batch(batch) => self.batch(entry, batch, filter, changes).await?,
@@ -138,6 +154,7 @@ impl<'a> PageBuilder<'a> {
                     time: Some(timestamp(batch.time)),
                     term: entry.term,
                     access_key: access_key(proposal, operation_index),
+                    user: proposal.author(operation_index).map_or(Ok(None), |key| self.user(key, batch.time))?,
                     session: proposal.request.map(|request| request.session.to_string()),
                     role: proposal.request.map_or(Ok(None), |request| self.role(request.session))?,
                     operation: described.name.to_owned(),
@@ -183,6 +200,13 @@ impl<'a> PageBuilder<'a> {
             }
             _ => None,
         }
+    }
+
+    fn user(&self, key: &str, time: WallTime) -> Result<Option<String>> {
+        // The id of a deleted key can be given to another user.
+        let row = AccessKeyRow::get(&self.view, &key.to_owned())?.filter(|row| row.created <= time);
+        let Some(row) = row else { return Ok(None) };
+        Ok(entity::get(&self.view, row.owner)?.as_ref().map(super::user_names::of_entity))
     }
 
     fn role(&mut self, id: SessionId) -> Result<Option<String>, RowError> {

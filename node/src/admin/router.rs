@@ -25,9 +25,9 @@ use tower::Service as _;
 
 use super::trace::{self, Tracer};
 use super::{
-    AdminDeps, alert, audit, backup, bucket, console, consumer, drive, history, identity, jobs, limit, log, metrics,
-    migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, sso, standby, target,
-    unreadable, upgrade,
+    AdminDeps, alert, audit, backup, bucket, clients, console, consumer, drive, history, identity, jobs, limit, log,
+    metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, report, space, sso,
+    standby, target, unreadable, upgrade,
 };
 use crate::api_error::{AdminError, Result, invalid};
 use crate::backup::service::{self as backup_service, BackupService};
@@ -180,6 +180,9 @@ pub(super) fn build(
     routes.add(api::LIST_UNREADABLE, status, unreadable::list);
     routes.add(api::READ_LOG, &(status.node.clone(), client.clone()), log::read);
     routes.add(api::GET_TRACE, tracer, trace::get);
+    routes.add_with_caller(api::GET_CLIENTS, tracer, clients::get);
+    routes.add_with_caller(api::GET_SPACE, &(buckets.clone(), Arc::default()), space::get);
+    routes.add(api::GET_REPORT, status, report::get);
     routes.add(api::GET_METRICS_HISTORY, &(samples.clone(), status.clone()), metrics::get);
     routes.add(api::GET_AUDIT, &audits, audit::get);
     routes.add(api::START_AUDIT, &audits, audit::start);

@@ -4,20 +4,24 @@
 //! their buffer and reply at once.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_admin_api::api::trace::{StatusFilter, TraceNode, TracePage, TraceRecord, TraceRequest};
 use cairn_cluster::Liveness;
-use cairn_core::NodeId;
+use cairn_core::{Clock, NodeId};
 use cairn_gateway::RequestRecord;
+use cairn_gateway::recording::running::RunningRequests;
 use cairn_metadata::Client;
+use cairn_state_machine::rows::topology::NodeRow;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::AdminDeps;
+use super::clients::SAMPLES_MAX;
 use crate::api_error::{Result, invalid};
 use crate::drives::names::registered_nodes;
 use crate::peers::forward::{self, RpcError};
@@ -45,7 +49,12 @@ pub struct Tracer {
     /// Ends the polls that are waiting, so that they do not delay a shutdown.
     pub stopping: CancellationToken,
     client: Client,
-    cluster: Option<ClusterView>,
+    pub(super) cluster: Option<ClusterView>,
+    pub(super) clock: Arc<dyn Clock>,
+    /// Set once the gateway exists.
+    pub running: OnceLock<Arc<RunningRequests>>,
+    pub(super) operator_samples: Semaphore,
+    pub(super) other_samples: Semaphore,
 }
 
 /// A read of one node's buffer.
@@ -98,7 +107,24 @@ impl Tracer {
     pub(super) fn new(deps: &AdminDeps) -> Self {
         let buffer = Arc::new(TraceBuffer::new(deps.status.clock.clone(), deps.entropy.clone()));
         let (client, cluster) = (deps.status.client.clone(), deps.status.cluster_view.clone());
-        Self { buffer, stopping: CancellationToken::new(), client, cluster }
+        Self {
+            buffer,
+            stopping: CancellationToken::new(),
+            client,
+            cluster,
+            clock: deps.status.clock.clone(),
+            running: OnceLock::new(),
+            operator_samples: Semaphore::new(SAMPLES_MAX),
+            other_samples: Semaphore::new(SAMPLES_MAX),
+        }
+    }
+
+    pub(super) fn gateways(&self) -> Result<Vec<(NodeId, NodeRow)>> {
+        let mut nodes = registered_nodes(&self.client.read_stale())?;
+        if let Some(cluster) = &self.cluster {
+            nodes.retain(|(node, _)| !cluster.members.borrow().is_storage_only(*node));
+        }
+        Ok(nodes)
     }
 
     pub(super) fn read_local(&self, request: &NodeRequest) -> Result<NodePage> {
@@ -139,10 +165,7 @@ impl Tracer {
 
     /// Reads every node once, and advances `positions`.
     async fn read_all(&self, filters: &TraceRequest, positions: &mut BTreeMap<NodeId, Position>) -> Result<TracePage> {
-        let mut nodes = registered_nodes(&self.client.read_stale())?;
-        if let Some(cluster) = &self.cluster {
-            nodes.retain(|(node, _)| !cluster.members.borrow().is_storage_only(*node));
-        }
+        let nodes = self.gateways()?;
         positions.retain(|id, _| nodes.iter().any(|(node, _)| node == id));
         let bytes_max = PAGE_BYTES_MAX / nodes.len().max(1);
         let reads = nodes.iter().map(|(id, _)| {

@@ -30,7 +30,9 @@ pub fn maintain(dir: PathBuf, mut members: watch::Receiver<Arc<Members>>) -> Abo
             if current != written {
                 match write(&dir, &current) {
                     Ok(()) => written = current,
-                    Err(error) => tracing::warn!(%error, dir = %dir.display(), "cannot write {FILE}"),
+                    Err(error) => {
+                        tracing::warn!(%error, dir = %dir.display(), file = FILE, "cannot write the list of peers")
+                    }
                 }
             }
             if members.changed().await.is_err() {

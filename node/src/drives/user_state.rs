@@ -77,7 +77,7 @@ fn formed_drive(path: &Path) -> Option<DriveIdentity> {
     remembered::identity(&*RealFs::shared(), path).filter(|drive| drive.state == Formation::Formed)
 }
 
-fn read_paths(state: &Path) -> Result<Vec<PathBuf>, StateFileError> {
+pub fn read_paths(state: &Path) -> Result<Vec<PathBuf>, StateFileError> {
     let path = state.join(PATHS_FILE);
     let paths = match std::fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),

@@ -47,6 +47,7 @@ const CONTENT_TYPE: HeaderValue =
 
 /// Serves until dropped. Without a listener it only waits.
 pub async fn serve_if_enabled(listener: Option<&TcpListener>, metrics: impl MetricsSource) -> Infallible {
+    let _offered = crate::report::offer_metrics(metrics.clone());
     match listener {
         Some(listener) => serve(listener, metrics).await,
         None => std::future::pending().await,

@@ -103,7 +103,7 @@ impl Store {
         };
         tracing::debug!(%error, ?closed, "closed the metrics history");
         if !std::mem::replace(&mut self.has_warned, true) {
-            tracing::warn!(path = %directory.display(), "cannot use the metrics history: {error}; {outcome}");
+            tracing::warn!(path = %directory.display(), %error, %outcome, "cannot use the metrics history");
         }
     }
 

@@ -53,6 +53,12 @@ pub const MASTER_KEYS: Method = Method(20);
 /// Returns the new records in a node's trace buffer.
 pub const TRACE: Method = Method(21);
 
+/// Takes a sample of a node's requests.
+pub const CLIENTS: Method = Method(74);
+
+/// Returns a node's files for a bug report.
+pub const REPORT: Method = Method(75);
+
 /// Returns a range of a node's metrics history.
 pub const METRICS_HISTORY: Method = Method(22);
 
@@ -158,9 +164,10 @@ impl Service for ControlService {
                 MASTER_KEYS | DRIVE_OPERATION | ADD_DRIVE | CLEAR_DRIVE | UNREADABLE | TRACE | METRICS_HISTORY => {
                     self.admin.get()?.handle(request).await
                 }
-                ALERT_STATE | FIND_UNREAD_DRIVE | BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK | JOBS => {
+                ALERT_STATE | FIND_UNREAD_DRIVE | BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK | JOBS | CLIENTS => {
                     self.admin.get()?.handle(request).await
                 }
+                REPORT => super::forward::reply(&Ok(crate::report::local_files().await)),
                 FORMATION => Ok(Reply::head(self.membership.clone())),
                 PROBE_LINKS => links::handle(&self.pool, &request.head).await,
                 NODE_INFO => self.node_info.handle(),

@@ -76,6 +76,7 @@ impl NodeRuntime {
         shared.serve_peers(&gateway, &admin);
         let region = gateway.region.clone();
         let gateway = shared.gateway(gateway, &admin)?;
+        admin.tracer().running.get_or_init(|| gateway.running_requests());
         gateway.objects().set_pack_reader(backups.pack_reader(core.client.clone()));
 
         let log_drive_task = writable.then(|| LogDriveTask::start(core.log_drives.clone(), core.local_drives.clone()));

@@ -170,12 +170,16 @@ impl StatusService {
             broken_links,
             names,
         });
-        if verdict.level != SafetyLevel::Unknown {
-            self.earlier.has_unreadable_data.store(verdict.level >= SafetyLevel::MayBeUnreadable, Ordering::Relaxed);
-        }
+        self.remember_level(verdict.level);
         status.set_verdict(verdict);
         self.add_durability(&mut status, &view, &shared_disks, healing)?;
         Ok((status, probes))
+    }
+
+    fn remember_level(&self, level: SafetyLevel) {
+        if level != SafetyLevel::Unknown {
+            self.earlier.has_unreadable_data.store(level >= SafetyLevel::MayBeUnreadable, Ordering::Relaxed);
+        }
     }
 
     fn add_durability(

@@ -41,7 +41,7 @@ pub enum StoreError {
 }
 
 /// Follows the error of a location that is full.
-const FULL_ADVICE: &str = "Delete no file there by hand (docs/how-to/offsite-backup.md)";
+const FULL_ADVICE: &str = "Delete no file there by hand (docs/how-to/backup.md)";
 
 /// A flat set of named files. The caller applies the timeouts, and may drop a call at any time.
 pub trait BackupStore: Send + Sync + Debug {

@@ -64,6 +64,11 @@ impl LocationArgs {
             anyhow::ensure!(is_unused, "the --s3-* options apply only to a location of the form s3://BUCKET/PREFIX");
             return Ok(None);
         }
+        if let Some(other) = crate::commands::aws_endpoint::configured().filter(|_| endpoint.is_none()) {
+            anyhow::bail!(
+                "`aws` uses {other} in this shell, so it is not clear where {url} is. Name its server with --s3-endpoint, which for AWS is https://s3.REGION.amazonaws.com"
+            );
+        }
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let ((access_key, secret_key), session_token) = match (&self.s3_access_key_file, &self.s3_secret_key_file) {
             (Some(access_key), Some(secret_key)) => ((read(access_key)?, read(secret_key)?), None),

@@ -42,6 +42,13 @@ fn requests_are_recorded_with_reasons_and_without_secrets() {
 }
 
 #[test]
+fn space_clients_and_changes_are_attributed_to_their_users() {
+    let home = tempfile::tempdir().unwrap();
+    let log = home.path().join("access.log");
+    script("usage.py", &start(&home, &log), &log);
+}
+
+#[test]
 fn blocked_consumers_drop_records_and_delay_neither_requests_nor_shutdown() {
     if !cairn_harness::long_or_selected() {
         return;

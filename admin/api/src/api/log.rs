@@ -9,6 +9,15 @@ use serde::{Deserialize, Serialize};
 pub struct LogRequest {
     /// The first log index; by default, the last 100 entries.
     pub from: Option<u64>,
+    /// Instead of `from`: begin at this time, in milliseconds since the Unix epoch.
+    pub since_ms: Option<u64>,
+    /// Only changes to objects whose key has this prefix.
+    pub key: Option<String>,
+    /// Only changes by this user or access key id.
+    pub user: Option<String>,
+    /// Only what clients have requested, and what has changed an object.
+    #[serde(default)]
+    pub hide_internal: bool,
     /// Only changes to the bucket with this name or id.
     pub bucket: Option<String>,
     /// How many seconds to wait if there is no entry at `from` yet; at most 20.
@@ -42,6 +51,8 @@ pub struct LogChange {
     pub term: u64,
     /// The access key of the request, or `anonymous`; null for internal operations.
     pub access_key: Option<String>,
+    /// The user who owns that key, or `root`; null if the key is temporary or has been deleted.
+    pub user: Option<String>,
     /// The gateway or repair session that proposed it.
     pub session: Option<String>,
     /// The kind and node of that session, while the session exists.
@@ -63,9 +74,12 @@ pub struct LogChange {
 }
 
 impl LogChange {
-    /// The access key of the request, or else the session that proposed it, or else `cairn`.
+    /// The user or the access key of the request, or else the session that proposed it, or else `cairn`.
     pub fn principal(&self) -> &str {
-        [&self.access_key, &self.role, &self.session].into_iter().find_map(Option::as_deref).unwrap_or("cairn")
+        [&self.user, &self.access_key, &self.role, &self.session]
+            .into_iter()
+            .find_map(Option::as_deref)
+            .unwrap_or("cairn")
     }
 }
 

@@ -1,5 +1,6 @@
 //! Formats the metrics history, for `cairn top` and the console. A dash stands for a value that was not recorded.
 
+use crate::api::clients::{ClientTraffic, SAMPLE_SECONDS};
 use crate::api::metrics::{FORECAST_SECONDS_MIN, Forecast, MetricsHistory, Space};
 use crate::format::{bytes, counted, duration};
 
@@ -46,4 +47,16 @@ pub fn forecast(space: &Space) -> String {
 pub fn missing_nodes(history: &MetricsHistory) -> Option<String> {
     let names: Vec<&str> = history.nodes.iter().filter(|node| node.error.is_some()).map(|node| node.name()).collect();
     (!names.is_empty()).then(|| format!("Traffic and space do not include {}, which did not respond", names.join(", ")))
+}
+
+/// The rates of requests, errors and data, the slowest request, and the number of running ones.
+pub fn client_columns(traffic: &ClientTraffic) -> [String; 5] {
+    let per_second = |count: u64| Some(count as f64 / SAMPLE_SECONDS as f64);
+    [
+        rate(per_second(traffic.requests)),
+        rate(per_second(traffic.errors)),
+        throughput(per_second(traffic.bytes)),
+        latency((traffic.requests > 0).then_some(traffic.slowest_micros)),
+        traffic.running.to_string(),
+    ]
 }

@@ -36,14 +36,20 @@ struct Listing {
 }
 
 async fn read(cx: &Context<'_>, bucket: Option<&str>, before: Option<Position>) -> Result<Listing> {
-    let only_clients = !cx.flag("internal");
+    let [key, user] = ["key", "user"].map(|name| cx.optional(name).map(str::to_owned));
+    let filters = LogRequest {
+        bucket: bucket.map(str::to_owned),
+        key,
+        user,
+        hide_internal: !cx.flag("internal"),
+        ..LogRequest::default()
+    };
     let (mut changes, mut window) = (Vec::new(), WINDOW_FIRST);
     // All entries from this index on have been read.
     let mut end = before.map(|(index, _)| index.saturating_add(1));
     for _ in 0..READS_MAX {
         let from = end.map(|end| end.saturating_sub(window));
-        let page =
-            cx.admin(endpoints::READ_LOG, &LogRequest { from, bucket: bucket.map(str::to_owned), wait: 0 }).await?;
+        let page = cx.admin(endpoints::READ_LOG, &LogRequest { from, ..filters.clone() }).await?;
         let until = end.unwrap_or(u64::MAX).min(page.applied + 1);
         end = Some(until);
         if from.is_some_and(|from| from >= until) {
@@ -57,9 +63,7 @@ async fn read(cx: &Context<'_>, bucket: Option<&str>, before: Option<Position>) 
         }
         let is_wanted =
             |it: &LogChange| it.index < until && before.is_none_or(|before| (it.index, it.ordinal) < before);
-        changes.extend(
-            page.changes.into_iter().rev().filter(is_wanted).filter(|it| !only_clients || it.access_key.is_some()),
-        );
+        changes.extend(page.changes.into_iter().rev().filter(is_wanted));
         if changes.len() > ROWS_MAX {
             changes.truncate(ROWS_MAX);
             let last = &changes[ROWS_MAX - 1];
@@ -83,14 +87,17 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     };
     let fields = html! {
         (Field::text("bucket", "Bucket").value(bucket.unwrap_or_default()))
+        (Field::text("key", "Key prefix").value(cx.optional("key").unwrap_or_default()))
+        (Field::text("user", "User").value(cx.optional("user").unwrap_or_default()))
         (Field::number("until", "Up to log index").value(cx.optional("until").unwrap_or_default()))
     };
     let switches = html! {
         (Field::checkbox("internal", "Include internal operations", cx.flag("internal")))
         (Field::checkbox("follow", "Follow new operations", follow))
     };
-    let first =
-        url!("log", bucket = bucket.unwrap_or_default(), internal = cx.optional("internal").unwrap_or_default());
+    let first = ["bucket", "key", "user", "internal"]
+        .into_iter()
+        .fold(url!("log"), |url, name| url.with(name, cx.optional(name).unwrap_or_default()));
     let body = html! {
         (filter_form(cx, "log", fields, switches))
         @match &listing {
@@ -108,10 +115,12 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
 }
 
 fn command(cx: &Context<'_>, from: u64, bucket: Option<&str>, follow: bool) -> Command {
-    let command = Command::new("cairn log tail").option("--from", from);
-    let command = bucket.into_iter().fold(command, |command, bucket| command.option("--bucket", bucket));
+    let mut command = Command::new("cairn log tail").option("--from", from);
+    for (flag, value) in [("--bucket", bucket), ("--key", cx.optional("key")), ("--user", cx.optional("user"))] {
+        command = value.into_iter().fold(command, |command, value| command.option(flag, value));
+    }
     let command = if follow { command.words("--follow") } else { command };
-    if cx.flag("internal") { command } else { command.words("--json | jq -c 'select(.access_key)'") }
+    if cx.flag("internal") { command.words("--all") } else { command }
 }
 
 fn table(Listing { changes, from, next }: &Listing) -> Markup {
@@ -122,17 +131,19 @@ fn table(Listing { changes, from, next }: &Listing) -> Markup {
         };
         return ui::empty("scroll-text", "No operations", help);
     }
-    let headings = ["Index|number wide", "Time|wide", "Operation", "Target and details", "Access key or session|wide"];
+    let headings = ["Index|number wide", "Time|wide", "Operation", "Target and details", "User|wide"];
     ui::table("Operations", &headings, html! { @for change in changes { (row(change)) } })
 }
 
 fn row(change: &LogChange) -> Markup {
+    let time = html! { @if let Some(time) = &change.time { time datetime=(time) title=(time) { (time) } } };
     html! {
         tr {
             td.number.wide.muted { (change.index) }
-            td.wide.muted { @if let Some(time) = &change.time { time datetime=(time) title=(time) { (time) } } }
+            td.wide.muted { (time) }
             td.operation {
                 strong { (change.operation) }
+                div.phone-only { small { (time) } small { (text(change.principal())) } }
                 @match change.outcome {
                     LogOutcome::Done => {}
                     LogOutcome::Refused => div { (ui::badge(Tone::Warning, "Refused")) },

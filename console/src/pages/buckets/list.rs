@@ -46,6 +46,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         Err(error) => return Err(error),
     };
     let actions = html! {
+        @if crate::pages::space::is_offered(cx) { a.button href=(url!("space")) { "What uses the space" } }
         @if cx.may("s3:GetBucketPolicy") && cx.may("iam:ListUsers") {
             a.button href=(url!("export")) title="Download the file that cairn export writes" { "Export setup" }
         }
@@ -171,7 +172,7 @@ fn row(entry: &Element, details: &Details) -> Markup {
     html! {
         tr {
             td { div.actions {
-                a href=(url!("objects", bucket = name)) { (ui::text(name)) }
+                a.bucket-name href=(url!("objects", bucket = name)) { (ui::text(name)) }
                 @if let Some(badge) = details.badges.get(name) { (badge) }
                 @if let Some(degraded) = degraded { (redundancy(&degraded.counts)) }
                 @if bucket.is_some_and(|it| it.object_lock) {

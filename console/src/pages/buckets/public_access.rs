@@ -53,10 +53,31 @@ pub async fn is_known_public(cx: &Context<'_>, bucket: &str) -> Result<bool> {
     is_public(cx, bucket).await.or_else(|error| if error.is_denied() { Ok(false) } else { Err(error) })
 }
 
-pub fn public_warning(bucket: &str) -> Markup {
+/// A warning for a folder, unless the bucket is private, or is known to publish only other folders.
+pub async fn folder_warning(cx: &Context<'_>, bucket: &str, folder: &str) -> Result<Markup> {
+    if !is_known_public(cx, bucket).await? {
+        return Ok(html! {});
+    }
+    let (policy, acl) = match futures::try_join!(policy::load(cx, bucket), setting::get(cx, bucket, "acl")) {
+        Ok((policy, acl)) => (policy::parse(&policy)?, acl),
+        Err(error) if error.is_denied() => return Ok(public_warning(bucket, "")),
+        Err(error) => return Err(error),
+    };
+    let grants = acl.all("AccessControlList").flat_map(|list| list.all("Grant"));
+    let has_group_grant = grants.flat_map(|grant| grant.all("Grantee")).any(|grantee| grantee.text("URI").is_some());
+    let is_only_grant = elements(&policy["Statement"]).len() == 1 && !has_group_grant;
+    let prefix = public_prefix(bucket, &policy).filter(|_| is_only_grant).unwrap_or_default();
+    Ok(html! { @if prefix.starts_with(folder) || folder.starts_with(&prefix) { (public_warning(bucket, &prefix)) } })
+}
+
+fn public_warning(bucket: &str, prefix: &str) -> Markup {
     let link = format!("{}#public-access", url!("bucket-settings", bucket = bucket));
     let text = html! {
-        strong { "This bucket is public. " } "Its policy or its ACL grants access to anyone. "
+        @if prefix.is_empty() {
+            strong { "This bucket is public. " } "Its policy or its ACL lets anyone access some or all of it. "
+        } @else {
+            strong { "A part of this bucket is public. " } "Anyone can " (readable_objects(prefix)) ". "
+        }
         a href=(link) { "Review public access" }
     };
     ui::notice(Tone::Danger, text)
@@ -100,7 +121,7 @@ fn public_url(cx: &Context<'_>, bucket: &str, prefix: &str) -> Markup {
 pub async fn warning_and_rows(cx: &Context<'_>, bucket: &str) -> (Markup, Markup) {
     let (is_public, policy, block) =
         futures::join!(is_public(cx, bucket), policy::load(cx, bucket), setting::get(cx, bucket, BLOCK));
-    let warning = html! { @if matches!(is_public, Ok(true)) { (public_warning(bucket)) } };
+    let warning = html! { @if matches!(is_public, Ok(true)) { (public_warning(bucket, "")) } };
     let policy = policy.and_then(|text| policy::parse(&text));
     let state = is_public.map(|is_public| state(cx, bucket, is_public, policy.as_ref().ok()));
     let block = block.map(|block| block_state(bucket, &block));

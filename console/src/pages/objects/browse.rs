@@ -1,5 +1,6 @@
 //! The list of a folder. `assets/browse.js` handles its selection, its menu, its search form and its time slider.
 
+use cairn_admin_api::api::space::SpaceEntry;
 use cairn_admin_api::format::bytes;
 use cairn_iam::history::READ_HISTORY;
 use futures::future::join3;
@@ -14,6 +15,7 @@ use super::{incomplete, upload};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::pages::buckets::{self, history};
+use crate::pages::space;
 use crate::reply::{Page, Reply, Section};
 use crate::ui::{self, Command, Field, Form, Tone, icon};
 use crate::url::{Url, url};
@@ -61,12 +63,17 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         View { bucket, folder, search, versions: cx.flag("versions") && at.is_none(), at, order: Order::of(cx)? };
     let after = Position::of(cx);
     let query = Query { bucket, at, prefix: &prefix, folders: true, versions: view.versions, limit: ROWS_PER_PAGE };
-    let (listing, incomplete, is_public) =
-        join3(query.page(cx, &after), incomplete::notice(cx, bucket, folder), buckets::is_known_public(cx, bucket))
-            .await;
+    let (listing, incomplete, public_warning) = join3(
+        query.page(cx, &after),
+        incomplete::notice(cx, bucket, folder),
+        buckets::folder_warning(cx, bucket, folder),
+    )
+    .await;
     let readable = known.filter(|history| history.settings.is_some() && cx.may(READ_HISTORY));
+    let has_sizes = at.is_none() && space::is_offered(cx) && listing.as_ref().is_ok_and(|it| !it.folders.is_empty());
+    let sizes = if has_sizes { space::folder_sizes(cx, bucket, &prefix).await } else { Ok(Vec::new()) };
     let list = match listing {
-        Ok(listing) => list(view, listing, &after),
+        Ok(listing) => list(view, listing, &after, sizes.as_deref().ok().filter(|_| has_sizes)),
         Err(error) if error.is_denied() => denied(view.versions),
         Err(error) if error.status == StatusCode::NOT_FOUND || error.status == StatusCode::BAD_REQUEST => {
             return Err(error);
@@ -86,11 +93,8 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         (buckets::header(cx, bucket, "Objects", actions).await)
         (upload::panel(bucket, folder))
         div.stack {
-            @match is_public {
-                Ok(true) => (buckets::public_warning(bucket)),
-                Ok(false) => {}
-                Err(error) => (ui::failure(&error)),
-            }
+            (public_warning.unwrap_or_else(|error| ui::failure(&error)))
+            @if let Err(error) = &sizes { (ui::failure(error)) }
             @if let Err(error) = &history { (ui::failure(error)) }
         }
         @if let Some(history) = readable { (timeline::slider(cx, history, folder, view.order, past.as_ref()).await) }
@@ -175,7 +179,7 @@ fn headings(view: View<'_>, after: &Position) -> Markup {
     }
 }
 
-fn list(view: View<'_>, mut listing: Listing, after: &Position) -> Markup {
+fn list(view: View<'_>, mut listing: Listing, after: &Position, sizes: Option<&[SpaceEntry]>) -> Markup {
     // The versions of a key stay together.
     let is_sorted = !view.versions && view.order != Order::default();
     if is_sorted {
@@ -196,7 +200,7 @@ fn list(view: View<'_>, mut listing: Listing, after: &Position) -> Markup {
                 table {
                     thead { tr { (headings(view, after)) } }
                     tbody {
-                        @for folder in &folders { (folder_row(view, folder)) }
+                        @for folder in &folders { (folder_row(view, folder, sizes)) }
                         @for entry in &entries { (object_row(view, entry)) }
                     }
                 }
@@ -242,13 +246,19 @@ fn menu_button(view: View<'_>) -> Markup {
     }
 }
 
-fn folder_row(view: View<'_>, folder: &str) -> Markup {
+fn folder_row(view: View<'_>, folder: &str, sizes: Option<&[SpaceEntry]>) -> Markup {
     let name = folder.strip_prefix(view.folder).unwrap_or(folder);
     html! {
         tr.folder {
             td { (checkbox("folder", &encode(name), name)) }
             td { a href=(View { folder, ..view }.url("objects")) { (icon("folder")) (ui::text(name)) } }
-            td {} td.wide {}
+            td.number {
+                @if let Some(sizes) = sizes {
+                    @let size = sizes.iter().find(|entry| entry.name == folder).map(|entry| bytes(entry.usage.current_bytes));
+                    a href=(url!("space", bucket = view.bucket, prefix = folder)) { (size.as_deref().unwrap_or("Count")) }
+                }
+            }
+            td.wide {}
             td.row-actions {
                 @if !view.versions {
                     (icon_button(view.url("archive-plan").with("folder", encode(name)), "download", "Download as ZIP"))

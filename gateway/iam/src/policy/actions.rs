@@ -35,7 +35,7 @@ const CAIRN_ACTIONS: &str = "AddDrive ApplyProfile ChangeRaft CheckNodeStop Chec
     SetBucketLimit SetBucketQuota SetLimits SetZone StartAudit StartRewrap StartScrub StopRewrap VerifyBackup \
     ControlMigration FinalizeUpgrade ListMigrations PruneMigrationSource ReadMigrationSource SetDriveClass StartMigration ControlJobs ListJobs \
     ClearFailures ListConsumers ListFailures ListTargets PutTarget RemoveTarget RetryFailures TestTarget VerifyReplica \
-    SetBucketCompression ClearDrive AbandonDrive ListAlerts ManageAlerts TestAlerts GetStandby ManageStandby";
+    SetBucketCompression ClearDrive AbandonDrive ListAlerts ManageAlerts TestAlerts GetStandby ManageStandby GetSpace GetReport";
 
 const STS_ACTIONS: &str = "AssumeRole AssumeRoleWithLDAPIdentity AssumeRoleWithSAML AssumeRoleWithWebIdentity AssumeRoot \
     DecodeAuthorizationMessage GetAccessKeyInfo GetCallerIdentity GetFederationToken GetServiceBearerToken GetSessionToken \

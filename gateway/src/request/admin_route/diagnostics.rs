@@ -5,8 +5,8 @@
 //!                                         |                             +------ no --> 503 with a report from local state
 //!                                         +-- no -> quorum? yes: the normal path; no: 403
 //! ```
-//! This is the only place where rows of unbounded age authenticate a request, and the only thing that it can return is
-//! the report.
+//! This is the only place where rows of unbounded age authenticate a request, and all that it can return is
+//! that report, or the files of a bug report, which have no secrets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ use crate::request::service::Service;
 pub type Response = HttpResponse;
 
 /// The paths below [`ADMIN_PREFIX`] that are served without a quorum.
-const PATHS: [&str; 3] = ["status", "nodes", "raft"];
+const PATHS: [&str; 4] = ["status", "nodes", "raft", "report"];
 
 /// How long a request that the local rows reject waits for current rows, which might accept it.
 const CURRENT_ROWS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -117,6 +117,10 @@ pub(crate) async fn serve(service: &Service, head: &request::Parts, monitor: &Bo
     let context = service.authenticator.signature_context(monitor.has_ended());
     let caller = authenticate(head, context, &service.client.read_stale(), cipher);
     let response = match caller {
+        LocalCaller::Root if head.uri.path().ends_with("/report") => {
+            api.report_without_quorum().await?;
+            api.call(http::Request::from_parts(head.clone(), Bytes::new())).await.map(Body::from)
+        }
         LocalCaller::Root => reported(api.report_without_quorum().await?),
         LocalCaller::Rejected => match tokio::time::timeout(CURRENT_ROWS_TIMEOUT, service.client.read()).await {
             Ok(Ok(_)) => return None,

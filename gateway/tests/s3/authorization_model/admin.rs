@@ -27,7 +27,8 @@ fn documented_endpoints() -> impl Iterator<Item = [&'static str; 3]> {
 
 impl Generator {
     pub fn cluster_request(&self, base: Request) -> Option<Request> {
-        let endpoints = documented_endpoints().filter(|[_, path, _]| !path.starts_with("history/"));
+        let endpoints =
+            documented_endpoints().filter(|[_, path, _]| !path.starts_with("history/") && !path.starts_with("usage/"));
         let [method, path, action] = self.pick(endpoints)?;
         let parameters = json!({UNKNOWN_PARAMETER: "1"});
         let mut call = AdminCall { method, path, action: action.into(), parameters };

@@ -16,7 +16,7 @@ use tempfile::{NamedTempFile, TempDir};
 use crate::CAIRN;
 use crate::backup::wait_for;
 
-const GUIDE: &str = include_str!("../../../../docs/how-to/offsite-backup.md");
+const GUIDE: &str = include_str!("../../../../docs/how-to/backup.md");
 const RUNBOOK: &str = include_str!("../../../../docs/how-to/site-is-lost.md");
 
 pub const ONE_MACHINE: &str = "Restore onto one machine";

@@ -1,0 +1,175 @@
+//! What this process contributes to `cairn report`. The state is global, so that it outlasts an in-process restart.
+//!
+//! A report must have no secret and no object's name. Text is therefore left out unless it is known to be harmless.
+
+use core::fmt::Debug;
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock, Weak};
+use std::time::Duration;
+
+use cairn_admin_api::api::report::{ReportFiles, omitted};
+use cairn_admin_api::format::timestamp;
+use cairn_core::Clock;
+use cairn_core::clock::SystemClock;
+use cairn_core::lock::Mutex;
+use cairn_journal::files::real::RealFs;
+use cairn_storage_node::{DirState, DriveDir};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tracing::field::{Field, Visit};
+
+use crate::config::node::NodeConfig;
+use crate::drives::remembered;
+use crate::metrics::listener::MetricsSource;
+
+const LINES_MAX: usize = 1000;
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The fields of log events whose text is an id or a name of Cairn's own. A test in `tests/tidy` keeps messages constant.
+const PLAIN_FIELDS: [&str; 12] =
+    ["message", "drive", "node", "member", "session", "stripe", "chunk", "segment", "run", "index", "job", "task"];
+
+pub(crate) type Scrape = dyn Fn() -> BoxFuture<'static, String> + Send + Sync;
+
+#[derive(Default, Clone)]
+struct Process {
+    config: Option<NodeConfig>,
+    lines: VecDeque<String>,
+    metrics: Option<Weak<Scrape>>,
+}
+
+static PROCESS: LazyLock<Mutex<Process>> = LazyLock::new(Mutex::default);
+
+pub fn set_config(config: &NodeConfig) {
+    PROCESS.lock().config = Some(config.clone());
+}
+
+/// Reports include these metrics until the result is dropped.
+pub(crate) fn offer_metrics(source: impl MetricsSource) -> Arc<Scrape> {
+    let scrape: Arc<Scrape> = Arc::new(move || {
+        let source = source.clone();
+        async move { source.text().await }.boxed()
+    });
+    PROCESS.lock().metrics = Some(Arc::downgrade(&scrape));
+    scrape
+}
+
+struct Line(String);
+
+impl Visit for Line {
+    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+        let text = format!("{value:?}");
+        let text = if PLAIN_FIELDS.contains(&field.name()) { text } else { omitted(&text) };
+        self.0 += &format!(" {field}={text}");
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.0 += &format!(" {field}={value}");
+    }
+}
+
+/// Keeps a log event, unless it comes from a library or is meant for debugging.
+pub fn record(event: &tracing::Event<'_>) {
+    let (level, target) = (*event.metadata().level(), event.metadata().target());
+    if level > tracing::Level::INFO || !target.starts_with("cairn") {
+        return;
+    }
+    let mut line = Line(format!("{} {level} {target}", timestamp(SystemClock::start().wall())));
+    event.record(&mut line);
+    let lines = &mut PROCESS.lock().lines;
+    lines.push_back(line.0 + "\n");
+    lines.drain(..lines.len().saturating_sub(LINES_MAX));
+}
+
+pub(crate) async fn local_files() -> ReportFiles {
+    let Process { config, lines, metrics } = PROCESS.lock().clone();
+    let metrics = async { timeout(TIMEOUT, metrics?.upgrade()?()).await.ok() };
+    let (mut files, metrics) = futures::join!(machine_files(config, Vec::new()), metrics);
+    files.insert("log.txt".to_owned(), lines.into_iter().collect());
+    files.extend(metrics.map(|text| ("metrics.txt".to_owned(), text)));
+    files
+}
+
+/// The files that need no running server. `drives` are described in addition to the configured ones.
+pub async fn machine_files(config: Option<NodeConfig>, mut drives: Vec<PathBuf>) -> ReportFiles {
+    let system = rustix::system::uname();
+    let system = [system.sysname(), system.release(), system.machine()].map(|it| it.to_string_lossy()).join(" ");
+    let mut settings = serde_json::to_value(&config).unwrap_or_default();
+    shorten_urls(&mut settings);
+
+    // A hung disk blocks the thread forever, so there is only one, and nothing joins it.
+    static THREAD: Semaphore = Semaphore::const_new(1);
+    let described = async {
+        let (permit, (sender, receiver)) = (THREAD.acquire().await, tokio::sync::oneshot::channel());
+        let describe = move || {
+            if let Some(config) = config {
+                drives.extend(
+                    config.drives.into_iter().chain(config.metadata_drives).chain(remembered::added(&config.state)),
+                );
+                drives.extend(dev_drives(&config.state));
+            }
+            drives.sort();
+            drives.dedup();
+            drop((sender.send(drives.iter().map(|path| describe_drive(path)).collect()), permit));
+        };
+        std::thread::Builder::new().spawn(describe).ok()?;
+        receiver.await.ok()
+    };
+    let described = timeout(TIMEOUT, described).await.ok().flatten();
+    ReportFiles::from([
+        ("release.txt".to_owned(), format!("cairn {} on {system}\n", env!("CARGO_PKG_VERSION"))),
+        ("settings.json".to_owned(), format!("{settings:#}\n")),
+        ("drives.txt".to_owned(), described.unwrap_or_else(|| "a drive does not respond\n".to_owned())),
+    ])
+}
+
+/// The drives that `cairn dev` keeps in its directory.
+pub fn dev_drives(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("drive-")).map(|entry| entry.path())
+}
+
+/// Secret settings cannot be serialized, but a URL can have a password or a token too.
+fn shorten_urls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(shorten_urls),
+        Value::Array(items) => items.iter_mut().for_each(shorten_urls),
+        Value::String(text) if text.contains("://") => *text = "(a URL)".to_owned(),
+        _ => {}
+    }
+}
+
+fn describe_drive(path: &Path) -> String {
+    let location = cairn_platform::device::locate_directory(path);
+    let mut lines = vec![path.display().to_string()];
+    // The value of a mount option can be a credential.
+    lines.extend(location.mount.map(|mount| {
+        let options = Vec::from_iter(mount.options.iter().filter_map(|option| option.split('=').next()));
+        format!("filesystem: {} ({})", mount.filesystem, options.join(","))
+    }));
+    lines.extend(
+        location.disks.iter().map(|disk| format!("disk: {} {}", disk.name, disk.model.as_deref().unwrap_or_default())),
+    );
+    lines.extend(
+        rustix::fs::statvfs(path)
+            .map(|it| format!("free: {} of {} blocks of {} bytes", it.f_bavail, it.f_blocks, it.f_frsize)),
+    );
+    lines.push(match DriveDir::inspect(&RealFs, path) {
+        Ok(DirState::Drive { identity, .. }) => format!("{identity:?}"),
+        // Its files may be the objects of another server.
+        Ok(DirState::Foreign(_)) => "has other files".to_owned(),
+        Ok(DirState::Corrupt(fault)) => format!("is damaged: {:?}", fault.kind),
+        Ok(state) => format!("{state:?}"),
+        Err(error) => format!("cannot be read: {:?}", error.fault().kind),
+    });
+    for part in ["chunks", "log", "runs"] {
+        let Ok(entries) = std::fs::read_dir(path.join(part)) else { continue };
+        let sizes = Vec::from_iter(entries.flatten().filter_map(|entry| Some(entry.metadata().ok()?.len())));
+        lines.push(format!("{part}: {} files, {} bytes", sizes.len(), sizes.iter().sum::<u64>()));
+    }
+    lines.join("\n  ") + "\n"
+}
