@@ -35,7 +35,7 @@ async fn main() {
         if !selected.is_empty() && !selected.iter().any(|name| name == bucket) {
             continue;
         }
-        // MinIO has closed the idle connections of the previous client.
+        // Use a new client for each bucket, because MinIO has closed the idle connections of the previous client.
         let source = minio.s3();
         source.make_bucket(bucket).await.ok();
         let body = Bytes::from_iter((0..size).map(|at| at.to_le_bytes()[at % 3]));

@@ -56,7 +56,8 @@ async fn create(client: &Client, number: usize) {
     client.send("POST", TABLES, Some(&documents::table(&format!("t{number}")))).await.ok();
 }
 
-/// Returns the seconds of each. It then replaces the table, so that the metadata in the small warehouse does not grow.
+/// Returns the seconds that a load and a commit of one table take. The table is replaced afterwards, so that the metadata in the
+/// small warehouse does not grow.
 async fn load_and_commit(client: &Client, number: usize) -> [f64; 2] {
     let route = format!("{TABLES}/t{number}");
     let timed = async |method, document| {

@@ -154,7 +154,8 @@ impl ConnectionArgs {
     }
 }
 
-/// Repeats a request that has made the server restart. Once that has stopped accepting connections, the next request waits for it.
+/// Retries a request that has made the server restart. Once the server has stopped accepting connections, the next attempt waits
+/// for the restart.
 pub async fn across_restart<T, F>(call: impl Fn() -> F) -> Result<T, ClientError>
 where
     F: Future<Output = Result<T, ClientError>>,
@@ -173,7 +174,7 @@ where
 /// The state directory of the server on this machine, unless one is given.
 pub fn state_directory(given: Option<PathBuf>) -> PathBuf {
     if let Some(dir) = named_directory(given) {
-        // It may be a drive of one of this user's servers.
+        // The directory may be a drive of one of this user's servers. If so, use that server's state directory.
         let is_state = dir.join(CLUSTER_FILE).exists();
         let of_drive = if is_state { None } else { user_state::find(std::slice::from_ref(&dir)).ok().flatten() };
         return of_drive.or_else(|| takeover::find_state(&dir)).unwrap_or(dir);

@@ -43,7 +43,8 @@ impl Deref for Context<'_> {
     }
 }
 
-/// A context whose user reserves the memory for responses: the catalog, or a streamed response that outlives its handler.
+/// A context for code that reserves the memory for responses itself: the catalog, or a streamed response that outlives its
+/// handler.
 #[derive(Debug)]
 pub struct Detached {
     visit: Visit,

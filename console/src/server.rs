@@ -102,7 +102,7 @@ async fn serve(visit: &mut Visit) -> Result<Response<Body>> {
         }
         resumed => resumed?,
     };
-    // Without a quorum a new login is impossible, so a page that is open keeps its login.
+    // Background requests renew the cookie only while there is no quorum, because the user could not log in again then.
     if !visit.is_background() || report.is_some() {
         visit.set_cookie(CookieKind::Login, &site.logins.cookie(&login))?;
     }

@@ -120,7 +120,7 @@ impl Authenticator {
         bodiless: bool,
         needs_s3s: fn(&Hosts, &Method, &Uri, &HeaderMap) -> bool,
     ) -> S3Result<Verification> {
-        // s3s would accept a malformed query, and verify a signature in it that has not been validated.
+        // Reject a malformed query here. s3s would accept it, and verify a signature that has skipped our validation.
         let parsed = query_string::pairs(head.uri.query().unwrap_or_default())?;
         let pairs = parsed.as_slice();
         sigv4::require_signed_stamp(&head.headers)?;
@@ -150,7 +150,7 @@ impl Authenticator {
         if described.is_none() {
             return Ok(Verification::Anonymous);
         }
-        // s3s has only one attempt, so it must not refuse a signature because this node lacks the key's new secret.
+        // Bring the local rows up to date first. The key may have a new secret, and s3s checks the signature only once.
         if !is_confirmed {
             Box::pin(self.keys.read_linearizable()).await?;
         }

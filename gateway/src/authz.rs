@@ -77,7 +77,7 @@ fn redirect(principal: &Principal, operation: &str) -> Result<Option<String>, Ga
     let Some(warehouse) = principal.session().and_then(|session| session.redirect.as_ref()) else { return Ok(None) };
     match operation {
         "GetObject" | "HeadObject" => Ok(Some(warehouse.clone())),
-        // The key's policy denies these too, but that message would suggest granting access to the source.
+        // The key's policy also denies writes, but its error message would suggest granting access to the source bucket.
         "PutObject" | "CreateMultipartUpload" => {
             Err(s3_error!(AccessDenied, "This key is for a table that is read-only in {warehouse}.").into())
         }
@@ -158,7 +158,7 @@ impl Authorizer {
         let view = self.client.read().await?;
         match Decision::make(&self.configs, view.clone(), path, request_context) {
             Ok(decision) if !decision.involves_migration() => Ok(decision),
-            // A denial may be due to an object that is not here yet.
+            // Retry a denial too: it may concern an object that a migration has not copied yet.
             first @ (Ok(_) | Err(GatewayError::Denied(_))) => {
                 let authorizer = (&self.client, &self.configs);
                 Box::pin(self.sources.decide(authorizer, (first, view), path, request_context, throttle)).await
@@ -179,7 +179,7 @@ impl Authorizer {
             return None;
         }
         let length: u64 = text(headers, "content-length")?.parse().ok()?;
-        // The guard covers neither the list of profiles nor the accounts of grantees.
+        // Exclude other storage classes and grant headers: the guard does not detect stale profiles or grantee accounts.
         let is_guarded = text(headers, "x-amz-storage-class").is_none_or(|class| class == "STANDARD")
             && !headers.keys().any(|name| name.as_str().starts_with("x-amz-grant-"));
         // A condition on the ETag needs a confirmed read anyway.

@@ -80,8 +80,8 @@ impl Client {
         Ok(Response::from_parts(head, body))
     }
 
-    /// A page is built from any number of reads, so their results count until it has been sent. The request may already hold
-    /// memory of this budget, and therefore cannot wait.
+    /// Charges an internal response to the request until its page has been sent, because a page can be built from any number of
+    /// reads. Fails instead of waiting, because the request may already hold memory of this budget.
     fn retain(&self, bytes: u64) -> Result<(), BodyError> {
         let Some(unreserved) = &self.unreserved else { return Ok(()) };
         if unreserved.fetch_add(bytes, Ordering::Relaxed) + bytes > buffered::UNRESERVED_BYTES_MAX {
@@ -149,7 +149,7 @@ impl Client {
     /// Reads the body of the client's request, subject to the listener's timeouts and the memory budgets.
     pub async fn read(&self, body: Body, bytes_max: u64) -> Result<Bytes, BodyError> {
         let form = document::read_form(body, &self.transfer, &self.service.budgets, bytes_max).await?;
-        // A form can cost as much as a listing, and a client can complete many at the same moment.
+        // Take a turn, because handling a form can cost as much as a listing, and a client can submit many at once.
         transfer::take_turn().await;
         Ok(form)
     }
@@ -189,7 +189,7 @@ impl Client {
 pub(crate) struct FrontendHandler {
     frontend: Arc<dyn Frontend>,
     service: Arc<Service>,
-    /// Not exported. They keep this listener from overwriting the gauges of the S3 listener.
+    /// Separate metrics that are never exported, so that this listener does not overwrite the S3 listener's gauges.
     metrics: RequestMetrics,
 }
 
@@ -225,7 +225,8 @@ impl Handler for FrontendHandler {
                 self.service.request_metrics.limits.panics.inc();
                 return failure(StatusCode::INTERNAL_SERVER_ERROR, "internal error; see the server's log");
             };
-            // A large page counts against its caller's share until it is sent. Reports of changes are too small to be dropped.
+            // A large page counts against its caller's share until it is sent, and is dropped if there is no memory. The response
+            // to a change is too small to need a reservation, so it is never dropped.
             buffered::account(response, &Arc::default(), &self.service.budgets.reply, None).unwrap_or_else(|_| {
                 failure(StatusCode::SERVICE_UNAVAILABLE, "too many responses are in progress; try again")
             })

@@ -73,7 +73,7 @@ pub struct GatewayConfig {
     pub cors_origins: Vec<String>,
     /// Base domains for virtual-hosted requests, in addition to `localhost`.
     pub domains: Vec<String>,
-    /// Whether anyone knows the root key. The admin APIs then accept only known host names.
+    /// Whether the root key is publicly known. The admin APIs then accept only known host names.
     pub has_public_key: bool,
     /// Whether SigV2 is accepted. Older clients use it for presigned URLs.
     pub signature_v2: bool,
@@ -99,7 +99,7 @@ pub struct GatewayConfig {
     /// How long to keep serving after shutdown begins, so that load balancers notice. Applies only if readiness is
     /// being polled.
     pub drain_delay: Duration,
-    /// How long running requests may take to finish after that.
+    /// How long running requests may take to finish after `drain_delay`.
     pub shutdown_grace: Duration,
     /// `None` serves plain HTTP.
     pub tls: Option<Arc<Tls>>,

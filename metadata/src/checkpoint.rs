@@ -145,7 +145,7 @@ impl From<LsmError> for CheckpointError {
 #[derive(Debug, Default)]
 pub(crate) struct MaintenanceReport {
     last_error: Mutex<Option<String>>,
-    /// The runs that the scrubber could not repair. It tries again regularly, because an error can end.
+    /// The runs that the scrubber could not repair. They are retried regularly, because the error may be temporary.
     unrepaired: Mutex<BTreeMap<RunId, LsmError>>,
     failures: Mutex<MaintenanceFailures>,
     pub(crate) damaged_copies: Mutex<BTreeSet<PathBuf>>,

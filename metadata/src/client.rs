@@ -150,12 +150,13 @@ impl Client {
     pub fn read_provisional(&self) -> Option<View> {
         let node = &self.inner.node;
         let is_useful = !node.raft.is_sole_member() && node.raft.leadership().borrow().leader.is_some();
-        // A guard names a log index, which means nothing in another history.
+        // A guard names a log index, so it is meaningless if this node's history has diverged from the leader's.
         let is_guarded = || !node.failure.has_failed() && crate::divergence::difference_from_leader(node).is_none();
         (is_useful && is_guarded()).then(|| self.read_stale())
     }
 
-    /// The confirmed time of the last entry, which can fall. Use it for time-based deletion, so that a wrong clock cannot destroy data.
+    /// The confirmed time of the last entry. This time can move backward. Use it for time-based deletion, so that a wrong clock
+    /// cannot destroy data.
     pub fn confirmed_time(&self) -> WallTime {
         self.inner.node.applied.confirmed_time()
     }
@@ -165,7 +166,7 @@ impl Client {
         self.inner.node.applied.times().date
     }
 
-    /// Approximately the date that an entry would get now. Never end a period by it.
+    /// Approximately the date that an entry would get now. Never use it to decide that something has expired.
     pub fn estimated_time(&self) -> WallTime {
         self.inner.node.estimated_time()
     }
@@ -189,13 +190,13 @@ impl Client {
         self.inner.node.applied.index()
     }
 
-    /// The entries that this node has applied after this one only renew sessions and the like.
+    /// The index of the last applied entry that was not routine. Later entries only renew sessions and the like.
     pub fn last_change(&self) -> LogIndex {
         self.inner.node.applied.last_change()
     }
 
-    /// No entry that this node has applied after this one has changed the bucket's versions, uploads or settings, a profile, or the
-    /// corrections of dates.
+    /// An index after which no entry applied on this node has changed the bucket's versions, uploads or settings, a profile, or
+    /// the corrections of dates.
     pub fn last_change_of(&self, bucket: BucketId) -> LogIndex {
         self.inner.node.applied.last_change_of(bucket)
     }
@@ -247,8 +248,7 @@ impl Client {
         self.inner.node.applied.space.is_cluster_full()
     }
 
-    /// The current session. It changes when the previous one has expired.
-    /// For how long the oldest unfinished write to this node's log has waited for the drives.
+    /// How long the oldest unfinished write to this node's log has waited for the drives.
     pub fn log_wait(&self) -> Duration {
         self.node().log.stats().unacknowledged_for
     }

@@ -18,7 +18,7 @@ use crate::peers::{NoPeers, Peers};
 pub struct MetadataConfig {
     pub node: NodeId,
     pub voter: u64,
-    /// Whether it has used that member id before.
+    /// Whether this node has run under the member id `voter` before.
     pub start_mode: StartMode,
     pub peers: Arc<dyn Peers>,
     /// Whether to serve reads from a log that has no write quorum. Safe only for a standalone server, which then elects
@@ -135,7 +135,7 @@ pub struct RunLocations {
     pub directories: Vec<PathBuf>,
     /// Number of copies of each run.
     pub copies: usize,
-    /// Directories that take no new runs but may still hold some. These are moved, and then removed there.
+    /// Directories that take no new runs but may still hold some. Those runs are moved to `directories`.
     pub former: Vec<PathBuf>,
 }
 

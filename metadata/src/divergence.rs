@@ -44,7 +44,7 @@ const ENTRY_TIMEOUT: Duration = Duration::from_millis(500);
 struct CompareRequest {
     #[n(0)]
     to: u64,
-    /// The receiver describes this index, or its applied index if that is lower.
+    /// The receiver returns its fingerprint at this index, or at its applied index if that is lower.
     #[n(1)]
     index: LogIndex,
     /// Whether to hash the log entry, which may need a read from a drive.
@@ -174,7 +174,7 @@ impl HistoryComparer {
         Ok(relation)
     }
 
-    /// A member that does not respond may return with other disks. A difference stays known.
+    /// Forgets that an unresponsive member was compatible, because it may return with other disks. A known difference is kept.
     fn forget(&self, member: u64) {
         self.relations.lock().retain(|known, (relation, _)| *known != member || *relation != Relation::Compatible);
     }

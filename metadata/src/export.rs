@@ -28,7 +28,7 @@ pub struct Base {
     /// The first entry that the runs do not contain.
     #[n(2)]
     pub next: LogIndex,
-    /// The time of the last entry that they contain.
+    /// The time of the last entry that the runs contain.
     #[n(3)]
     pub time: WallTime,
 }
@@ -36,7 +36,7 @@ pub struct Base {
 impl Base {
     /// Whether its rows have a state machine version that this release cannot restore. `None` if it has no rows.
     pub fn is_outdated(&self) -> Option<bool> {
-        // Checkpoints record the terms from version 11 on.
+        // Checkpoints have `term_starts` from version 11 on, so a checkpoint without it is outdated.
         let checkpoint = CheckpointRecord::from_bytes(self.checkpoint.as_ref()?);
         Some(checkpoint.is_ok_and(|checkpoint| checkpoint.applied.term_starts.is_none()))
     }
@@ -136,7 +136,7 @@ pub struct CopyStatus {
     /// The member ids of the voters, according to its log. During a change there are two sets, and a quorum needs both.
     #[n(4)]
     pub voters: Vec<Vec<u64>>,
-    /// The entry that it cannot apply. It does not vote then.
+    /// The entry that the member cannot apply, if any. A halted member does not vote.
     #[n(5)]
     pub halted_at: Option<LogIndex>,
     /// See [`MetadataNode::applied_max`].

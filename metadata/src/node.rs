@@ -252,7 +252,7 @@ impl MetadataNode {
             locations.copies > 0 && locations.copies <= locations.directories.len(),
             "each copy of a run needs its own directory"
         );
-        // A notification makes the compactor verify every run, which another order or other former directories do not call for.
+        // A notification makes the compactor verify every run, so send none if only the order or `former` has changed.
         self.inner.run_locations.send_if_modified(|now| {
             let before = std::mem::replace(now, locations);
             BTreeSet::from_iter(&before.directories) != BTreeSet::from_iter(&now.directories)
@@ -371,8 +371,8 @@ impl MetadataNode {
                 return Err(PeerError::Rejected(panic.to_string()));
             }
             match call {
-                // A member with a full memtable refuses entries only while a flush is pending. Otherwise the next flush may be
-                // waiting for the entry that reports the previous one.
+                // A member with a full memtable refuses entries only while a flush is pending. At other times it must accept
+                // them, because the next flush may be waiting for the entry that reports the previous flush.
                 PeerCall::Append if inner.rows.backlog().is_full() && inner.rows.stats().flush_pending => {
                     Err(PeerError::Rejected("the member accepts no entries until it has flushed its memtable".into()))
                 }

@@ -128,7 +128,7 @@ pub struct Raft {
     guard: Arc<CommitGuard>,
     /// When a message from the leader was last accepted.
     last_leader_contact: Arc<Mutex<Option<Instant>>>,
-    /// Shared by the membership changes in progress, so that none is taken for interrupted.
+    /// Each membership change holds this lock shared while it runs, so that it is not mistaken for an interrupted change.
     running_changes: Arc<tokio::sync::RwLock<()>>,
 }
 

@@ -39,7 +39,8 @@ pub const GENERATION_GAP: u64 = 1 << 36;
 /// More entries per millisecond than any cluster commits on average.
 const INDEXES_PER_MS: u64 = 32;
 
-/// 2026-01-01. Bucket ids have room for 48 bits of index; half of them last until 2165.
+/// 2026-01-01. Bucket ids have room for a 48-bit index. Indexes derived from the clock stay in the lower half of that range
+/// until 2165.
 pub const GENERATION_EPOCH: WallTime = WallTime(1_767_225_600_000);
 const CLOCK_INDEX_MAX: u64 = 1 << 47;
 

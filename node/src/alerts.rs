@@ -45,13 +45,13 @@ use crate::status::{StatusService, backup, quorum};
 /// The interval of the backup applies if it is shorter.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Between two heartbeats, and between two attempts to deliver a message.
+/// The number of checks between two heartbeats, and between two attempts to deliver a message.
 const CHECKS_PER_CALL: u64 = 6;
 
-/// A crash forgets this much of a delay.
+/// Growing delays are saved once in this many checks, so a crash loses at most that much of a delay.
 const CHECKS_PER_SAVE: u64 = 30;
 
-/// Without alerts, the other nodes are asked this rarely, only to follow their scrubs.
+/// If no alert is configured, the other nodes are polled once in this many checks, only to follow their scrubs.
 const CHECKS_PER_SURVEY: u64 = 360;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -253,7 +253,8 @@ impl Monitor {
             return;
         }
         let Deliveries { mut sent, errors } = self.deliveries();
-        // The settings end with their authentication tag, which differs each time that they are encrypted.
+        // Identify the receiver by the end of its encrypted settings: the authentication tag, which differs each time that they
+        // are encrypted.
         let before =
             sent.remove(name).unwrap_or_default().to(encrypted.last_chunk().copied().map_or(0, u64::from_le_bytes));
         let (event, after) = checks.decide(&before, self.status.clock.wall().0);

@@ -87,7 +87,7 @@ impl Environment {
         })
     }
 
-    /// For opening external backups. Call it once: each has its own limit on threads.
+    /// Creates the context for opening external backups. Call it once, because each context has its own thread limit.
     pub fn backup_context(&self) -> StoreContext {
         StoreContext::new(self.files.clone(), self.writer_mode, self.clock.clone(), self.entropy.clone())
     }

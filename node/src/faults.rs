@@ -33,7 +33,7 @@ const DRIVES_MAX: usize = 1024;
 /// How long a caller waits for a drive that may hang. The write continues afterwards.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Each failure to write a copy changes the counts, which would cause another write.
+/// Limits the failed writes of a drive's copy. Each failure changes the error counts, which causes another write.
 const STORE_FAILURES_MAX: u32 = 5;
 
 /// The errors of a drive since an operator last cleared them.
@@ -46,7 +46,7 @@ pub struct DriveErrors {
     /// Chunks that failed verification.
     #[n(2)]
     pub checksum: u64,
-    /// How many times it was opened and then had write errors. One accident usually causes several errors.
+    /// How many times the drive was opened and then had write errors. One incident usually causes several errors.
     #[n(3)]
     pub write_failures: u32,
     /// Copies of log groups and of runs that failed verification.
@@ -212,7 +212,7 @@ impl FaultRecord {
         self.current().is_lost
     }
 
-    /// Whether a drive has had its first write error since it was opened, after the previous call.
+    /// Whether any drive has begun to fail writes since the last call. A drive counts once each time it is opened.
     pub(crate) fn take_write_failure(&self) -> bool {
         std::mem::take(&mut self.current().has_new_write_failure)
     }

@@ -27,7 +27,7 @@ pub const TAKEOVER_ADDRESS: &str = "takeover";
 
 const RESERVE_PERCENT_DEFAULT: u8 = 10;
 
-/// Pruning frees only what was copied, so on a disk that is nearly full the copy must go first.
+/// A smaller reserve while pruning: only copied files are freed, so copying must work on a nearly full disk.
 const RESERVE_PERCENT_PRUNING: u8 = 2;
 
 /// Directories are opened again after this time, to notice a drive that has returned or a MinIO that was started.
@@ -81,7 +81,8 @@ impl Imports {
         self.has_keys_on_drive && self.config.cluster_secret.is_none()
     }
 
-    /// Clients would write to two servers. Drives that cannot be opened do not prevent a start, because they may no longer be needed.
+    /// Fails if MinIO still runs, because clients would write to two servers. Drives that cannot be opened do not prevent a
+    /// start, because they may no longer be needed.
     pub(crate) fn require_minio_stopped(&self) -> Result<(), Error> {
         self.open_taken_over().ok().flatten().as_ref().map_or(Ok(()), require_stopped)
     }
@@ -96,7 +97,7 @@ impl Imports {
             if !self.config.taken_over.iter().any(|dir| takeover::has_minio(dir)) {
                 return Err("none of this server's directories has MinIO's files".to_owned());
             }
-            // The empty ones are missing drives. Others may have been added to this server.
+            // Keep empty directories, which are missing MinIO drives. Skip those that were added as Cairn drives.
             let is_added = |dir: &Path| DriveDir::identity_path(dir).exists();
             return Ok(self.config.taken_over.iter().filter(|dir| !is_added(dir)).cloned().collect());
         }
@@ -144,7 +145,7 @@ fn require_stopped(drives: &Drives) -> Result<(), Error> {
     drives.running_server().map(running).map_or(Ok(()), Err)
 }
 
-/// For a command, which has the permissions of its user.
+/// Reads the identities on MinIO's drives for a CLI command. Only the user's file permissions restrict the paths.
 pub fn read_identities(drives: &[PathBuf], root_user: Option<&str>, now: WallTime) -> anyhow::Result<MinioImport> {
     let expanded: Result<Vec<_>, _> = drives.iter().map(|drive| ranges::expand(&drive.to_string_lossy())).collect();
     let drives = Vec::from_iter(expanded.map_err(anyhow::Error::msg)?.concat().into_iter().map(PathBuf::from));

@@ -35,7 +35,7 @@ pub struct MemoryPlan {
     pub transfers: u64,
     /// Each of the gateway's budgets for parsing, for buffered responses and for the metadata of tables.
     pub documents: u64,
-    /// Requests from other nodes. These and the transfers also bound what the drives have queued.
+    /// The budget for requests from other nodes. Together with `transfers`, it also bounds the drives' queues.
     pub peer_requests: u64,
     pub repair: u64,
     pub log_cache: u64,
@@ -66,7 +66,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// The index cache in which lookups of new keys rarely read.
+    /// The size that the index cache needs so that lookups of new keys rarely read from disk.
     pub fn filter_bytes(&self) -> u64 {
         self.rows * FILTER_BYTES_PER_TWO_ROWS / 2
     }
@@ -84,7 +84,7 @@ impl MemoryPlan {
         let up_to = |standard: u64, divisor: u64| standard.min(total / divisor);
         let mut plan = Self {
             total,
-            // Below 720 MiB, these give up what the budgets for documents need to reach their minimum.
+            // If the total is below 720 MiB, `transfers` shrinks so that `documents` can have its minimum.
             transfers: up_to(256 * MIB, 6).min(total / 4 - 60 * MIB).max(total / 32),
             documents: up_to(256 * MIB, 32).max(BUDGET_BYTES_MIN),
             peer_requests: up_to(256 * MIB, 12),
@@ -138,7 +138,7 @@ impl MemoryPlan {
         ]
     }
 
-    /// How much data the page cache may hold. It also has the part of the budget that is not in use, which is normally most of it.
+    /// How much data the page cache may hold. The budget is not subtracted, because most of it is normally unused.
     pub fn page_cache_bytes(&self) -> u64 {
         self.machine.unwrap_or(self.total)
     }

@@ -117,7 +117,7 @@ impl MetadataStore {
         let mut halted = None;
         loop {
             let opened = Box::pin(Self::open(env, locked, member.clone(), directives.clone(), halted)).await;
-            // Each round replays less than the one before.
+            // After a panic, open again and halt before that entry. Each round replays less, so the loop ends.
             halted = opened.as_ref().err().and_then(StoreError::panic).cloned();
             if halted.is_none() {
                 return opened;
@@ -181,7 +181,8 @@ impl MetadataStore {
             tracing::info!(%error, "cannot close the log after a failed start");
         }
         let markers = RecordWriter::new(locked, env.writer_mode);
-        // An entry has panicked during the replay, which acknowledges nothing. Opening the log may have extended it, so renew the marker.
+        // A replay that panicked has acknowledged nothing, so it counts as a clean shutdown. Write the marker again, because
+        // opening the log may have extended the log.
         if is_writable && matches!(started, Err(StartError::Stopped(NodeFailure::Panicked(_)))) {
             mark_closed(&markers, member.member, &log, applied_max).await;
         }
@@ -303,7 +304,7 @@ impl MetadataStore {
             Err(NodeFailure::Panicked(_)) => {}
             closed => closed?,
         }
-        // The end of a read-only log may have too few copies to be found again.
+        // Do not record the end of a read-only log: its last entries may have too few copies to be found again.
         if self.node.read_only().is_none() {
             mark_closed(&self.markers, self.identity.voter.0, &self.log, self.node.applied_max()).await;
         }
@@ -332,7 +333,8 @@ impl LogOpening<'_> {
         // A new log begins on the data drives. Only `LogDrives` moves it to metadata drives, or back.
         let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.dirs().to_vec() };
         let mut directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
-        // While a drive is missing, the write quorum or the witness's vote may need a dropped one. `LogDrives` removes it once that is possible.
+        // Remove dropped drives from the log only if no drive is missing. Otherwise the write quorum or the witness's vote may
+        // need them, and `LogDrives` removes them later.
         if locked.dirs().len() >= usize::from(locked.total()) && directives.declared_lost.is_empty() {
             let dropped = locked.dirs().iter().filter(|dir| dir.dropped().is_some());
             directives.replaced.extend(dropped.map(|dir| dir.identity().drive));

@@ -87,7 +87,7 @@ impl History {
             let seconds = now.since(std::mem::replace(&mut previous, now)).as_secs_f64().round().max(1.0) as u64;
             let sample = Sample { seconds, used_bytes: self.used_bytes(), ..self.counters.take() };
             let time = self.now().saturating_sub(1);
-            // The state directory may be on a data disk.
+            // Do not wake idle disks for an empty sample: the state directory may be on a data disk.
             let command = match self.drives.idle().is_dormant() && sample.counts.iter().all(|count| *count == 0) {
                 true => Command::RecordInMemory { time, sample },
                 false => Command::Record { time, sample },

@@ -63,7 +63,7 @@ struct Process {
     pub listeners: Listeners,
 }
 
-/// A storage-only node ignores the settings behind these, and has the defaults.
+/// What the gateway needs from the settings. A storage-only node ignores those settings and uses the defaults.
 #[derive(Default)]
 struct GatewayResources {
     pub config: GatewayConfig,
@@ -145,7 +145,7 @@ impl Process {
     pub async fn open(&mut self) -> anyhow::Result<()> {
         let Self { config, gateway, listeners, .. } = self;
         *listeners = Listeners::bind(config).await?;
-        // A cluster node creates it when its secret has been accepted.
+        // A cluster node creates its state directory later, when its secret has been accepted.
         if !config.is_cluster_node() {
             key_files::create_directory(&config.state, 0o700).with_context(|| config.state.display().to_string())?;
         }

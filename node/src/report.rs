@@ -101,7 +101,7 @@ pub async fn machine_files(config: Option<NodeConfig>, mut drives: Vec<PathBuf>)
     let mut settings = serde_json::to_value(&config).unwrap_or_default();
     shorten_urls(&mut settings);
 
-    // A hung disk blocks the thread forever, so there is only one, and nothing joins it.
+    // A hung disk blocks the thread forever, so allow only one thread at a time, and never join it.
     static THREAD: Semaphore = Semaphore::const_new(1);
     let described = async {
         let (permit, (sender, receiver)) = (THREAD.acquire().await, tokio::sync::oneshot::channel());
@@ -160,7 +160,7 @@ fn describe_drive(path: &Path) -> String {
     );
     lines.push(match DriveDir::inspect(&RealFs, path) {
         Ok(DirState::Drive { identity, .. }) => format!("{identity:?}"),
-        // Its files may be the objects of another server.
+        // Do not name the files, because they may be the objects of another server.
         Ok(DirState::Foreign(_)) => "has other files".to_owned(),
         Ok(DirState::Corrupt(fault)) => format!("is damaged: {:?}", fault.kind),
         Ok(state) => format!("{state:?}"),

@@ -171,7 +171,7 @@ impl StatusService {
         }
     }
 
-    /// While a disk holds up the log, the verdict depends on whether it recovers or counts as hung.
+    /// If a disk is holding up the log, waits until it recovers or counts as hung, because that decides the verdict.
     async fn wait_for_slow_log(&self) {
         let (before, mut applied) = (self.client.applied_index(), self.client.watch_applied());
         let waited = self.node.status().log.awaited.into_iter().map(|(_, waited)| waited).max();
@@ -181,7 +181,7 @@ impl StatusService {
         }
     }
 
-    /// A write that does not complete becomes a finding of the verdict. One that stops the log restarts the server.
+    /// Wakes the drives with a log write. If the write hangs, the verdict reports it. If it stops the log, the server restarts.
     async fn wake_drives(&self) -> Result<()> {
         let before = self.client.applied_index();
         let waking = async {

@@ -17,7 +17,7 @@ const CHUNKS_PER_DRIVE_MIN: u64 = 16;
 /// The free space of a drive that accepts writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DriveSpace {
-    /// Identifies its filesystem: one of the drives on it, the same for all of them.
+    /// Identifies the drive's filesystem. All drives on one filesystem use the id of the same one of them.
     pub filesystem: DriveId,
     /// What is available for chunks, without the reserves.
     pub free_bytes: u64,
@@ -27,7 +27,7 @@ pub struct DriveSpace {
 pub struct UsableCapacity {
     /// The size of the objects that fit.
     pub usable_bytes: u64,
-    /// The free space that is left then, because it is on too few drives for a stripe.
+    /// The free space that cannot be used, because it is on too few drives for a stripe.
     pub stranded_bytes: u64,
     /// The free space now, with each filesystem counted once.
     pub free_bytes: u64,

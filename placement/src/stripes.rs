@@ -57,7 +57,7 @@ pub struct PendingExtent {
     /// The encryption key. Without one the data is written as is: either plaintext, or ciphertext that is being moved.
     pub cipher: Option<DataKey>,
     pub origin: Option<Origin>,
-    /// If `data` is compressed. An extent that is moved with its entry in a table of contents needs none.
+    /// Set if `data` is compressed. Not needed for an extent that is moved with its table-of-contents entry.
     pub frames: Option<Frames>,
 }
 
@@ -136,7 +136,7 @@ impl StripePlacer {
                 let usable = layout.select(profile, self.topology.usable(&layout), 0).1.count();
                 let requested = layout.geometry(profile);
                 let fitted = requested.fit(usable).unwrap_or(requested);
-                // Cache it here too: a workload of only inline extents never writes a stripe.
+                // Cache the geometry here too, because a workload of only inline extents never writes a stripe.
                 *known().entry(profile).or_insert(fitted)
             }
         };

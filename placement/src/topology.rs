@@ -26,8 +26,8 @@ use crate::capacity::{self, DriveSpace, UsableCapacity};
 
 const TABLES: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];
 
-/// With more drives, writes share a recent check of them, so that their cost does not grow. The writer replaces a drive that has
-/// failed since.
+/// With more drives than this, writes reuse a recent health check, so that the cost of a write does not grow. If a drive has
+/// failed since the check, the writer uses another.
 const ALWAYS_CHECKED_DRIVES_MAX: usize = 64;
 const CHECK_AGE_MAX: Duration = Duration::from_millis(50);
 
@@ -50,7 +50,7 @@ pub struct Layout {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ImpairedDrives {
     pub failed: BTreeSet<DriveId>,
-    /// They have refused this write for lack of space.
+    /// The drives that have refused this write for lack of space.
     pub full: BTreeSet<DriveId>,
     /// They have refused an earlier write.
     pub probably_full: BTreeSet<DriveId>,

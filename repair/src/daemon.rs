@@ -343,8 +343,8 @@ impl MainLoop {
         let sink = (has_more_orphans && !settings.paused).then(|| OrphanSink::new(deps.client.clone()));
         let Some(mut scan) = self.scan(view, rebalances, sink).await? else { return Ok(Next::Again) };
         let mut redundancy = scan.redundancy.clone();
-        // After a rollback, the orphans of this plan may be acknowledged data, so it must be recorded before any is condemned.
-        // An unfinished recovery has recorded its rollback already.
+        // Record a rollback before condemning any orphan, because after a rollback the orphans may be acknowledged data. An
+        // unfinished recovery has recorded its rollback already.
         if !scan.is_recovering && redundancy.quarantine.detect_rollback(&self.deps.client).await? {
             return Ok(Next::Again);
         }
@@ -528,7 +528,7 @@ impl MainLoop {
                 (false, true) => Urgency::Degraded,
                 (false, false) => Urgency::Normal,
             };
-            // Waiting would delay the next scan, so other stripes yield by going one batch at a time.
+            // Stripes that gain no redundancy yield by running one batch at a time. Pausing would delay the next scan.
             if !gains_redundancy && precedence.wait_reason(None).is_some() {
                 pipeline.drain().await;
             }

@@ -35,7 +35,8 @@ const WALK_TIMEOUT: Duration = Duration::from_secs(1);
 /// A walk over this many stripes takes milliseconds, and is repeated whenever its result may be too low.
 const SHORT_WALK_STRIPES: usize = 4 * PAGE;
 
-/// The pause after a longer walk, as a multiple of its duration: if the conditions have changed, and if only rows have.
+/// The pause after a long walk, as a multiple of the walk's duration. The first factor applies if the conditions have changed,
+/// and the second if only rows have.
 const CONDITIONS_BACKOFF_FACTOR: u32 = 2;
 const ROWS_BACKOFF_FACTOR: u32 = 100;
 
@@ -126,7 +127,7 @@ impl Shared {
         let open_view = || client.read_stale().into_rows_only();
         let backup = if conditions.is_recovering { backup::stripes(&open_view()).await? } else { BTreeSet::new() };
         {
-            // This precedes the first page, so each row is either in a page or reported by `changed`.
+            // Install the summary before reading the first page, so that each row is in a page or is reported by `changed`.
             let mut state = self.state();
             state.partial = Some(Summary::new(conditions));
             state.is_exact = true;

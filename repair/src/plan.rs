@@ -75,7 +75,7 @@ impl Reshape {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// They go first, because their extents have no redundancy.
+    /// Rescues run first, because their extents have no redundancy.
     pub rescues: Vec<Rescue>,
     /// Stripes to re-encode, least redundancy first.
     pub reshapes: Vec<Reshape>,

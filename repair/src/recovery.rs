@@ -71,7 +71,7 @@ pub struct UnknownData {
     pub backup: ChunkCount,
     /// Copies of data that was written before the recovered index.
     pub copies: ChunkCount,
-    /// Stripes with an extent that was written after it.
+    /// Stripes with an extent that was written after the recovered index.
     pub new: ChunkCount,
     /// Stripes whose table of contents cannot be read.
     pub unreadable: ChunkCount,

@@ -123,7 +123,7 @@ pub struct ScanResult {
     /// The margins of all stripes that are due to be re-encoded.
     reshape_margins: BTreeSet<u8>,
     pub(crate) broken: BrokenStripes,
-    /// The chunks on lost drives on which the health of a stripe rests. They should be verified even if repair is paused.
+    /// The chunks on lost drives that a stripe's health depends on. They should be verified even if repair is paused.
     pub(crate) relied_on: Vec<damage::Position>,
 }
 
@@ -261,7 +261,7 @@ where
     Ok(result)
 }
 
-/// A lost drive that works is not among them, because it returns to service.
+/// The lost drives that have failed but can still be read. A lost drive that fully works returns to service instead.
 async fn readable_lost_drives(states: &BTreeMap<DriveId, DriveRow>, input: &ScanInput<'_>) -> BTreeSet<DriveId> {
     let mut readable = BTreeSet::new();
     for (&drive, row) in states {
@@ -303,7 +303,7 @@ fn geometry_policy(
     Ok(policy.with_classes(&state.layout, &states).with_detached(drives.detached()))
 }
 
-/// An operator who requests a scan or a rebalance accepts the drives as they are, so earlier changes count as long past.
+/// Re-encoding is delayed after a drive changes state. An operator's request for a scan or a rebalance skips that delay.
 fn without_waived_delays(
     rows: &impl RowSource,
     mut states: BTreeMap<DriveId, DriveRow>,
@@ -375,7 +375,7 @@ impl ScanResult {
                     self.redundancy.backup_stripes_lost += 1;
                 } else if self.redundancy.stripes_lost > lost_before && !self.is_recovering && !policy.has_detached(row)
                 {
-                    // Adoption, or the open files of a detached drive, may still supply the chunks of the others.
+                    // Not during a recovery or with a detached drive: adoption or the drive's open files may still supply chunks.
                     self.add_broken(rows, *id, row)?;
                 }
                 remaining = rest;

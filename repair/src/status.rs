@@ -37,9 +37,9 @@ pub struct Redundancy {
     pub stripes_degraded: u64,
     /// When the first of them became degraded. If the log has no timestamp, when this daemon first noticed.
     pub degraded_since: Option<WallTime>,
-    /// Stripes with a live extent that cannot be decoded, other than those that the counts for backups include.
+    /// Stripes with a live extent that cannot be decoded, excluding `backup_stripes_lost` and `stripes_in_backup`.
     pub stripes_lost: u64,
-    /// Those of them that have only such extents.
+    /// The lost stripes in which no live extent can be decoded.
     pub stripes_stranded: u64,
     /// The draining and lost drives that have chunks, all of which belong to stranded stripes.
     pub stranded_drives: BTreeSet<DriveId>,
@@ -217,7 +217,7 @@ impl StatusTracker {
         self.inner.read().adoption.clone()
     }
 
-    /// For the location of the external backup that was configured at this index.
+    /// The state of the search for missing packs, in the backup location that was set at the index `configured`.
     pub fn pack_check(&self, configured: LogIndex) -> PackCheck {
         let last = self.inner.read().pack_check.clone();
         last.filter(|(index, _)| *index == configured).map_or(PackCheck::Pending, |(_, check)| check)

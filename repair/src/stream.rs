@@ -64,7 +64,7 @@ struct Round {
     mover: Arc<Mover>,
     queue: WorkQueue,
     has_sweep: bool,
-    /// The jobs for which it has started a move.
+    /// The jobs for which this round has started a move.
     jobs: BTreeSet<RepairJobKind>,
 }
 
@@ -88,14 +88,14 @@ struct Tally {
     has_moved: bool,
     has_failed: bool,
     had_damage: bool,
-    /// It was woken during a sweep, so stripes behind the cursor may have become repairable.
+    /// The stream was woken during a sweep, so stripes behind the cursor may have become repairable.
     needs_sweep: bool,
     reading: Duration,
 }
 
 impl RepairStream {
     pub async fn run(self) {
-        // A run that panicked has consumed the notification for the work that it left.
+        // Start as if woken: an earlier run may have consumed the notification and then panicked with work left.
         let mut state = State { is_woken: true, ..State::default() };
         while let Some(stepped) = self.stop.run_until_cancelled(Box::pin(self.step(&mut state))).await {
             let delay = stepped.unwrap_or_else(|error| {
@@ -248,7 +248,7 @@ impl RepairStream {
                     return Ok(Some(delay));
                 } else {
                     if round.jobs.insert(job) {
-                        // The scan that counts the work exactly may take much longer.
+                        // Publish an estimate now, because the scan that counts the work exactly may take much longer.
                         let left = if round.has_sweep { round.situation.backlog.of(job) } else { amount };
                         status.jobs().begin_with(job, left, self.deps.clock.elapsed());
                         if job == RepairJobKind::Rebuild {
@@ -268,7 +268,7 @@ impl RepairStream {
         let (stripe, job, results) = match moved.map_err(JoinError::try_into_panic) {
             Ok(moved) => moved,
             Err(Ok(panic)) => {
-                // The next run requests no scan for what this one has moved.
+                // Request a scan now, because the run after the panic will not request one for this run's moves.
                 self.request_scan.notify_one();
                 std::panic::resume_unwind(panic)
             }
@@ -323,7 +323,7 @@ impl RepairStream {
         }
     }
 
-    /// Ends a round. It requests a scan only if the status is wrong, which it is not after damage that was repaired at once.
+    /// Ends a round, and requests a scan if the published status is outdated. Damage that was repaired at once needs none.
     fn finish(&self, state: &mut State) -> Result<(), RepairError> {
         let rows = self.deps.client.read_stale();
         let mut is_stale = (state.tally.has_swept && state.tally.has_moved)

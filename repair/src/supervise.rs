@@ -71,7 +71,7 @@ pub enum HoldReason {
     Disabled,
     /// More drives of a single machine are unreadable or still being rebuilt than a stripe tolerates.
     TooManyDrives { drives: usize, tolerated: usize },
-    /// Repair does not read lost drives, and might need those that are read-only, of which this is the first.
+    /// Repair may need the read-only drives, and would not read them once they are lost. Holds the first such drive.
     StillNeeded(DriveId),
     /// More failure domains are down at once than a stripe tolerates.
     TooManyFailures {
@@ -142,7 +142,7 @@ pub struct ClusterState<'a> {
     pub failing: &'a BTreeSet<DriveId>,
     /// Drives that are readable but accept no writes.
     pub read_only: &'a BTreeSet<DriveId>,
-    /// Those of both kinds that have not worked for longer than the grace period.
+    /// The drives in `failing` or `read_only` that have not worked for longer than the grace period.
     pub failed: &'a BTreeSet<DriveId>,
     /// Lost drives that work again.
     pub recovered: &'a BTreeSet<DriveId>,
@@ -327,7 +327,7 @@ impl Supervisor {
             .probe((&self.deps.drives, &is_suspect), &rows, &liveness, routes, times, self.deps.clock.elapsed())
             .await;
         if failing.unreadable().difference(&unreadable).any(|drive| !unavailable.is_unresponsive(*drive)) {
-            // The status still counts its chunks as intact.
+            // A drive has become unreadable, but the status still counts its chunks as intact, so scan again.
             self.wake.notify_one();
         }
         let (_, decision) = self.decide_from_rows(&view, observed, failing, started)?;
@@ -341,7 +341,7 @@ impl Supervisor {
         let is_past_grace = self.deps.clock.elapsed().since(started) >= self.config.unseen_node_grace;
         let is_dead = |node: NodeId| observed.get(&node).map_or(is_past_grace, |state| *state == NodeLiveness::Dead);
         for &node in full_nodes.filter(|node| **node != own && is_dead(**node)) {
-            // If it returns and is still full, it reports that again.
+            // Clear the dead node's full flag. If the node returns and is still full, it reports that again.
             let outcomes = self.deps.client.propose(vec![Operation::ReportFull(node, false)]).await?;
             tracing::warn!(%node, ?outcomes, "a full node is dead, so writes no longer wait for it to have space");
         }
@@ -351,7 +351,7 @@ impl Supervisor {
         let view = self.deps.client.read().await?;
         let (is_leader, mut decision) = self.decide_from_rows(&view, observed, failing, started)?;
         if let Some(working) = self.too_few_working(&view, &drive_states(&view)?)? {
-            // After so short a grace period, the last scan may be older than the failure.
+            // With the short grace period the last scan may predate the failure, so check that no stripe needs these drives.
             let lost = decision.changes.iter().filter(|change| change.to == DriveState::Lost);
             let lost: BTreeSet<DriveId> = lost.map(|change| change.drive).collect();
             if !lost.is_empty() && stripes_needing(&view, &lost, |drive| working.contains(&drive))? > 0 {
@@ -360,7 +360,8 @@ impl Supervisor {
         }
         drop(view);
         let Some(to) = decision.changes.first().map(|change| change.to).filter(|_| is_leader) else { return Ok(()) };
-        // A loss and a return in one log entry would look like a replacement. The next check proposes the other kind.
+        // Propose either losses or returns: both in one log entry would look like a replacement. The next check proposes the
+        // rest.
         decision.changes.retain(|change| change.to == to);
         let propose = |change: &DriveStateChange| {
             let DriveStateChange { drive, from, to } = *change;
@@ -404,7 +405,7 @@ impl Supervisor {
         }
         let evacuated = self.evacuated(rows, &drives, standard)?;
         let mut margin = least_margin(&self.deps.status.redundancy()).min(standard.tolerance());
-        // Plain copies have no margin, but need not depend on the drives that block the writes.
+        // Plain copies may have no margin. Ignore the margin if no stripe needs the failed drives that block the writes.
         if !failed.is_disjoint(failing.read_only())
             && let Some(working) = self.too_few_working(rows, &drives)?
             && stripes_needing(rows, &failed, |drive| working.contains(&drive))? == 0

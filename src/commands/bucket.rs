@@ -118,7 +118,7 @@ async fn send(client: &Client, method: Method, bucket: &BucketName) -> Result<()
     client.send_any(&request).await.map(drop)
 }
 
-/// False also if the caller may not know.
+/// Also returns false if the caller is denied access to the bucket.
 async fn exists(client: &Client, bucket: &BucketName) -> Result<bool, ClientError> {
     match send(client, Method::HEAD, bucket).await {
         Err(error) if matches!(error.status(), Some(403 | 404)) => Ok(false),

@@ -139,7 +139,7 @@ fn check_status(status: &ClusterStatus) -> Report {
     report.add((backups(true).collect(), Vec::new()));
     report.warnings.extend(consumer::warnings(&status.transfers).iter().map(|warning| output::escape(warning)));
     report.warnings.extend(verdict.caveats().map(|finding| match &finding.remedy {
-        // Failures come first: such a remedy may drain a drive that is needed now.
+        // Show a caveat's remedy only if the cluster is healthy. During a failure, it might drain a drive that is needed.
         Some(remedy) if verdict.level.is_healthy() => format!("{}. {remedy}", finding.message),
         _ => finding.message.clone(),
     }));

@@ -85,7 +85,7 @@ pub async fn require_readable_metadata(client: &Client, status: &ClusterStatus) 
     Ok(())
 }
 
-/// Fails if all of these drives that have chunks have only such as cannot be moved, and names the objects.
+/// Fails, and names the affected objects, if chunks remain on these drives and none of them can be moved.
 pub async fn require_movable<'a>(client: &Client, drives: impl Iterator<Item = &'a Drive>) -> anyhow::Result<()> {
     let left: Vec<&Drive> = drives.filter(|drive| drive.chunks > 0).collect();
     if left.is_empty() || !left.iter().all(|drive| drive.stranded) {

@@ -212,7 +212,7 @@ async fn add(
         "several nodes run on this machine: select one with --node or --endpoint (see `cairn node ls`)"
     );
     if node.is_some() {
-        // Any node that responds will forward it.
+        // Any node that responds will forward the request to `node`.
         targets = connection.targets()?;
     }
     let request = AddDriveRequest { path, replaces, node };

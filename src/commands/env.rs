@@ -47,7 +47,8 @@ pub fn server_variables(args: &ConnectionArgs, target: &Target) -> anyhow::Resul
     Ok(variables)
 }
 
-/// A bundle replaces a client's roots, so a chain without its root, as from a public authority, must not become one.
+/// The file for `AWS_CA_BUNDLE`. A bundle replaces the client's root certificates, so a chain that lacks its root, as from a
+/// public authority, cannot be used.
 fn ca_bundle(target: &Target) -> Option<&PathBuf> {
     match &target.trust {
         Trust::Authorities(path) => Some(path),

@@ -38,7 +38,7 @@ pub fn apply(command: Command) -> Command {
     if has_argument(&command, "yes") {
         command.mut_arg("yes", |yes| yes.short('y'))
     } else if has_argument(&command, "json") {
-        // A script need not know which commands ask.
+        // Accept a hidden `--yes` here too, so that a script need not know which commands prompt.
         command.arg(Arg::new("yes").long("yes").short('y').action(ArgAction::SetTrue).hide(true))
     } else {
         command

@@ -117,7 +117,8 @@ mod tests {
     /// The placeholders for values that only the operator knows or chooses.
     const UNKNOWN_VALUES: [&str; 7] = ["DIR", "FILE", "NAME", "TIME", "TOKEN", "URL", "ZONE"];
 
-    /// A placeholder that the `rest` of the message does not explain. One for names that Cairn knows also needs their listing.
+    /// Finds a placeholder that the `rest` of the message does not explain. If the placeholder stands for a name that Cairn
+    /// knows, the message must also give an `ls` command.
     fn unexplained_placeholder<'a>(command: &'a str, rest: &str) -> Option<&'a str> {
         let fixed_parts = command.split(['{', '}']).step_by(2);
         let words = fixed_parts.flat_map(|part| part.split([' ', '/', ':', '=', ',', '.', '[', ']']));

@@ -58,7 +58,7 @@ pub async fn run(command: RebalanceCommand) -> anyhow::Result<()> {
         RebalanceCommand::Apply { yes, wait, connection } => {
             let client = connection.client()?;
             if print_plan(&client, connection.json).await?.chunks_moving == 0 {
-                // The plan has only moves. The status counts misplaced stripes, but only as of the last scan.
+                // The plan lists only moves. With drive classes, some stripes may still need re-encoding.
                 let classes = client.call(endpoints::GET_STATUS, &Empty {}).await?.classes;
                 if classes.values().all(|usage| usage.drive_class.is_none()) {
                     return Ok(());
@@ -110,7 +110,7 @@ async fn print_plan(client: &Client, json: bool) -> anyhow::Result<RebalancePlan
 
 /// An operator who has added a drive may expect redundancy from a rebalance.
 async fn suggest_more_parity(client: &Client) {
-    // It is only a hint, which needs another permission than the rebalance.
+    // Ignore errors: this is only a hint, and the plan needs a different permission than the rebalance.
     let Ok(Some(change)) = super::profile::standard::plan(client, None).await else { return };
     if change.to.survives > change.from.survives && change.obstacle.is_none() {
         output::println(super::pasteable::with_connection(&format!(

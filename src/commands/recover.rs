@@ -243,7 +243,7 @@ async fn rebuild<'a>(
     let prepare = async |point| {
         let options = RecoveryOptions::from_config(config, is_drill).await?;
         let bar = Mutex::new(Progress::new());
-        // Scripts read standard output and standard error together.
+        // With `--json`, print no progress, because scripts read standard output and standard error together.
         let show = |step: recovery::RecoveryProgress| {
             if !args.json {
                 bar.lock().message(&step.to_string());

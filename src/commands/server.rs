@@ -82,7 +82,8 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     }
     let options = ServerOptions { form, accept_new_secret, without, accept_loss, truncate_log, state_machine_version };
     let served = super::serve(&config, server::run(config.clone(), options));
-    // A volume of another user is a common cause, and the error of a read does not have the remedy.
+    // In the image, a common cause of failure is a volume that another user owns. A read error does not say how to fix that, so
+    // add the remedy.
     served.map_err(|error| {
         let dirs = config.drives.iter().chain([&config.state]).filter(|_| is_image() && !error.is::<NotWritable>());
         match dirs.filter_map(|dir| require_writable(dir).err()).find(NotWritable::is_denied) {

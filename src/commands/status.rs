@@ -19,8 +19,8 @@ use crate::connection::{ConnectionArgs, across_restart};
 use crate::output::cluster::{drive_table, node_table, print_no_quorum};
 use crate::output::{self, Text};
 
-/// Every reboot of a standalone server makes periods end a little later. Locks and lifecycle rules count in days, so a shorter
-/// delay is left to `--verbose`.
+/// Every reboot of a standalone server makes locks and lifecycle periods end a little later. They count in days, so a delay below
+/// this limit is shown only with `--verbose`.
 const LATE_SECONDS_MIN: u64 = 24 * 3600;
 
 #[derive(Debug, clap::Args)]

@@ -137,7 +137,7 @@ fn spawn(spec: &NodeSpec, layout: &Layout, config: &NodeConfig) -> anyhow::Resul
     let program = std::env::current_exe().context("cannot determine the path of this program")?;
     let mut command = Command::new(program);
     command.arg("server").arg("--config").arg(&spec.config).arg("--exit-on-stdin-close");
-    // Variables would override the file, which differs between the nodes. It has every setting but the secrets.
+    // Remove the variables that would override the node's own configuration file, which has every setting but the secrets.
     for setting in settings::all() {
         let is_secret = matches!(setting.kind, Kind::Secret | Kind::SecretFile);
         if !is_secret || setting.key.starts_with("root_") || !DevSettings::includes(setting.key) {

@@ -27,7 +27,7 @@ impl Progress {
         self.total = self.total.max(remaining);
         let (done, total) = (self.total - remaining, self.total.max(1));
         self.show("[{bar:24}] {wide_msg}", format!("{:3}% {text}", u128::from(done) * 100 / u128::from(total)));
-        // These draw the bar, so it must have its style by now.
+        // `set_length` and `set_position` draw the bar, so they must follow `show`, which sets its style.
         self.bar.set_length(total);
         self.bar.set_position(done);
     }

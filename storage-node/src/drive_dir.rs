@@ -354,7 +354,8 @@ impl DriveDir {
         write_atomically(&*self.reserve, &self.path, FAULTS, bytes)
     }
 
-    /// Detaches the drive if its path no longer names its directories, or the next of its files in turn. Blocks.
+    /// Detaches the drive if its paths no longer lead to its directories and files. Each call checks the next batch of files.
+    /// Blocks.
     pub fn check(&self) {
         self.drive_files.check();
     }
@@ -448,7 +449,8 @@ impl DriveDir {
         let (dirs, generation) = (self.generations(), self.generation());
         let failed = |error| io("delete the log and the runs", &dirs.root(generation), error);
         dirs.empty(generation).map_err(failed)?;
-        // A directory that was replaced looks absent, but the next start finds the log in its copy.
+        // If the directory was replaced by a copy, the deletion seems to succeed, but the next start would find the log in the
+        // copy. Fail in that case.
         self.check();
         if let Some(reason) = self.detached() {
             return Err(failed(io::Error::other(reason.to_string())));
@@ -530,7 +532,8 @@ fn io(operation: &'static str, path: &Path, source: io::Error) -> DirError {
     DirError::Io { operation, path: path.to_owned(), source }
 }
 
-/// How to restore an identity file in which one bit has flipped. A single disk has no other way back.
+/// Instructions for fixing an identity file in which one bit has flipped. A server with a single disk has no other way to
+/// recover.
 fn correction(text: &[u8]) -> Option<String> {
     let corrected = |bit: usize| {
         let mut candidate = text.to_vec();

@@ -32,7 +32,8 @@ use crate::drive_dir::{CACHE, DirState, DriveDir, IDENTITY, INDEX, LOCK, MEMBER}
 use crate::error_counter::ErrorCounter;
 use crate::generation_dirs::RUNS;
 
-/// Files per directory and check. They take about half a millisecond, during which a journal writes nothing.
+/// How many files of each directory one check verifies. That takes about half a millisecond, during which a journal writes
+/// nothing.
 const FILES_PER_CHECK: usize = 256;
 
 #[derive(Debug)]
@@ -56,8 +57,8 @@ struct Directory {
     path: PathBuf,
     files: Arc<dyn FileSystem>,
     identity: FileIdentity,
-    /// The files that should be here, with their identities. It is held while a name is changed, so that a check
-    /// cannot mistake that for the work of another program.
+    /// The files that should be here, with their identities. The lock is held while a name is changed, so that a check cannot
+    /// mistake the change for the work of another program.
     names: Mutex<Names>,
     /// The file after which the next check continues.
     checked: Mutex<PathBuf>,
@@ -128,7 +129,8 @@ impl DriveFiles {
         self.detached.get().map(|detachment| detachment.reason.clone())
     }
 
-    /// Checks every directory, and the next files of each. Also useful on a detached drive, whose copy may appear later.
+    /// Checks every directory, and the next batch of files in each. Also useful on a detached drive: a copy of the drive may
+    /// appear at its path later, and must be marked.
     pub fn check(&self) {
         let subdirs: Vec<_> = self.subdirs.lock().values().cloned().collect();
         for dir in [&self.root].into_iter().chain(&subdirs) {
@@ -157,7 +159,7 @@ impl DriveFiles {
         }
     }
 
-    /// Fails with this kind of error if the drive is detached. Callers take `NotFound` from a removal for success.
+    /// Fails with `kind` if the drive is detached. A removal must not pass `NotFound`, which its callers treat as success.
     fn ensure_attached(&self, kind: io::ErrorKind) -> io::Result<()> {
         self.detached().map_or(Ok(()), |reason| Err(io::Error::new(kind, Detached(reason))))
     }
@@ -193,7 +195,8 @@ impl DriveFiles {
         Ok(is_copy)
     }
 
-    /// A copy lacks whatever was acknowledged after it was made, and the next start could not tell it from the original.
+    /// Marks a copy that has replaced the drive at its path. The copy lacks later acknowledged writes, and without the marker the
+    /// next start could not tell it from the original.
     fn mark_copy(&self) -> io::Result<()> {
         let Some(detachment) = self.detached.get() else { return Ok(()) };
         if !self.is_copy(&detachment.cause)? {
@@ -231,8 +234,8 @@ impl DriveFiles {
         Ok(())
     }
 
-    /// Returns whether the file that should be at a path was found. If not, it is forgotten, and the drive is detached if it
-    /// depends on that file.
+    /// Returns whether `found` is the file expected at `path`. If not, forgets the name, and detaches the drive if the file is
+    /// essential.
     fn observe(&self, names: &mut Names, path: &Path, found: Option<FileIdentity>) -> bool {
         let expected = names.get(path).and_then(Weak::upgrade).map(|open| *open);
         let matches = expected.map_or(found.is_some(), |open| is_same(found, open));
@@ -314,7 +317,8 @@ impl DriveFiles {
     }
 }
 
-/// Whether the drive has failed if this file was deleted, or `is_replaced`. The LSM tree restores a deleted run by itself.
+/// Whether deleting this file (or replacing it, if `is_replaced`) fails the drive. A deleted run does not, because the LSM tree
+/// restores it.
 fn is_essential(path: &Path, is_replaced: bool) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     [IDENTITY, MEMBER, LOCK, RESERVE_FILE].contains(&name)

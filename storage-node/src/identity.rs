@@ -126,7 +126,7 @@ impl DriveIdentity {
         match format {
             0 => Err(InvalidIdentity::Corrupt("invalid format version 0".to_owned())),
             DRIVE_FORMAT_VERSION => current,
-            // The checksum covers the version, so a file of another version cannot match under this one.
+            // The checksum covers the version. It matches with the current version, so only the version field is damaged.
             _ if current.is_ok() => Err(InvalidIdentity::Corrupt("the format version is damaged".to_owned())),
             found if found < DRIVE_FORMAT_VERSION => Err(InvalidIdentity::Older { found }),
             found => Err(InvalidIdentity::Newer { found }),

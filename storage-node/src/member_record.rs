@@ -34,7 +34,7 @@ pub struct MemberRecord {
     pub starts: u64,
     /// The generation of the cluster to which the node belongs; 0 before the first recovery.
     pub generation: u64,
-    /// A newer generation that the node has met. It must not serve in its own any more.
+    /// A newer generation that the node has seen. If set, the node must no longer serve in its own generation.
     pub superseded_by: Option<u64>,
     /// The newer generation that an operator has allowed the node to adopt.
     pub consent: Option<u64>,
@@ -72,7 +72,8 @@ struct Version1 {
 }
 
 impl MemberRecord {
-    /// A standalone server records only its generation. A storage-only node writes one without a membership.
+    /// Only `starts` identifies a cluster node: a standalone server also has a record, for its generation, and a storage-only
+    /// node has no membership.
     pub fn is_cluster_node(&self) -> bool {
         self.starts > 0
     }
@@ -100,7 +101,7 @@ impl MemberRecord {
         match format {
             0 => Err(corrupt(&"invalid format version 0")),
             MEMBER_FORMAT_VERSION => current,
-            // The checksum covers the version, so a file of another version cannot match under this one.
+            // The checksum covers the version. It matches with the current version, so only the version field is damaged.
             _ if current.is_ok() => Err(corrupt(&"the format version is damaged")),
             found => Err(InvalidMemberRecord::Newer { found }),
         }

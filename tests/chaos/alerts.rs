@@ -13,7 +13,7 @@ use crate::{CAIRN, destroy};
 
 const SECRET: &str = "secret-topic";
 
-/// Records the bodies that it accepts. That of a heartbeat is empty.
+/// Records the request bodies that it accepts. A heartbeat has an empty body.
 pub(crate) struct Receiver {
     url: String,
     bodies: Arc<Mutex<Vec<String>>>,
@@ -21,7 +21,7 @@ pub(crate) struct Receiver {
 }
 
 impl Receiver {
-    /// Adds it for messages and for heartbeats.
+    /// Starts a receiver, and registers it for alert messages and for heartbeats.
     pub(crate) fn add(cli: impl Fn(&[&str]) -> (String, i32)) -> Self {
         let (bodies, status) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicU16::new(200)));
         let (accepted, reply) = (bodies.clone(), status.clone());

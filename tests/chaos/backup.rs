@@ -186,7 +186,7 @@ async fn unmounted_directory_stops_no_write_and_catches_up() {
     let metrics = cairn_harness::s3::unsigned("GET", &metrics, "".into()).await.ok();
     assert!(String::from_utf8_lossy(&metrics).contains("cairn_backup_failing{target=\"external\"} 1"), "{metrics:?}");
 
-    // This fails unless the mount point is still empty.
+    // The rename also checks that nothing was written to the mount point: it fails on a non-empty directory.
     fs::rename(&away, &dir).unwrap();
     catch_up(&server);
     expect(run(&server, "verify"), 0, "INTACT: external backup");

@@ -256,7 +256,7 @@ fn env_prints_what_a_shell_needs_for_an_s3_client() {
 
 #[test]
 fn a_first_start_logs_no_warning() {
-    // The warning came from a race between two threads.
+    // Start several times, because the warning that this test guards against came from a race between two threads.
     for _ in 0..4 {
         let home = tempfile::tempdir().unwrap();
         let mut command = Command::new(CAIRN);

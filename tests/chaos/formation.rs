@@ -214,7 +214,7 @@ fn missing_drives_or_a_mistyped_secret_change_nothing() {
     machines.start(1, "10.0.0.1", SECRET);
     machines.wait_for_message(1, "belonged to a cluster: mount the drives");
     machines.kill(1);
-    // This fails unless the directory is still empty.
+    // The rename also checks that nothing was written to the mount point: it fails on a non-empty directory.
     fs::rename(&unmounted, &mounted).unwrap();
 
     destroy(machines.path(1, "etc"));

@@ -183,7 +183,8 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
     let s3 = deployment.s3();
     assert_all_additions_are_refused(&s3, &key(written[0].0, written[0].1)).await;
     assert_reported_as_full(deployment);
-    // By position, not by number: a client that outlasts the others writes only numbers that are multiples of 16 apart.
+    // Keep every 16th object by position, not by number: a client that outlasts the others writes only numbers that are multiples
+    // of 16 apart.
     let (kept, deleted): (Vec<_>, Vec<_>) = written.into_iter().enumerate().partition(|(at, _)| at % 16 == 0);
     let [kept, deleted] = [kept, deleted].map(|objects| Vec::from_iter(objects.into_iter().map(|(_, object)| object)));
     read_back(&s3, &deleted).await;
@@ -198,7 +199,7 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
     assert_eq!(status["stored"]["objects"], kept.len());
     assert!(status["drives"].as_array().unwrap().iter().all(|drive| drive["errors"] == 0), "{status}");
 
-    // The filler returns only what the deletes have freed.
+    // Dropping the filler releases only the space that the deletes have freed.
     drop(filler);
     deployment.wait_for("space again", |status| status["capacity"]["state"] != "full").await;
     let s3 = deployment.s3();

@@ -145,7 +145,7 @@ async fn live(home: &Path) {
     assert_margins(&status(&server), 1);
     until_level(&server, "safe").await;
 
-    // The only disk on the command line fails under writes, which also tests that verdict.
+    // Fail the only disk that the command line names, during writes. This also tests the "safe" verdict above.
     let s3 = server.s3();
     let fail = async {
         assert!(put(&s3, 1).await);
@@ -161,7 +161,7 @@ async fn live(home: &Path) {
     assert_margins(&status_when(&server, |status| status["verdict"]["data"]["drives"].is_number()).await, 0);
     assert_eq!(status(&server)["verdict"]["level"], "at_risk");
 
-    // It is replaced, and what was written meanwhile gets its second copy.
+    // Replace the failed disk. The data that was written meanwhile gets its second copy.
     let replacement = new_disk(home, "replacement", 440);
     paste(&server, &advised(&server, "cairn drive replace", &replacement)).await;
     assert_margins(&until_level(&server, "safe").await, 1);
@@ -311,7 +311,7 @@ fn full_survivor_is_mirrored_again_after_the_printed_remedy() {
         let (text, _) = server.cli(&["status"]);
         assert!(text.contains("at least 8 MiB free on it"), "{text}");
 
-        // With that minimum, each stripe would wait for garbage collection.
+        // Free much more than the advised 8 MiB, or each stripe would wait for garbage collection.
         for number in 0..end / 2 {
             server.s3().delete(BUCKET, &number.to_string()).await.ok();
         }

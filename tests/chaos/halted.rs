@@ -132,7 +132,7 @@ async fn entry_that_another_release_has_applied_is_dropped_only_with_accept_loss
     let command = format!("{} {STANDALONE}", advice(&mut testbed, "one"));
     server.stop();
 
-    // The crash leaves the record that the entry was never applied, which is now false.
+    // The fixed server applies the entry and is then killed. That leaves a stale record that the entry was never applied.
     let server = fixed.start();
     assert!(server.s3().get("films", "poison").await.ok() == body(2));
     server.s3().put("films", "later", body(2)).await.ok();
@@ -172,7 +172,7 @@ async fn cluster_continues_before_an_entry_that_panics() {
     testbed.stop("one");
     assert_refused(&mut testbed, "one", &command, "10.0.0.3:7000 is down");
 
-    // The nodes that have not learned of the commit have a quorum until one of them does.
+    // Nodes that do not yet know that the entry is committed still form a quorum, until one of them learns it and halts.
     testbed.start_without_waiting("one");
     testbed.start_without_waiting("three");
     wait_for("two nodes have halted", || {

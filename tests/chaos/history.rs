@@ -343,7 +343,7 @@ async fn recover_from_attack(server: &Server, disks: &[PathBuf]) {
     disks.iter().for_each(|disk| leave_free(disk, 56 << 20));
 
     attack(&owner).await;
-    // History that is not guaranteed yields, which shows that the repair daemon has acted on the full drives.
+    // Wait until the history that is not guaranteed is dropped, which shows that repair has reacted to the full drives.
     owner.delete("unguarded", "key").await.ok();
     let started = Instant::now();
     while cli(server, "bucket history unguarded")["bytes"] != 0 {

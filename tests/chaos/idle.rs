@@ -22,7 +22,7 @@ async fn start(home: &Path) -> Server {
     server
 }
 
-/// How often the present threads have slept.
+/// The number of voluntary context switches of the server's current threads.
 fn wake_ups(server: &Server) -> u64 {
     let threads = std::fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap();
     let status: String =

@@ -69,7 +69,7 @@ async fn until_redundant(server: &Server) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_rebuild_is_byte_exact() {
     let mut generator = Seed::take("large rebuild").generator();
-    // With more, the stripes would be merged as they are made.
+    // Stay below `MANY_SMALL_STRIPES`, or compaction would merge the stripes as they are written.
     let count = cairn_repair::execute::compact::MANY_SMALL_STRIPES - 24;
     let objects = Objects { random: seed::bytes(&mut generator, count * 16 + 2 * LENGTH_MIN), count };
     let home = tempfile::tempdir().unwrap();

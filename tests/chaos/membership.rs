@@ -122,14 +122,14 @@ async fn replaced_voter_serves_no_stale_reads_and_rejoins() {
         [1, 2].map(|at| S3::new(&testbed.address(&format!("http://10.0.0.{at}:9000")), key.clone()));
     running.make_bucket("films").await.ok();
     running.put("films", "title", "before".into()).await.ok();
-    // Make it the leader, so that it still believes it leads when it resumes.
+    // Make node two the leader before it is paused, so that it still believes it leads when it resumes.
     let (lead, started) = (format!("cairn raft transfer {}", before["member"]), Instant::now());
     while !["one", "two", "three", "four"].iter().any(|machine| testbed.run(machine, &lead).1 == 0) {
         assert!(started.elapsed() < TIMEOUT, "the leadership transfer failed");
     }
     testbed.signal("two", Signal::STOP);
     wait_for(testbed, "10.0.0.4:7000", "the replacement voter", |node| node["is_voter"] == true);
-    // Wait until it is removed from the Raft membership.
+    // Wait until the paused node is removed from the Raft membership.
     let started = Instant::now();
     while !nodes(testbed).iter().any(|node| node["id"] == before["id"] && !node["member"].is_u64()) {
         assert!(started.elapsed() < TIMEOUT, "it is still a member: {:#?}", nodes(testbed));
@@ -138,7 +138,7 @@ async fn replaced_voter_serves_no_stale_reads_and_rejoins() {
     while !running.put("films", "title", "after".into()).await.is_success() {
         assert!(started.elapsed() < TIMEOUT, "writes fail without the paused node");
     }
-    // Queue reads while it is paused, so that it handles them first on resuming.
+    // Queue reads while node two is paused, so that it handles them first on resuming.
     let spawn_read = |_| {
         let s3 = paused.clone();
         tokio::spawn(async move { s3.get("films", "title").await })
@@ -157,7 +157,7 @@ async fn replaced_voter_serves_no_stale_reads_and_rejoins() {
     let after = wait_for(testbed, "10.0.0.2:7000", "another member", |node| {
         node["liveness"] == "alive" && node["member"].as_u64() > before["member"].as_u64()
     });
-    // It appears alive before it has caught up with the log.
+    // Retry, because the node appears alive before it has caught up with the log.
     let started = Instant::now();
     while testbed.run("two", "cairn bucket ls").1 != 0 {
         assert!(started.elapsed() < TIMEOUT, "the node does not serve");

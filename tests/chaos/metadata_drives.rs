@@ -44,7 +44,7 @@ impl Machine {
     }
 }
 
-/// Without the marker of a clean shutdown, which every data drive has.
+/// Counts the files in `dir`, except the `closed-` and `applied-` markers. Every data drive has the marker of a clean shutdown.
 fn files(dir: &Path) -> usize {
     let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
     names.filter(|name| !["closed-", "applied-"].iter().any(|kind| name.to_string_lossy().starts_with(kind))).count()
@@ -170,7 +170,7 @@ async fn metadata_moves_to_its_drives_survives_their_loss_and_moves_back() {
     let second = status(&server)["nodes"][0]["metadata"]["metadata_drives"][1]["id"].clone();
     server.kill();
 
-    // Without one, a server that does not heal by itself serves reads until the drive is declared lost.
+    // With no spare left and auto-heal off, the server serves reads until the drive is declared lost.
     destroy(machine.flash(2));
     let server = machine.launch(3).args(&["--auto-heal=false"]).start();
     model.verify(&server.s3()).await;

@@ -69,7 +69,7 @@ impl Run {
         let writes = |run: &Self, node: usize| run.progress.writes[node].load(Ordering::Relaxed);
         let before: Vec<u64> = (0..self.nodes.count).map(|node| writes(self, node)).collect();
         for (node, before) in before.into_iter().enumerate() {
-            // More than can have been in flight.
+            // Require more writes than can have been in flight, so that at least one of them is new.
             let has_written = |run: &Self| writes(run, node) > before + CLIENTS_PER_NODE as u64;
             self.wait_until(&format!("node {} serves writes", node + 1), has_written);
         }
@@ -87,7 +87,7 @@ impl Run {
                 order.sort_by_key(|node| Some(*node) != leader);
             }
             let mut injector = Injector { router: &self.router, nodes: &mut self.nodes, bad_drive };
-            // Its own generator, because the number of draws depends on the files that exist.
+            // The injector gets its own generator, because its number of draws depends on the files that exist.
             let (injected, text) = injector.inject((name, fault), &order, &mut StdRng::from_rng(generator));
             let leader = leader.map_or("unknown".into(), |leader| leader.to_string());
             eprintln!("{} {name}: {text} (leader {leader})", clock(self.timeline.seconds()));
@@ -125,7 +125,7 @@ impl Run {
         let started = Instant::now();
         while started.elapsed() < duration {
             self.episode(&bad_drive, generator);
-            // Otherwise the next fault hits a cluster that is still recovering.
+            // Skip the wait one time in three, so that the next fault hits a cluster that is still recovering.
             if generator.random_ratio(2, 3) {
                 self.wait_until_all_serve();
             }
@@ -152,7 +152,7 @@ impl Run {
         });
         wait_until_healthy(self);
         self.progress.finished.store(true, Ordering::Relaxed);
-        // Each of their remaining operations has a timeout.
+        // The join cannot hang, because each remaining client operation has a timeout.
         self.clients.take().unwrap().join().unwrap_or_else(|panic| resume_unwind(panic));
         let (balances, audit) = self.nodes.cli(1, "audit --physical");
         assert!(balances, "{audit}");

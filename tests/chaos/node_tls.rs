@@ -30,7 +30,7 @@ fn certify(testbed: &Testbed, machines: &[&str]) {
     certify_until(testbed, machines, 700_000);
 }
 
-/// The same with the expiry date, in days since the Unix epoch.
+/// Like [`certify`], but the node certificate expires on `day`, counted from the Unix epoch.
 fn certify_until(testbed: &Testbed, machines: &[&str], day: u64) {
     let (authority_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let mut params = CertificateParams::new(Vec::new()).unwrap();

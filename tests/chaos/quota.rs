@@ -95,7 +95,7 @@ async fn two_gateways_share_a_rate_limit() {
     let gateways: Vec<S3> = cluster.nodes()[..2].iter().map(|node| cluster.s3(node)).collect();
     gateways[0].make_bucket(BUCKET).await.ok();
     assert_eq!(cluster.cli(&["limit", "set", "--bucket", BUCKET, "--requests", &LIMIT.to_string()]).1, 0);
-    // Without sharing, the two gateways admit twice the limit in every window.
+    // Wait until each gateway admits about half of the limit. If they did not share it, each would admit all of it.
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let (start, mut admitted) = (Instant::now(), [0_u32; 2]);

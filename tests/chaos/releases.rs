@@ -34,7 +34,7 @@ const REFUSED_ARCHIVE: &str = "0.1.0.tar.xz";
 /// Its log and its backup still have entries of 0.1.0.
 const FINALIZED_ARCHIVE: &str = "0.1.0-finalized.tar.xz";
 
-/// Nothing in it may depend on the date, the directory or the user.
+/// The responses expected from a release's archive. They must not depend on the date, the directory or the user.
 #[derive(Default, Serialize, Deserialize)]
 struct Expected {
     /// Requests that change nothing.

@@ -126,7 +126,8 @@ fn renewal_of(server: &Server, key: &str) -> u64 {
 async fn rollback_within_one_session_loses_no_chunk() {
     let (machine, server) = Machine::formed().await;
     machine.back_up_running(&server, "old");
-    // A renewal may have been in flight during the backup. The second one after it is certainly not in the backup.
+    // A session renewal may have been in flight during the backup. Write until the second renewal after the backup, which the
+    // backup certainly lacks.
     let (mut keys, mut renewals, deadline) = (Vec::new(), BTreeSet::new(), Instant::now() + TIMEOUT);
     while renewals.len() < 3 {
         assert!(Instant::now() < deadline, "the write counter does not follow renewals");

@@ -364,7 +364,7 @@ async fn one_disk_starts_with_damaged_entries_after_a_clean_stop() {
     let launch = || Launch::server(CAIRN, &state, &drives);
     let server = launch().start();
     server.s3().make_bucket(BUCKET).await.ok();
-    // So many that Raft's binary search for the terms meets one.
+    // Enough objects that Raft's binary search for the terms reads one of the entries corrupted below.
     let bodies = Vec::from_iter((0..40).map(|number| format!("the body of object {number:02}")));
     for (number, body) in bodies.iter().enumerate() {
         server.s3().put(BUCKET, &number.to_string(), body.clone().into()).await.ok();
@@ -518,7 +518,7 @@ struct Node(std::process::Child);
 impl Node {
     fn start(config: &Path) -> Self {
         let mut command = Command::new(CAIRN);
-        // The default port of the console could be one of the free ports that the other node is about to use.
+        // Turn the console off: its default port could be one of the free ports that the other node is about to use.
         command.args(["server", "--console", "off", "--config"]).arg(config).stdout(std::process::Stdio::null());
         Self(command.spawn().expect("the program starts"))
     }

@@ -130,7 +130,7 @@ async fn storage_only_nodes_are_operated_like_other_nodes() {
         of_machine(&it["drives"], 4).any(|it| it["problem"].is_string() || it["state"] == "lost")
     });
     fs::create_dir(testbed.path("four", "/srv/disk-3")).unwrap();
-    // The testbed would map the path to the machine that runs the command.
+    // Let the shell build the path. The testbed would map a literal path to machine `one`, which runs the command.
     let replace = "cairn drive replace disk-2 $(cd ../four/srv; pwd)/disk-3 --node 10.0.0.4:7000";
     assert!(testbed.run_ok("one", replace).contains("which is lost"));
     wait_until(&mut testbed, "the drive is rebuilt", is_healthy);

@@ -30,7 +30,7 @@ pub struct Home(tempfile::TempDir);
 impl Home {
     pub fn new() -> Self {
         let home = Self(tempfile::tempdir().unwrap());
-        // That user may be unable to reach the build directory.
+        // Put the program in the home directory, because the unprivileged user may be unable to reach the build directory.
         fs::hard_link(CAIRN, home.path("cairn")).unwrap_or_else(|_| {
             assert!(Command::new("cp").arg(CAIRN).arg(home.path("cairn")).status().unwrap().success())
         });

@@ -62,7 +62,7 @@ async fn forks_stop_at_the_limit() {
     // Each fork adds 156 TiB.
     let mut forks = (1..110).map(|number| cli(&server, &format!("bucket fork data fork-{number} --wait")));
     forks.find(|job| job["exceptions"][0].is_string()).expect("a fork reaches the limit");
-    // Less than one large object still fits, so a part copy of that size must be refused before it is complete.
+    // The remaining allowance is less than one large object, so copying one part by part must be refused midway.
     let upload = element(&tenant.request("POST", "/data/copy", "uploads=", &[], Bytes::new()).await.ok(), "UploadId");
     let mut refused = None;
     for number in 1..=10_000 {

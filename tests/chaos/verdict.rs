@@ -143,7 +143,7 @@ fn move_mirror_to_two_disks(home: &Path) {
     expect(&server, "drive drain disk-2 --yes --wait", 0, "");
     status_when(&server, |status| status["verdict"]["level"] == "safe");
     expect(&server, "status", 0, "SAFE: fully redundant\n");
-    // The disks of this test are usually in memory.
+    // Allow findings about the filesystem, because the disks of this test are usually in memory.
     let status = server.cli(&["status"]).0;
     assert!(
         status.lines().filter(|line| line.starts_with("  - ")).all(|line| line.contains("the filesystem ")),

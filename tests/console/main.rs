@@ -87,7 +87,7 @@ fn web_application() {
     run("web_application", false);
 }
 
-/// Its server uses TLS, which the proxy does not.
+/// Not run behind the proxy: this script's server uses TLS, and the proxy does not.
 #[test]
 fn protection() {
     run("protection", false);

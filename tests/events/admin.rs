@@ -32,7 +32,8 @@ struct Operator {
 impl Operator {
     fn start() -> Self {
         let home = tempfile::tempdir().unwrap();
-        // If this process wrote the script, a concurrent fork could hold it open, and it could not be executed.
+        // Let a shell write the script. If this process did, a concurrent fork could hold the file open and prevent its
+        // execution.
         let script = format!("#!/bin/sh\nexec '{CAIRN}' \"$@\" 2>> \"$0.log\"\n");
         let mut shell = Command::new("sh");
         shell.args(["-c", "printf %s \"$0\" > cairn && chmod +x cairn", &script]).current_dir(&home);
@@ -66,7 +67,8 @@ impl Operator {
         first.and_then(Result::ok).unwrap_or_else(|| panic!("{line}: {text}"))
     }
 
-    /// Checks the output of all commands, the log and the drives. `visible` proves that the search can find something on them.
+    /// Checks that no secret is in the output of any command, in the log or on the drives. `visible` must be found, to prove that
+    /// the search works.
     fn assert_not_revealed(self, secrets: &[&str], visible: &str) {
         for line in ["target ls", "target status", "status", "doctor", "log tail --all", "export"] {
             self.run_with(line, "", &[]);

@@ -267,7 +267,7 @@ async fn repair_destroys_only_what_its_plan_has_found() {
     assert!(repair(Some(&plan.id)).await);
     assert_eq!(result().await, (4, 1));
 
-    // The next worker does not know what the plan has found.
+    // A pause replaces the worker, and the new worker does not know which differences the plan has found.
     let plan = sites.verify(false).await;
     sites.pause(catalog::REPLICATION).await;
     assert!(repair(Some(&plan.id)).await);
@@ -346,7 +346,7 @@ async fn missing_replica_is_not_completed_and_a_replaced_target_is_filled() {
     sites.verify(false).await;
     assert_eq!([status("k0").await, status("k1").await], ["COMPLETED", "PENDING"]);
 
-    // The old worker and its supervisor race to notice the replacement, so it is repeated at different times.
+    // The old worker and its supervisor race to notice a replaced target, so replace it repeatedly with varying delays.
     for number in 0..10 {
         sleep(Duration::from_millis(number * 70)).await;
         let name = format!("empty-{number}");
@@ -484,7 +484,7 @@ async fn window_follows_the_latency_the_pool_and_saturation() {
     let far = sites.data.client().clone().with_transport(Some(sites.link.clone()));
     let window = Window::new(16, Some(far.clone()), FairSemaphore::new(400), Share::SERVER);
     assert_eq!([0; 2].map(|bytes| fill(&window, bytes).len()), [16, 16]);
-    // The latency of the direct requests expires.
+    // Wait until the latency that was measured for the direct requests has expired.
     sleep(Duration::from_secs(61)).await;
     far.check().await.unwrap();
     assert_eq!([0; 6].map(|bytes| fill(&window, bytes).len()), [16, 32, 64, 128, 256, 256]);

@@ -86,7 +86,7 @@ impl Node {
         .await
     }
 
-    /// If the cluster's status names the job: whether as a problem.
+    /// Whether the cluster's status reports the stalled job as a problem. `None` if the job is not listed as stalled.
     async fn is_problem(&self, job: &JobSpec) -> Option<bool> {
         let status: ClusterStatus =
             serde_json::from_slice(&self.call("GET", "status", String::new()).await.unwrap()).unwrap();

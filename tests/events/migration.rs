@@ -141,7 +141,8 @@ async fn versions_and_delete_markers_of_one_second_keep_their_order() {
     let home = tempfile::tempdir().unwrap();
     let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
     let source = old.s3();
-    // The names are the histories. A listing with two runs looks like that of a server which sends the markers separately.
+    // Each name spells the key's history: `v` is a version and `d` a delete marker. The listings of the first two look like those
+    // of a server that sends the markers separately.
     let buckets = ["vvvdd", "dddvv", "vdvddv"];
     for bucket in buckets {
         source.make_bucket(bucket).await.ok();

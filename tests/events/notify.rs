@@ -71,7 +71,7 @@ impl Receiver {
         Self { url, state }
     }
 
-    /// Also adds it as a target, and sends it all events of a new bucket of the same name.
+    /// Starts a receiver, adds it as the target `name`, and subscribes it to all events of a new bucket `name`.
     async fn of_new_bucket(s3: &S3, name: &str) -> Self {
         let receiver = Self::start();
         add_target(s3, receiver.target(name)).await.ok();

@@ -374,7 +374,7 @@ async fn buckets_are_spread_over_the_nodes_and_move_when_one_stops() {
     let mut cluster = Cluster::start(CAIRN, home.path(), 3);
     let replica = Site::start(false).await;
     let s3 = cluster.s3(&cluster.nodes()[0]);
-    // All of them fall to one node once in 14 million runs.
+    // With 16 buckets, only one run in 14 million assigns all of them to the same node.
     let buckets = Vec::from_iter((0..16).map(|number| format!("bucket-{number}")));
     for name in &buckets {
         let url = format!("{}/data/{name}", replica.server.endpoint().trim_end_matches('/'));

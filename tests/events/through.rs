@@ -28,7 +28,7 @@ type Model = BTreeMap<String, Bytes>;
 async fn send(s3: &S3, request: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Response {
     let (mut words, body) = (request.split(' '), body.into());
     let [method, path, query] = [(); 3].map(|()| words.next().unwrap_or_default());
-    // MinIO requires it for configurations and locked objects.
+    // MinIO requires `Content-MD5` for configurations and locked objects.
     let digest = base64::engine::general_purpose::STANDARD.encode(Md5::digest(&body));
     let digest = (method == "PUT" && !body.is_empty()).then_some(("content-md5", digest.as_str()));
     s3.request(method, path, query, &Vec::from_iter(headers.iter().copied().chain(digest)), body).await

@@ -114,7 +114,8 @@ async fn restore_works_in_a_versioned_bucket_whose_default_encryption_has_change
         lake.append("orders").await;
         let before = lake.snapshot(snapshot).await;
         lake.drop_and_purge("orders").await;
-        // The copies are encrypted differently from the past, so a second restore would copy them again.
+        // Do not use `restore`, which expects a second restore to do nothing. The copies are encrypted differently from the
+        // originals, so they would be copied again.
         lake.json(&format!("tables restore lake --to {snapshot} --yes"));
         assert_eq!(lake.tables().await, before);
     }

@@ -77,10 +77,10 @@ impl Pair {
 /// What is known about one site. Versions are named with their bucket.
 #[derive(Clone, Default)]
 struct Record {
-    /// The versions that it shows, and all that it has ever shown.
+    /// The versions that the site shows now. `shown` has all that it has ever shown.
     current: BTreeSet<String>,
     shown: BTreeSet<String>,
-    /// The versions that only it had when it began to follow.
+    /// The versions that only this site had when it began to follow the other.
     unsent: BTreeSet<String>,
 }
 

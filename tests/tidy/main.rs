@@ -423,7 +423,8 @@ fn no_decision_searches_a_message() {
     assert!(wrong.is_empty(), "add a variant or a field to the error instead: {wrong:#?}");
 }
 
-/// ADR 0107: only `HttpClient` with `Reach::Public` checks addresses. Every other way to connect needs a row that names who chose them.
+/// ADR 0107: only `HttpClient` with `Reach::Public` checks addresses. Any other code that connects needs a row in
+/// `outgoing-connections.md` that says who chooses its addresses.
 #[test]
 fn unchecked_outgoing_connections_are_documented() {
     let page = fs::read_to_string(root().join("docs/reference/outgoing-connections.md")).unwrap();
@@ -547,7 +548,7 @@ fn state_machine_has_no_unchecked_sum_or_difference() {
 #[test]
 fn only_the_verdict_decides_on_safety() {
     let verdict = ["admin/api/src/api/verdict.rs", "node/src/status/verdict"];
-    // The fields that repeat the verdict, the means to make one, and what it is made from; each with its other legitimate users.
+    // Patterns that repeat the verdict, construct one or read its inputs. Each has the files outside `verdict` that may use it.
     let rules: [(&str, &[&str]); 10] = [
         (".fully_redundant", &[]),
         ("status.reasons", &[]),
@@ -660,7 +661,7 @@ fn first_level_modules_have_no_import_cycle() {
     }
 }
 
-/// `cairn report` keeps the message of a log event, and leaves out most of its fields.
+/// A log message must contain no variable data, because `cairn report` keeps messages and omits most fields.
 #[test]
 fn log_messages_are_constant() {
     let mut wrong = Vec::new();

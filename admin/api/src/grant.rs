@@ -86,7 +86,8 @@ impl Scope {
 
     /// The policy document.
     pub fn policy(&self, access: BucketAccess) -> String {
-        // The Iceberg catalog needs commits. They reach no further key, because each member is authorized by itself.
+        // The Iceberg catalog needs `cairn:Commit`. That action gives access to no additional objects, because each member of a
+        // commit is authorized separately.
         self.policy_with(access, if access == BucketAccess::ReadWrite { &["cairn:Commit"] } else { &[] })
     }
 

@@ -255,7 +255,7 @@ impl WantedBucket {
         }
         if let Some(wanted) = self.history {
             let current = if exists { read_history(server, name).await? } else { None };
-            // A new bucket may get history from the cluster's default.
+            // Always send the setting for a new bucket, which could otherwise get history from the cluster's default.
             if plan.differs("history", current, wanted.map(history_value)) || !exists {
                 let settings = SettingsChange {
                     window_seconds: wanted.map(|it| it.window_seconds),
@@ -274,9 +274,10 @@ impl WantedBucket {
         for (setting, wanted) in &self.settings {
             let value = wanted.as_ref().map(|wanted| wanted.value.clone());
             let stage = match (setting.key, &value) {
-                // The policy of the target bucket must allow the delivery.
+                // Enable logging last, because the policy of the target bucket must already allow log delivery.
                 (LOGGING, _) => Stage::Final,
-                // The block would reject a public policy, which an exported bucket can have nevertheless.
+                // An exported bucket can have both a public policy and a block that rejects new public policies. If the policy
+                // changes, set the block after it.
                 (PUBLIC_ACCESS_BLOCK, Some(block)) if *block == true || block["BlockPublicPolicy"] == true => {
                     if policy == current_policy { Stage::Main } else { Stage::Final }
                 }
@@ -331,7 +332,8 @@ async fn read_policy(server: &dyn Transport, bucket: &str) -> Result<Option<Valu
     transport::get(server, bucket, "policy").await?.map(|text| document::from_server(&text)).transpose()
 }
 
-/// The field with which a file states this policy: `public_read` if that generates all of it.
+/// The field name and value for this policy in a file: `public_read` if that field generates the whole policy, otherwise
+/// `policy`.
 fn policy_field(bucket: &str, policy: &Value) -> (&'static str, Value) {
     let is_generated = *policy == json!({"Version": "2012-10-17", "Statement": [policy["Statement"][0]]});
     match grant::public_read_prefix(bucket, &policy["Statement"][0]).filter(|it| is_generated && !it.ends_with('*')) {

@@ -69,7 +69,7 @@ impl BucketCopy {
         for &setting in BucketSetting::ALL {
             let subresource = setting.subresource();
             match get(subresource).map_or(Ok(None), |document| copy.convert(setting, &document)) {
-                // Without these, older versions or their locks would be left behind.
+                // Versioning and Object Lock must be copied, or the migration would omit older versions or their locks.
                 Err(reason) if matches!(subresource, "versioning" | "object-lock") => {
                     return Err(ServerError::Impossible(format!(
                         "cannot copy {subresource} of bucket {bucket}: {reason}"
@@ -179,7 +179,8 @@ impl BucketCopy {
             Ok(()) => transport::admin(server, endpoints::START_MIGRATION, migration).await.map(drop),
             failed => failed,
         };
-        // The server refuses this if the migration has started after all, or a client has written an object.
+        // After a failure, delete the bucket if this call created it. The server refuses the deletion if the migration has
+        // started after all, or if a client has written an object.
         if let Err(error) = &started
             && versions.is_none()
             && let Err(reason) = server.send(&bucket_request(Method::DELETE, name, "", String::new())).await

@@ -32,14 +32,14 @@ const CHANGES_MAX: usize = 100;
 /// The inline policy of a user that stands for a service account of MinIO.
 pub const SERVICE_ACCOUNT_POLICY: &str = "minio-service-account";
 
-/// Which existing identity of the same name is the one that is wanted.
+/// The origin that an existing identity with the same name must have to count as the wanted identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// One that was not imported.
     Local,
     /// One that was imported.
     Imported,
-    /// Any, because the operator has said so. It is then marked as imported.
+    /// Any identity, because the operator chose to adopt existing ones. The identity is then marked as imported.
     Adopted,
 }
 
@@ -82,7 +82,8 @@ impl Inline {
         identity.inline_policies.iter().map(read).collect()
     }
 
-    /// The field with which a file states this policy: an entry of `access` if it is a grant for a bucket that `is_listed`.
+    /// The field name and value for this policy in a file. A grant for a bucket that `is_listed` accepts goes in `access`, and
+    /// any other policy in `inline_policies`.
     fn field(&self, is_listed: impl Fn(&str) -> bool) -> (String, Value) {
         match Scope::of_policy(&self.name, &self.document).filter(|(scope, _)| is_listed(scope.bucket.as_str())) {
             Some((scope, access)) => (format!("access.{}", text::key(&scope.to_string())), access.to_string().into()),
@@ -109,7 +110,8 @@ fn missing(names: &[String], others: &[String]) -> Vec<String> {
     names.iter().filter(|name| !others.iter().any(|other| other.eq_ignore_ascii_case(name))).cloned().collect()
 }
 
-/// Release 0.2.0 set no mark, but the users that it named after service accounts can be recognized.
+/// Whether an import created this identity. Release 0.2.0 did not set `imported`, so the users that it created for service
+/// accounts are recognized by their inline policy and access key.
 fn is_imported(identity: &Identity) -> bool {
     let has_policy = identity.inline_policies.iter().any(|policy| policy.name == SERVICE_ACCOUNT_POLICY);
     let has_key = identity.keys.iter().any(|key| key.access_key.eq_ignore_ascii_case(&identity.summary.name));
@@ -216,7 +218,8 @@ impl WantedIdentity {
 
     /// Whether an earlier import of the same service account has given its key to another user, `holder`.
     fn may_move_key(&self, id: &str, holder: &str, same_secret: bool) -> bool {
-        // Release 0.2.0 named the user after the id. Anyone could choose that id, so only the secret shows whose key it is.
+        // Release 0.2.0 used the access key id as the user's name. Anyone could choose that id, so a matching name counts only if
+        // the secret matches too.
         let is_named_after_id = id.eq_ignore_ascii_case(holder) && same_secret;
         self.former_holders.get(id).is_some_and(|former| former.eq_ignore_ascii_case(holder) || is_named_after_id)
     }
@@ -287,7 +290,7 @@ impl WantedIdentity {
             if (!current.key.active && !key.disabled) || (current.key.expired && key.expires_ms.is_none()) {
                 plan.warnings.push(format!("access key {id} is {}, and stays so", current.key.status()));
             }
-            // A key that is moved is created again.
+            // Moving a key creates it again, so carry over its disabled state and its expiry.
             if differs {
                 key.disabled |= !current.key.active;
                 key.expires_ms = key.expires_ms.or(current.key.expires_ms);

@@ -181,7 +181,8 @@ impl Importer {
 
     fn add_policy(&mut self, name: &str, original: &Value) -> Imported<TranslatedPolicy> {
         let is_predefined = policy::is_predefined(name, original);
-        // Every MinIO has these. `diagnostics` has no action of S3, and is reported where it is attached.
+        // Every MinIO has the predefined policies and `diagnostics`, so discard their translation notes. `diagnostics` has no S3
+        // action, and is reported where it is attached.
         let is_diagnostics = name == "diagnostics" && !original.to_string().contains("\"s3:");
         let statements = match is_predefined || is_diagnostics {
             true => policy::translate(original, &mut Vec::new())?,

@@ -196,7 +196,8 @@ fn block_all() -> Value {
     BLOCK_KEYS.split(' ').map(|key| (key, true)).collect()
 }
 
-/// The keys of the table with this key. The XML parser would ignore some unknown elements, and would not name the others.
+/// The keys that the TOML table `table` may contain. They are checked here because the XML parser ignores some unknown elements,
+/// and rejects the others without naming them.
 fn known_keys(table: &str) -> Option<&'static str> {
     Some(match table {
         OBJECT_LOCK => "Mode Days Years",

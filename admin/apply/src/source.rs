@@ -25,7 +25,7 @@ pub struct Node<'a> {
 }
 
 pub fn parse(text: &str) -> Parsed<DeValue<'_>> {
-    // The full text of the error quotes the line, which may hold a secret.
+    // Report only the error's message and position. Its full text quotes the line, which may hold a secret.
     DeTable::parse(text).map(|table| DeValue::Table(table.into_inner())).map_err(|error| Problem {
         offset: error.span().map_or(0, |span| span.start),
         message: error.message().to_owned(),

@@ -52,7 +52,7 @@ pub struct Row {
     pub concurrency: usize,
     /// Which read of the objects this is, if each was read once.
     pub read: Option<&'static str>,
-    /// The median of the turns. For a listing, these are keys.
+    /// The median of the turns. A listing counts each listed key as an object.
     pub objects_per_second: [f64; 2],
     /// The medians of the turns.
     pub p50_ms: [f64; 2],
@@ -167,7 +167,7 @@ impl Comparer {
         (Comparison { endpoints, turns: self.turns, interrupted, rows }, errors)
     }
 
-    /// Adds the rows that it completes. The caller closes the sessions in any case.
+    /// Measures one plan, and appends each completed row to `rows`. The caller closes `sessions`, even on error.
     async fn measure(
         &self,
         plan: &Plan,

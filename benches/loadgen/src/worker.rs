@@ -172,7 +172,7 @@ impl Worker {
         }
         if due > now {
             self.sleep(due.since(now)).await;
-            // The timer's own delay is not the server's.
+            // Measure latency from the actual wake-up, so that a late timer is not counted against the server.
             due = clock.elapsed();
         }
         match turn {

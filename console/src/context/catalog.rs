@@ -11,7 +11,8 @@ use http::Response;
 use super::{Call, Detached};
 
 impl Detached {
-    /// Each page and each loaded table holds memory. Drop it before the next call, which may wait for that memory.
+    /// Opens the catalog of `bucket`. Each page or table that it returns holds reserved memory, so drop the result before the
+    /// next call, which may wait for that memory.
     pub fn catalog<'a>(&'a self, bucket: &'a str) -> cairn_tables::Result<Catalog<'a>> {
         // Reads use randomness only for the pause before a retry.
         Catalog::new(self, bucket, &*self.visit.site.clock, &SystemEntropy)

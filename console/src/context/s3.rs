@@ -42,7 +42,7 @@ impl Context<'_> {
     }
 
     pub fn bucket(&self, method: Method, bucket: &str) -> S3Request<'_> {
-        // Any other name could address an object or the admin API.
+        // Validate the bucket name, because an invalid one could address an object or the admin API.
         let invalid = BucketName::new(bucket).err().map(Error::invalid);
         S3Request { context: self, call: Call { method, path: format!("/{bucket}"), ..Call::default() }, invalid }
     }
@@ -146,8 +146,8 @@ impl<'a> S3Request<'a> {
         }
     }
 
-    /// Returns a presigned URL on the S3 endpoint instead of sending the request. It also ends with
-    /// [`Login::key_expires`](cairn_identity::login::Login::key_expires).
+    /// Returns a presigned URL on the S3 endpoint instead of sending the request. The URL expires after `seconds`, or at
+    /// [`Login::key_expires`](cairn_identity::login::Login::key_expires) if that is earlier.
     pub fn presign(self, seconds: u64) -> Result<String> {
         let Self { context, call: Call { method, path, query, .. }, invalid } = self;
         invalid.map_or(Ok(()), Err)?;

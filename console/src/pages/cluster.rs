@@ -29,10 +29,10 @@ use crate::url::{Url, url};
 
 const REFRESH_SECONDS: u32 = 2;
 
-/// Jobs are below a small map, so that they do not push it off the screen.
+/// With up to this many nodes, the jobs are shown below the map, so that they do not push it off the screen.
 const SMALL_MAP_NODES_MAX: usize = 6;
 
-/// A large failure must not push the map off the screen.
+/// The most items in a list, so that many failures do not push the map off the screen.
 const LIST_ITEMS_MAX: usize = 6;
 
 pub static ROUTES: &[Route] = routes![

@@ -49,8 +49,8 @@ async fn page(visit: &Visit) -> Result<Reply> {
         visit,
         html! {
             @if let Some(token) = visit.optional("token") {
-                // Mail scanners fetch links, so only a POST uses one up. A link from another site could be that of an attacker's
-                // account, so it needs a click unless the browser says that the user has opened it.
+                // Mail scanners fetch links, so only a POST consumes the token. Submit the form automatically only if the user
+                // opened the link directly: a link from another site could log in to an attacker's account.
                 @let is_typed = visit.header("sec-fetch-site") == Some("none");
                 form.form method="post" action="login-link" data-submit-on-load[is_typed] {
                     input type="hidden" name="token" value=(token);

@@ -107,7 +107,7 @@ fn link(request: &SpaceRequest, name: &str) -> Option<Url> {
         Some(bucket) => {
             (name.ends_with('/') && name != request.prefix).then(|| url!("space", bucket = bucket, prefix = name))
         }
-        // The entry of a deleted bucket is not a valid name.
+        // A deleted bucket gets no link. It is recognized by its entry, which is not a valid bucket name.
         None => cairn_core::BucketName::new(name).is_ok().then(|| url!("space", bucket = name)),
     }
 }

@@ -58,7 +58,7 @@ fn compressed(visit: &Visit, content_type: &'static str, content: &str) -> Respo
 pub fn asset(visit: &Visit, asset: &Asset) -> Response<Body> {
     let mut response = compressed(visit, asset.content_type, asset.content);
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept-encoding"));
-    // During an upgrade, the page may have come from a node of another release.
+    // Allow caching only if the versions match. During an upgrade, the page may come from a node of another release.
     if visit.optional("v") == Some(&assets::VERSION) {
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=31536000, immutable"));
     }
@@ -103,7 +103,7 @@ pub fn render(visit: &Visit, context: Option<&Context<'_>>, reply: Result<Reply>
     rendered.unwrap_or_else(|error| {
         let mut response = match (visit.is_fetch(), visit.route().contains('/')) {
             (true, _) => error_json(&error),
-            // The relative links of a page would not resolve.
+            // Send plain text, because the relative links of an error page would not resolve under a nested path.
             (false, true) => error_text(&error),
             (false, false) => page(error_page(&error)),
         };

@@ -36,7 +36,8 @@ impl Command {
     /// Appends a flag and its value. A value that begins with a hyphen is attached with `=`.
     pub fn option(self, flag: &str, value: impl Display) -> Self {
         let value = value.to_string();
-        // The AWS CLI would replace such a value with the content of that file or URL. It does not do so twice.
+        // The AWS CLI replaces a value that looks like a URL with the content at that URL, but only once. Passing such a value
+        // through `file://` therefore keeps it literal.
         let is_reference = ["file://", "fileb://", "http://", "https://"].iter().any(|it| value.starts_with(it));
         let word = if is_reference && !self.0.starts_with("cairn") {
             format!("file://<(printf %s {})", quote(&value))

@@ -41,7 +41,8 @@ impl Visit {
             match self.cookie_parts(kind, part)[..] {
                 [] => break,
                 [only] => value.extend_from_slice(only),
-                // An HTML object on the S3 port can set a cookie of the same name for one path, to capture an upload or a logout.
+                // Reject duplicate cookies. An HTML object on the S3 port can set a cookie of the same name for one path, to
+                // capture an upload or a logout.
                 _ => {
                     return Err(Error::invalid(
                         "another page on this host has set a login cookie; clear this site's cookies",

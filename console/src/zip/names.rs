@@ -23,7 +23,7 @@ const TREE_BYTES_PER_HASH: usize = 24;
 
 #[derive(Debug, Default)]
 struct Folder {
-    /// Its name in keys, and in paths.
+    /// `segment` is the folder's name in object keys, and `name` is its name in the archive's paths.
     segment: String,
     name: String,
     recent: BTreeSet<u64>,

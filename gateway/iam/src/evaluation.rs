@@ -37,7 +37,7 @@ impl fmt::Debug for Request<'_> {
     }
 }
 
-/// What the side of the resource says about a request.
+/// The permissions that come from the resource itself: its policy, its owner and its ACL.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ResourceGrant<'a> {
     /// A bucket policy or a trust policy.
@@ -174,8 +174,8 @@ impl ConditionContext for Inherited<'_> {
     }
 }
 
-/// The context of a resource's policy. Another account has not chosen the caller's identity provider, which can assert anything, so
-/// its claims count as unknown there.
+/// The context for evaluating a resource's policy. If the resource belongs to another account, the caller's claims count as
+/// unknown: that account did not choose the caller's identity provider, which can assert anything.
 struct OfResource<'a>(&'a Principal, &'a Request<'a>);
 
 impl ConditionContext for OfResource<'_> {
@@ -268,7 +268,8 @@ impl Principal {
                 any_allows(policies, if source.inherited { &inherited } else { request }, &mut steps)?.is_some();
         }
         let same_account = it.account == request.account;
-        // The creator of a session chooses its name, so one that was derived from another session must not escape its limits that way.
+        // A resource policy that names a session overrides the session policies. Exclude chained sessions: a restricted session
+        // could otherwise escape its limits by creating a child with that name.
         let names_session = level == Some(Grant::Session) && it.session().is_some_and(|session| !session.chained);
         let allowed = match (by_identity, direct) {
             _ if level.is_none() && grant.policy.is_some_and(Policy::is_trust_policy) => {
@@ -286,7 +287,8 @@ impl Principal {
         }
     }
 
-    /// A `Deny` statement, in its own policies or in that of the bucket, that may apply to an ARN that starts with the request's resource.
+    /// Finds a `Deny`, in the principal's policies or the bucket policy, that may apply to an ARN that starts with the request's
+    /// resource.
     pub fn find_deny_below(&self, request: &Request<'_>, bucket_policy: Option<&Policy>) -> Option<Reason> {
         let context = Context(self, request);
         let action = request.action.to_ascii_lowercase();

@@ -67,7 +67,7 @@ pub(crate) struct Authenticated {
     /// The estimated memory of the entity and the policies.
     bytes: usize,
     loaded_at: LogIndex,
-    /// The last index at which it was found to be unchanged.
+    /// The last log index at which this principal was verified to be unchanged.
     verified_at: AtomicU64,
     pub meter: CostMeter,
 }
@@ -336,8 +336,9 @@ impl Principal {
             return Ok(self.clone());
         }
         let new = Authenticated::load(rows, index, old.credential.clone(), old.meter)?;
-        // The signature was verified with the old secret. The generation does not decide, because it also changes when the key is
-        // enabled again, and `old` may come from rows that lacked a change from before the request. Loading checks a session.
+        // The signature was verified with the old secret, so fail if the key's secret or owner has changed. Comparing generations
+        // would be too strict: enabling a key again also changes its generation, and `old` may come from stale rows. For a
+        // session, `load` has already done the check.
         let keys = old.key.as_ref().zip(new.key.as_ref()).filter(|_| old.session().is_none());
         if keys.is_some_and(|(old, new)| old.encrypted_secret != new.encrypted_secret || old.owner != new.owner) {
             return Err(CredentialError::UnknownKey);
@@ -345,7 +346,7 @@ impl Principal {
         Ok(Self(Some(Arc::new(new))))
     }
 
-    /// Whether it is known to be up to date at `index`, without reading a row.
+    /// Whether this principal is known to be up to date at `index`, without reading a row.
     pub fn is_current_at(&self, index: LogIndex) -> bool {
         self.0.as_ref().is_none_or(|it| (it.loaded_at.0..=it.verified_at.load(Ordering::Relaxed)).contains(&index.0))
     }
@@ -386,7 +387,7 @@ impl Principal {
         self.0.as_ref().map(|it| it.account)
     }
 
-    /// Its share of the pools of a node. All keys and sessions of one user, role or identity provider have the same.
+    /// The principal's share of a node's pools. All keys and sessions of one user, role or identity provider use one share.
     pub fn share(&self) -> Share {
         self.0.as_ref().map_or(Share::ANONYMOUS, |it| Share::new(it.account.0, it.entity.id.0))
     }
@@ -430,8 +431,8 @@ impl Principal {
         self.0.as_ref()?.session()
     }
 
-    /// The rate limits of its entity, of the user and roles that its session derives from, and of their accounts. The root of the
-    /// default account has none.
+    /// The rate limits of the principal's entity, of the user and roles from which its session derives, and of their accounts.
+    /// The root of the default account has none.
     pub fn rate_limits(&self) -> &[(LimitScope, RateLimit)] {
         self.0.as_ref().map_or(&[], |it| &it.rate_limits)
     }

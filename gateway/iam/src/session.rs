@@ -54,10 +54,11 @@ pub struct Session {
     /// Condition keys and values that an identity provider asserted, such as `jwt:sub` and `ldap:username`.
     #[n(9)]
     pub claims: Vec<(String, String)>,
-    /// Whether it was created with temporary credentials, or by the catalog. No bucket policy then widens its policies.
+    /// Whether this session was created with temporary credentials, or by the catalog. If so, a bucket policy cannot allow more
+    /// than the session policies do.
     #[n(10)]
     pub chained: bool,
-    /// The bucket or alias that serves its GetObject and HeadObject requests, whichever bucket they name (ADR 0133).
+    /// The bucket or alias that serves this session's GetObject and HeadObject requests, whichever bucket they name (ADR 0133).
     #[n(11)]
     pub redirect: Option<String>,
 }
@@ -65,7 +66,7 @@ pub struct Session {
 /// Whose permissions a session has.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Subject {
-    /// Those of the owner of the origin key.
+    /// The permissions of the owner of `origin_key`.
     #[n(0)]
     KeyOwner,
     #[n(1)]

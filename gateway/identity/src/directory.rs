@@ -171,7 +171,7 @@ impl Access<'_> {
         result
     }
 
-    /// The rows, without the changes of this request. Reading them is not authorized.
+    /// The rows, without the changes of this request. Reads through this view bypass authorization.
     pub fn view(&self) -> &View {
         &self.view
     }
@@ -214,7 +214,7 @@ impl Access<'_> {
         let is_read = ["Get", "List", "Simulate"]
             .iter()
             .any(|verb| action.split(':').nth(1).is_some_and(|name| name.starts_with(verb)));
-        // As in AWS. Otherwise a temporary credential could create a permanent one for its own owner.
+        // As in AWS, deny sessions from GetSessionToken. They could otherwise create a permanent key for their owner.
         if self.principal().session().is_some_and(|session| session.subject == Subject::KeyOwner) {
             return Err(self.deny(action, resource, "credentials from GetSessionToken cannot manage identities"));
         }

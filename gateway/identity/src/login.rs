@@ -190,9 +190,9 @@ cairn_core::opaque_debug!(Cookie);
 #[derive(Debug)]
 pub struct Logins {
     directory: Arc<Directory>,
-    /// By source address. A limit by access key would let anyone who knows a key's id lock its owner out.
+    /// Limits failed logins by source address. A limit by access key would let anyone who knows a key's id lock its owner out.
     failures: LoginThrottle,
-    /// By caller. Each login can leave a row behind.
+    /// Limits successful logins by caller, because each login can leave a row in the metadata.
     successes: LoginThrottle,
 }
 
@@ -214,16 +214,18 @@ impl Logins {
         access_key: &str,
         secret_key: &str,
     ) -> Result<String, LoginError> {
-        // An attempt counts as a failure while it lasts, and an engine starts many clients at once. So the wait comes first.
+        // Wait for the view before charging the throttle. An attempt counts as a failure while it runs, so an engine that starts
+        // many clients at once could otherwise be throttled.
         let view = self.read().await?;
-        // Also by key, so that one job with an old secret does not stop all engines behind its address.
-        // One byte of its hash, so that invented keys cannot push other addresses out of the throttle.
+        // Throttle by address and key, so that one job with an old secret does not block all engines at that address. Use only
+        // one byte of the key's hash, so that invented keys cannot evict other addresses from the throttle.
         let client = format!("{:?} {}", Source::from(source), blake3::hash(access_key.as_bytes()).as_bytes()[0]);
         let login = self.limit_failures(&client, async { self.check_key(&view, access_key, secret_key) }).await?;
         Ok(self.directory.seal(Purpose::CatalogToken, &(login.ticket, view.index()), CATALOG_TOKEN_LIFETIME))
     }
 
-    /// A token ends with the sessions of its user, because it could otherwise obtain new vended keys.
+    /// Logs in with a catalog token. Revoking a user's sessions also ends the token, which could otherwise obtain new vended
+    /// keys.
     pub async fn with_catalog_token(&self, token: &str) -> Result<Login, LoginError> {
         let (ticket, issued_at): (Ticket, LogIndex) =
             self.directory.open(Purpose::CatalogToken, token).ok_or(LoginError::Expired)?;
@@ -370,7 +372,7 @@ impl Logins {
 
     fn count(&self, login: &Login) -> Result<(), LoginError> {
         let principal = &login.principal;
-        // Not by key or session name, which the caller can mint.
+        // Count by entity, not by key or session name, because the caller can create new keys and sessions.
         let entity = principal.entity().filter(|_| principal.kind() != PrincipalKind::Federated);
         let caller = entity.map_or_else(|| principal.arn().to_owned(), |entity| entity.arn());
         if self.successes.charge(&caller, self.directory.clock.elapsed()) { Ok(()) } else { Err(LoginError::Throttled) }

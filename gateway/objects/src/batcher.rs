@@ -92,7 +92,7 @@ pub struct SmallObject {
     pub entry: EntryBuilder,
     /// Between 1 and [`BATCHED_BYTES_MAX`] bytes.
     pub data: Bytes,
-    /// The same, compressed if the bucket asks for that.
+    /// `data` as it will be stored: compressed if the bucket uses compression.
     pub stored: ExtentData,
     pub checksum: (ChecksumKind, Vec<u8>),
     pub expected: FinishedUpload,
@@ -149,7 +149,7 @@ struct Lane {
 #[derive(Debug)]
 struct Shared {
     flush_permits: Arc<Semaphore>,
-    /// For large batches, beyond [`FLUSHES_MAX`]. All profiles share them.
+    /// Additional flush permits for large batches, beyond [`FLUSHES_MAX`]. All profiles share them.
     parallel_permits: Arc<Semaphore>,
     linger: Mutex<AdaptiveLinger>,
     stripes: Arc<StripePlacer>,
@@ -180,7 +180,7 @@ impl Drop for WaitingWriter<'_> {
 
 impl Batcher {
     pub fn new(stripes: Arc<StripePlacer>) -> Self {
-        // A flush leaves its core idle while it syncs and commits.
+        // Allow two flushes for each spare core, because a flush leaves its core idle while it syncs and commits.
         let parallel_permits = Arc::new(Semaphore::new(2 * stripes.pool.width().saturating_sub(FLUSHES_MAX)));
         Self { lanes: Arc::default(), parallel_permits, stripes }
     }

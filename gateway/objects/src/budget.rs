@@ -56,7 +56,8 @@ impl Reservation {
         lock(&self.state).contention(self.id)
     }
 
-    /// Sets whether its request may be cancelled to reclaim it. That is needless while it will be released soon anyway.
+    /// Sets whether the owning request may be cancelled to reclaim this memory. Pass false while the memory is about to be
+    /// released anyway.
     pub(crate) fn set_evictable(&self, is_evictable: bool) {
         lock(&self.state).set_evictable(self.id, is_evictable);
     }

@@ -187,7 +187,7 @@ impl ExpectedDigests {
             Some(ExpectedChecksum::Trailer(_)) => {
                 trailer.ok_or(ChecksumError::MissingTrailer)?.as_ref().map_err(|error| *error)? == computed
             }
-            // The client would take its data for verified.
+            // Reject an undeclared trailer. If it were ignored, the client would assume that its data had been verified.
             _ if trailer.is_some() => return Err(ChecksumError::UndeclaredTrailer),
             None | Some(ExpectedChecksum::Computed(_)) => true,
             Some(ExpectedChecksum::Header(_, digest)) => digest == computed,

@@ -17,7 +17,7 @@ const LEVEL: i32 = 1;
 /// Shorter extents are stored as they are.
 pub(crate) const COMPRESSED_BYTES_MIN: u64 = 4096;
 
-/// Before a longer extent is compressed, samples of it are, so that incompressible data costs almost nothing.
+/// For a longer extent, samples are compressed first, so that incompressible data costs almost nothing.
 const UNSAMPLED_BYTES_MAX: usize = 32 * 1024;
 const SAMPLE_BYTES: usize = 4096;
 const SAMPLES_MIN: usize = 3;

@@ -42,8 +42,8 @@ impl Destination {
 /// The state machine refuses a write whose [`Guard`] is stale. The store then calls this trait and repeats the commit, without
 /// receiving the body again.
 pub trait Reauthorize: Send {
-    /// Authorizes the write again from current rows. A provisional plan is replaced by one that is not. Of any other, only the guard
-    /// and the ACL may change. This must fail after a bounded number of calls.
+    /// Authorizes the write again from current rows. A provisional plan is replaced by a confirmed plan. In a confirmed plan,
+    /// only the guard and the ACL may change. Implementations must fail after a bounded number of calls.
     fn reauthorize<'a>(&'a mut self, plan: &'a mut WritePlan) -> BoxFuture<'a, Result<(), ObjectError>>;
     /// Returns a copy for a commit that may outlive its caller.
     fn to_boxed(&self) -> Box<dyn Reauthorize>;

@@ -58,7 +58,7 @@ const GRACE_DIVISOR: u32 = 40;
 /// (1/n). A queue of slow senders then advances quickly.
 const QUEUED_GRACE_DIVISOR: u32 = 10;
 
-/// How often a sender's speed is checked after that.
+/// How often a sender's speed is checked after its grace period.
 const PACE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Extents of one stream in memory: one being received, and one being encoded and written.
@@ -93,7 +93,7 @@ pub async fn stream(
     let mut flushes: VecDeque<JoinHandle<Result<UncommittedStripe, ObjectError>>> = VecDeque::new();
     let mut durable = DurableExtents { stripes, profile: to.profile, pending: Vec::new(), manifest: None };
     let (mut offset, mut length_max) = (0, store.extent_bytes_max);
-    // No chunk has this id, so its ticket is not kept.
+    // This id only labels the origin of the extents. No chunk is written under it, so the ticket is dropped at once.
     let write = Some(stripes.client.begin_write().id());
     let compresses = store.compresses(to, upload.left())?;
     while upload.left() > 0 {
@@ -113,8 +113,8 @@ pub async fn stream(
             // A body of unknown length ended exactly at an extent boundary.
             break;
         }
-        // Finding the end of a body of unknown length waits for the client. If it ends just where it was cut, a salvage
-        // takes the object for incomplete.
+        // If the length is unknown, `is_at_end` waits for the client, so allow eviction meanwhile. An extent that was cut short
+        // skips the check. If the body ends exactly there, a salvage treats the object as incomplete.
         memory.set_evictable(!is_cut);
         let is_last = !is_cut && upload.is_at_end().await?;
         memory.set_evictable(false);

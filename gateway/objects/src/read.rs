@@ -163,7 +163,7 @@ impl ObjectReader {
         let locations = locate(&source.view, &source.content, range.clone())?;
         // Decryption briefly needs a second copy.
         let extra_copies = u64::from(source.cipher.is_some());
-        // The stored bytes of a step, which may overlap two frames even if it is very short.
+        // Compressed data needs extra memory for the stored bytes of a step. Even a very short step may span two frames.
         let is_compressed = locations.iter().any(|location| location.frames.is_some());
         let frame_bytes = if is_compressed { (1 + extra_copies) * STEP_BYTES_MAX } else { 0 };
         if length <= BUFFERED_BYTES_MAX {
@@ -265,7 +265,7 @@ impl ObjectReader {
         }
     }
 
-    /// Turns those into the bytes of the range.
+    /// Decrypts and decompresses the stored bytes in `parts`, and returns the object's bytes in `range`.
     async fn decode(
         &self,
         source: &ReadSource,
@@ -401,7 +401,8 @@ async fn stream_to(steps: StepSender, mut window: Window, client: Client) {
             }
         }
     };
-    // Release the views and the memory before the client is waited for. It may have disconnected.
+    // Release the views and the memory before sending the error, which may wait for the client. The send fails if the client has
+    // disconnected.
     drop((window, permit));
     steps.send(Err(error)).await.unwrap_or_default();
 }
@@ -448,7 +449,7 @@ impl Stream for ObjectStream {
                 return Poll::Ready(None);
             }
             let Some(steps) = &mut self.steps else { return Poll::Ready(None) };
-            // Cancelling ends a download with its connection, but a copy only here.
+            // A cancelled download ends when its connection is closed. A cancelled copy ends only through this check.
             let step = match transfer::current().is_some_and(|transfer| transfer.is_cancelled()) {
                 true => Poll::Ready(Some(Err(ReadAborted::Evicted))),
                 false => steps.poll_recv(cx),

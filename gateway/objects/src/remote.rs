@@ -33,7 +33,7 @@ pub struct RemoteRef<'a> {
 pub struct RemoteObject {
     pub attributes: Attributes,
     pub modified: WallTime,
-    /// The id that it will have here. `None` if the import assigns one, and in a listing.
+    /// The version id that the object will have in Cairn. `None` if the import assigns the id, and in a listing.
     pub version_id: Option<String>,
     pub encryption: EncryptionStatus,
 }

@@ -21,7 +21,8 @@ use crate::read::{self, ReadSource};
 use crate::store::ObjectStore;
 use crate::upload::UploadBody;
 
-/// A copied part shares this many consecutive extent ranges only if they have [`GROUP_BYTES_MIN`].
+/// A copied part shares its source's extents only if each group of this many consecutive extent ranges has at least
+/// [`GROUP_BYTES_MIN`].
 const GROUP_RANGES: usize = 16;
 const GROUP_BYTES_MIN: u64 = 4 * MIB;
 
@@ -32,7 +33,7 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     range: Range<u64>,
     profile: ProfileId,
 ) -> Result<bool, RowError> {
-    // The state machine rejects such a copy even if the extents have been fetched since.
+    // The state machine refuses to share a manifest whose extents were offloaded, even if they were fetched back.
     if let Content::Manifest(id) = content
         && ManifestRow::get(rows, id)?.is_some_and(|row| row.has_offloaded.is_some())
     {
@@ -75,7 +76,7 @@ pub fn is_fragmented<S: RowSource + ?Sized>(rows: &S, content: &Content, range: 
             return Ok(true);
         }
         if bytes < GROUP_BYTES_MIN {
-            // Only the last group can have fewer ranges.
+            // An incomplete group is the last one, and may be small. Only a full group that is small means fragmentation.
             return Ok(group.len() == GROUP_RANGES);
         }
         at += bytes;

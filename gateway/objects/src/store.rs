@@ -134,7 +134,7 @@ impl ObjectStore {
             let compresses = self.compresses(&to, data.len() as u64)?;
             let mut data = ExtentData::new(self.pool(), data, compresses).await;
             if data.frames.is_some() {
-                // The caller has reserved no second copy, so only the bytes in use are kept.
+                // Shrink the buffer to the compressed length, because the caller has reserved no memory for a second copy.
                 data.bytes = Bytes::copy_from_slice(&data.bytes);
             }
             verified.push(VerifiedObject { to, entry, data, memory: None });
@@ -142,7 +142,8 @@ impl ObjectStore {
         batcher::store(&self.stripes, operations, verified).await
     }
 
-    /// Whether a body of up to this length should be compressed. The write was authorized in a view that is no newer than the local rows.
+    /// Whether a body of up to this length should be compressed. Reading the local rows is enough, because they are at least as
+    /// recent as the view that authorized the write.
     pub(crate) fn compresses(&self, to: &Destination, length: u64) -> Result<bool, RowError> {
         if length < COMPRESSED_BYTES_MIN {
             return Ok(false);

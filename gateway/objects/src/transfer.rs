@@ -74,7 +74,7 @@ pub fn set_share(share: Share) {
 /// Spawns work on behalf of the current request, with its id, principal, traces and share. It does not keep the request alive.
 pub fn spawn_for_request<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     let share = share();
-    // Cancelling would not stop the work, so its memory has no owner to evict.
+    // Use a dangling parent, so that this work's memory cannot be evicted: cancelling the request would not free it.
     let parent = Some(Weak::new());
     let transfer = Arc::new(Transfer { source: share.source, caller: share.into(), parent, ..Transfer::default() });
     tokio::spawn(RequestScope { transfer: Some(transfer), ..RequestScope::detached() }.run(work))

@@ -170,7 +170,7 @@ impl ObjectStore {
     ) -> Result<Stored, ObjectError> {
         let body = Body::Existing(content, attributes.size, attributes.etag, attributes.checksum.clone());
         let entry = NewEntry::Object { attributes, conditions };
-        // With a cipher, the digests would be encrypted a second time.
+        // Remove the cipher: the digests already have their stored form, and would be encrypted a second time.
         let plan = WritePlan { to: Destination { cipher: None, ..to }, entry: Arc::new(move |_, _, _| entry.clone()) };
         commit(&self.stripes, authorization, body, plan).await
     }

@@ -137,7 +137,7 @@ impl AccessKeyCache {
         let principal = match cached.map(|cached| (cached, cached.refresh((view, view.index())))) {
             Some((cached, Ok(_))) if cached.is_current_at(view.index()) => return Ok(cached.clone()),
             Some((_, Ok(refreshed))) => refreshed,
-            // The key may have a new secret, which makes it a new principal.
+            // If the refresh fails, load the principal from scratch: the key may still be valid with a new secret.
             Some((_, Err(_))) | None => self.load(view, id, token)?,
         };
         let bytes = principal.weight() + token.map_or(0, |token| 2 * token.as_str().len());
@@ -187,7 +187,7 @@ impl AccessKeyCache {
         Ok(valid)
     }
 
-    /// The current secret of a key, with which a signature can be refused.
+    /// The secret of a key after a linearizable read. A signature that does not match it can safely be refused.
     pub async fn secret(&self, id: &str) -> Result<SecretKey, GatewayError> {
         Box::pin(self.read_linearizable()).await?;
         self.local_secret(id).await
@@ -206,7 +206,7 @@ impl AccessKeyCache {
             return Ok(cached.secret.clone());
         }
         let secret = self.cipher.decrypt(id, &key.encrypted_secret).map_err(|error| {
-            // Any client can trigger this. The start, `cairn status` and a metric report such keys.
+            // Log at debug level, because any client can trigger this. Startup, `cairn status` and a metric report such keys.
             tracing::debug!(%error, "an access key cannot be decrypted");
             s3_error!(InvalidAccessKeyId, "The server cannot decrypt this access key. Ask its operator for a new one.")
         })?;
@@ -223,7 +223,8 @@ fn generation(owner: Option<&Principal>) -> Option<LogIndex> {
 
 cairn_core::opaque_debug!(AccessKeyCache);
 
-/// Gives s3s the local secret. `Authenticator::verify` has confirmed the signature with it, or has brought it up to date.
+/// Gives s3s the secret from the local rows. That is safe because `Authenticator::verify` has either confirmed the signature with
+/// that secret, or brought the rows up to date.
 #[derive(Debug, Clone)]
 pub struct SecretProvider(pub Arc<AccessKeyCache>);
 

@@ -45,7 +45,7 @@ fn mismatch(message: &str) -> QueryError {
 }
 
 fn signed_headers<'r>(head: &'r request::Parts, names: &[&'r str]) -> Result<Vec<(&'r str, &'r str)>, QueryError> {
-    // Without repeated names, the canonical request is no longer than the head.
+    // Strict order rules out repeated names, which could make the canonical request longer than the request head.
     if !names.contains(&"host") || !names.is_sorted_by(|left, right| left < right) {
         return Err(incomplete("SignedHeaders must be sorted and must include host"));
     }

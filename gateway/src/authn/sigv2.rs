@@ -180,7 +180,8 @@ impl SigV2Signature {
     pub fn strip(self, head: &mut request::Parts) {
         head.headers.remove(header::AUTHORIZATION);
         for (name, value) in self.hoisted {
-            // The holder of a URL can move a signed header into the query, so no value may be taken for a placeholder.
+            // Classify by name alone. The holder of a URL could otherwise move a signed header into the query, and have its value
+            // discarded as a placeholder.
             if parameters::role(&head.method, name.as_str(), "") == Role::Header {
                 head.headers.insert(name, value);
             }

@@ -87,7 +87,8 @@ fn signed_headers(headers: &HeaderMap) -> Option<&str> {
     components.split(',').find_map(|it| it.trim().strip_prefix("SignedHeaders="))
 }
 
-/// The holder of a presigned URL could otherwise mark a write as a replica, and so exempt it from replication by release 0.2.0.
+/// Requires replication stamps to be signed in the `Authorization` header. Otherwise the holder of a presigned URL could mark a
+/// write as a replica, which release 0.2.0 does not replicate.
 pub fn require_signed_stamp(headers: &HeaderMap) -> S3Result<()> {
     if !headers.contains_key(Stamp::HEADER) {
         return Ok(());

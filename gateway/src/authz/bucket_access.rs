@@ -58,7 +58,7 @@ struct CachedConfigs {
 impl AccessConfigCache {
     /// The bucket's server access logging, if it has any. An unreadable configuration logs nothing, so that root can still repair it.
     pub fn logged(&self, view: &View, id: BucketId, row: &BucketRow) -> Option<Arc<LoggedBucket>> {
-        // Enabling logging sets this index, so most buckets need no lookup.
+        // Enabling logging sets `access_changed`, so a bucket without it has no logging and needs no lookup.
         row.access_changed?;
         self.get(view, id, row).ok()?.logged.clone()
     }
@@ -225,8 +225,8 @@ impl BucketAccess {
         Ok(self.row(&self.view, object_ref)?.as_ref().and_then(attributes_of))
     }
 
-    /// The id of the version that a request reaches without naming it so: through an alias a version that is no longer current, or
-    /// the null version by its position.
+    /// The id of the version that a request reaches without naming that id. This happens if an alias reaches a version that is no
+    /// longer current, or if the null version is named by its position.
     pub(super) fn unnamed_version(&self, object_ref: ObjectRef<'_>) -> Result<Option<String>, GatewayError> {
         let row = match (object_ref.version, &self.present) {
             (None, None) => None,
@@ -240,8 +240,9 @@ impl BucketAccess {
         Ok(id.filter(|id| object_ref.version != Some(id.as_str())))
     }
 
-    /// What a version of the past must be allowed with too: today's attributes if it still exists. Otherwise its last ones, and those
-    /// without the tags and public grants, which can no longer be taken back. `None` if its last tags are needed and cannot be found.
+    /// The additional attributes against which access to a past version must be authorized. If the version still exists, these
+    /// are its current attributes. Otherwise they are its last attributes, and also a copy without tags and public grants,
+    /// because those can no longer be revoked. `None` if the last tags are needed and cannot be found.
     fn later_attributes(
         &self,
         object_ref: ObjectRef<'_>,
@@ -283,7 +284,8 @@ impl BucketAccess {
         }
         let Some(version) = self.unnamed_version(named)? else { return Ok(()) };
         let by_id = ObjectRef { version: Some(&version), ..named };
-        // Policies for a bucket without versioning have no reason to allow the actions on versions.
+        // The policy of an unversioned bucket has no reason to allow version actions. There, only an explicit `Deny` counts,
+        // unless the request names a version.
         let needs_allow = self.versioning != Versioning::Off || named.version.is_some();
         for attributes in later.iter().map(Some).chain([attributes]) {
             let verdict = self.evaluate(requirement, Some(by_id), attributes, request_context)?;

@@ -26,7 +26,7 @@ pub enum BulkAccess<'a> {
     Rewind(&'a str),
 }
 
-/// The keys of the connection. Those that describe an object, or an S3 request for it, can have any value.
+/// A context that has the connection's condition keys, and reports all other `s3:` keys as unknown.
 struct AnyObject<'a>(&'a KeyValues);
 
 impl ConditionContext for AnyObject<'_> {
@@ -69,7 +69,8 @@ impl BulkAccess<'_> {
             }
             Ok(())
         };
-        // Both make the past readable without an alias. Bucket policies take no part in `cairn:` actions.
+        // Forks and rewinds expose the past without an alias, so check `READ_HISTORY`. Pass no bucket policy, because it does not
+        // apply to `cairn:` actions.
         check_bucket(history::READ_HISTORY, ResourceGrant::default())?;
         let prefix = if let Self::Rewind(prefix) = self { prefix } else { "" };
         for action in [GET.action, GET.version_action, GET_OBJECT_TAGS.action, GET_OBJECT_TAGS.version_action] {

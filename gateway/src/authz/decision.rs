@@ -134,7 +134,7 @@ impl Target {
         let administrator = request_context.principal.is_history_administrator(request_context);
         let at = |index| view.at(self.bucket, index, administrator);
         let opened = match query::resolve_moment((view, view.index()), self.bucket, &past.moment, request_context.now) {
-            // History may have the only copy of what a client wrote during a migration.
+            // Allow a moment during a migration if the version existed then: history may have the only copy of a client's write.
             Err(query::MomentError::Migrating { index, .. }) if self.exists_in(&at(index))? => at(index),
             resolved => at(resolved?),
         };
@@ -184,12 +184,12 @@ impl Target {
         if self.is_deleted() { None } else { configs.logged(view, self.bucket, &self.row) }
     }
 
-    /// An alias requires this in addition to the ordinary permission.
+    /// Checks the permissions that an alias requires in addition to the ordinary S3 permission.
     fn authorize_alias(&self, request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
         if self.past.is_some() {
             request_context.principal.authorize_bucket(history::READ_HISTORY, &self.row, request_context)?;
         }
-        // The bucket policy is gone. Deleting a bucket must not be a way around its `Deny` statements.
+        // A deleted bucket has no policy. Require `UNDELETE_BUCKET`, so that deletion cannot bypass the policy's `Deny`.
         if self.is_deleted() {
             request_context.principal.authorize_bucket(history::UNDELETE_BUCKET, &self.row, request_context)?;
         }
@@ -291,7 +291,8 @@ impl Decision {
         // The destination is checked even if the source is missing, so that an unauthorized client always gets 403.
         let source = decision.authorize_source(&mut request_context);
         decision.inputs = decision.authorize_target(&spec.requirement, &request_context)?;
-        // Otherwise a policy that allows `s3:*` to everyone would let everyone replace it.
+        // Only the owning account may access the bucket policy. Otherwise allowing `s3:*` to everyone would let anyone replace
+        // the policy.
         let is_foreign = !principal.is_root() && principal.owner_id() != Some(&decision.target.row.owner);
         if is_foreign && requirements::is_policy_action(spec.requirement.action) {
             return Err(
@@ -354,7 +355,7 @@ impl Decision {
         {
             return Ok(ObjectInputs::None);
         }
-        // These show versions that are no longer current.
+        // The change feed and listings of the past show noncurrent versions, so a `Deny` of listing versions applies.
         if request_context.operation == "GetChanges"
             || (self.target.past.is_some() && matches!(request_context.operation, "ListObjects" | "ListObjectsV2"))
         {
@@ -382,8 +383,8 @@ impl Decision {
             request_notes::denial(&reason);
             return Err(s3_error!(AccessDenied, "{reason}").into());
         }
-        // The first record of a catalog exempts its files from lifecycle rules, which not every writer may do. A replica needs a
-        // permission of its own.
+        // Writing a catalog's first record exempts the catalog's files from lifecycle rules, so it requires `cairn:Commit`. A
+        // replicated record requires the replication permission instead.
         if self.target.key.as_deref().is_some_and(|key| key.starts_with(CATALOG_PREFIX))
             && !query::has_catalog(&self.view, self.bucket())?
             && !self.is_permitted_replica(request_context)?
@@ -401,8 +402,9 @@ impl Decision {
         Ok(self.bucket_access()?.evaluate(&requirements::REPLICATE_OBJECT, object, None, request_context)?.allowed)
     }
 
-    /// If two buckets replicate to each other, each could return what it has received, and so undo later writes and deletes. With this
-    /// error code a source keeps its changes, and shows the message in its status. One of release 0.2.0 is recognized by its stamp.
+    /// Refuses a replicated change to a key that this bucket replicates itself. Two buckets could otherwise send changes back to
+    /// each other, and undo later writes and deletes. On `OperationAborted` the source keeps its changes, and shows the message
+    /// in its status. A source that runs release 0.2.0 is recognized by its stamp.
     fn refuse_two_way_replication(&self, request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
         if (request_context.headers.contains_key(SOURCE_HEADER) || request_context.headers.contains_key(Stamp::HEADER))
             && let Some(key) = self.target.key.as_deref()

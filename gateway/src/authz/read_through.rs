@@ -127,7 +127,7 @@ impl Sources {
         }
         let imported = self.import(imports).await;
         let view = client.read().await?;
-        // An import that fails at an older version has still brought the newer ones.
+        // Fail only if something is still missing: an import that fails at an older version has copied the newer ones.
         if let Err(error) = imported
             && !needed(configs, &view, path, request)?.is_empty()
         {
@@ -151,7 +151,7 @@ fn missing(
         _ if migration.progress.settled.covers(key.as_str()) => None,
         // The delete may uncover an older version.
         _ if deletes => Some(ImportScope::All),
-        // The version gets its id when it is imported.
+        // This migration assigns new ids on import, so an id cannot name a version that is still at the source.
         VersionChoice::Exactly(_) if migration.keeps_ids.is_none() => None,
         _ => query::version(view, bucket, key, version)?.is_none().then_some(ImportScope::All),
     };

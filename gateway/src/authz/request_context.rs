@@ -240,7 +240,8 @@ impl ConditionContext for RequestContext<'_> {
             ("s3", "versionid") => ConditionValue::from(self.version.clone()),
             ("s3", known) if self.depends_on_import(known) => ConditionValue::Unknown,
             ("s3", "if-match") => self.header("if-match"),
-            // Cairn also accepts an ETag here. That allows an overwrite, which policies with this key are meant to prevent.
+            // Only `*` sets this key. Cairn also accepts an ETag in the header, but that allows an overwrite, which policies that
+            // test this key are meant to prevent.
             ("s3", "if-none-match") => {
                 text(self.headers, "if-none-match").filter(|it| *it == "*").map(str::to_owned).into()
             }

@@ -40,7 +40,8 @@ const SHARED_FRAME_BYTES_MIN: usize = 1024;
 /// Later frames of a signed chunk are copied whatever their length, because padding can give each its own read buffer.
 const SHARED_CHUNK_FRAMES_MAX: u64 = 2;
 
-/// s3s keeps about 70 bytes for each frame of a signed chunk. The largest chunk has half as many TCP segments of 536 bytes.
+/// The most frames in one signed chunk, because s3s keeps about 70 bytes for each. It is about twice what the largest chunk needs
+/// in TCP segments of 536 bytes.
 const CHUNK_FRAMES_MAX: u64 = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -98,7 +99,7 @@ impl BodyError {
                 Some(UploadStreamError::Incomplete) => return Self::Incomplete,
                 Some(UploadStreamError::Underlying(_)) | None => {}
             }
-            // The body of a copy is a read.
+            // The body of a copy is a read of the source object, which can be evicted to free memory.
             if matches!(error.downcast_ref(), Some(ReadAborted::Evicted)) {
                 return Self::OutOfMemory;
             }

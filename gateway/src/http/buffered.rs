@@ -33,8 +33,8 @@ impl<M> AsRef<[u8]> for Held<M> {
     }
 }
 
-/// A copy of a request that may have a large result and be a read: a GET of a bucket, of an admin API or with parameters
-/// other than a signature, or a call of IAM.
+/// Copies the head of a request that may be a read with a large result, so that it can be executed again. These are IAM calls,
+/// and GETs of a bucket, of an admin API, or with parameters other than a signature.
 pub fn repeatable(head: &request::Parts, monitor: &BodyMonitor) -> Option<Box<request::Parts>> {
     let path = head.uri.path();
     let is_admin = || path.starts_with("/.cairn/") || path.starts_with("/minio/");

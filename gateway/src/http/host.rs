@@ -46,12 +46,13 @@ impl Hosts {
         (!bucket.is_empty()).then(|| bucket.to_ascii_lowercase())
     }
 
-    /// Whether this is an address, a base domain or a name without a dot, like that of a container. The owner of a web site can
-    /// make none of these resolve to this server.
+    /// Whether `host` is an IP address, a base domain, or a name without a dot, such as a container's. A hostile web site cannot
+    /// use any of these for DNS rebinding.
     pub fn is_known(&self, host: &str) -> bool {
         let name = without_port(host);
         match name.trim_matches(['[', ']']).parse::<IpAddr>() {
-            // These two forms reach loopback, but browsers do not treat them as loopback, and so send no `Sec-Fetch-Site`.
+            // Reject unspecified and IPv4-mapped addresses. They can reach loopback, but browsers do not treat them as loopback,
+            // and so send no `Sec-Fetch-Site`.
             Ok(address) => !address.is_unspecified() && address == address.to_canonical(),
             Err(_) => !name.contains('.') || self.domains.iter().any(|domain| domain.eq_ignore_ascii_case(name)),
         }

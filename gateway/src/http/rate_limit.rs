@@ -27,7 +27,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// New requests are refused while the transfers in progress have to wait longer than this.
 const BACKLOG_MAX: Duration = Duration::from_secs(1);
 
-/// A body waits this often per second, so this many bodies can share a limit without exceeding [`BACKLOG_MAX`].
+/// A paced body is sent in slices of this fraction (1/n) of the limit per second. This many bodies can therefore share a limit
+/// without exceeding [`BACKLOG_MAX`].
 const SLICES_PER_SECOND: f64 = 32.0;
 
 const SLICE_BYTES_MIN: usize = 256;
@@ -97,7 +98,7 @@ impl TokenBucket {
         self.taken += tokens;
     }
 
-    /// The time until it holds this many tokens. Any wait makes it saturated.
+    /// The time until the bucket holds `tokens`. Marks the bucket as saturated if that time is not zero.
     fn wait_for(&mut self, tokens: f64) -> Duration {
         self.saturated |= self.tokens < tokens;
         Duration::from_secs_f64((tokens - self.tokens).max(0.0) / self.rate)

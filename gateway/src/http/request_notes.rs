@@ -55,14 +55,14 @@ pub struct Notes {
     pub logged_sources: BTreeMap<(BucketId, String), Arc<LoggedBucket>>,
     /// Whether the request was allowed only because of an ACL. Known only if the bucket is logged.
     pub acl_required: bool,
-    /// Only if the bucket is logged. A request has at most 1,000 keys.
+    /// The result for each of the request's keys, at most 1,000. Filled only if the bucket is logged.
     pub key_results: Vec<KeyResult>,
     /// The reason of the first denial. DeleteObjects can have one for each key.
     pub denial: Option<String>,
     /// The action and the resource of that denial, if policies have decided it.
     pub denied: Option<(String, String)>,
     pub denials: usize,
-    /// The body of an error response, which a response to HEAD then loses.
+    /// The body of an error response, saved before it is stripped from a response to HEAD.
     pub error_document: Option<Bytes>,
     /// The code of the last error. s3s sends no document for HEAD.
     pub error_code: Option<String>,

@@ -39,14 +39,15 @@ use crate::http::tls::{self, Tls};
 /// How often the watchdog runs. It counts rounds and not time, so a stall of the server is not held against clients.
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The rounds that the watchdog skips while there is no connection. Requests from the console use the budgets without one.
+/// The most rounds that the watchdog skips while this listener has no connection. It cannot stop entirely, because requests from
+/// the console use the same budgets.
 const IDLE_ROUNDS_MAX: u32 = 20;
 
 /// The maximum number of request headers. S3 allows 2 KiB of metadata, which may be hundreds of short pairs.
 const HEADERS_MAX: usize = 512;
 
-/// The size of one read, which also limits a request head. An upload that waits for memory holds up to three. This memory is in
-/// no budget, so few connections get the large size.
+/// The size of one socket read, which also limits a request head. An upload that waits for memory holds up to three such buffers.
+/// They count against no budget, so only a few connections get the large size.
 const LARGE_READ_BYTES: usize = 256 * 1024;
 const SMALL_READ_BYTES: usize = 64 * 1024;
 
@@ -254,7 +255,7 @@ async fn accept_all(listener: TcpListener, server: &Arc<Server>, mut shutdown: B
                     server.service.metrics().limits.panics.inc();
                 }
             }
-            // An evicted connection keeps its descriptor until its task has run.
+            // Pause accepting while too many evicted connections are closing: each keeps its descriptor until its task runs.
             (stream, peer) = accept(&listener, server.tls.is_some()), if running.len() < server.limits.connections_max + CLOSING_MAX => {
                 server.admit(stream, peer, graceful.watcher(), &mut running);
             }

@@ -8,7 +8,8 @@ use super::requirements::{LIST, bucket};
 use super::spec::{ALL_CONDITIONS, BodyKind, Route, requires};
 use crate::http::body::document::DocumentLimits;
 
-/// A member of 22 bytes is parsed into 440, in a `Vec` that doubles. That also covers the stripe for the bodies.
+/// The limits of a commit document. A member of 22 bytes is parsed into 440 bytes, in a `Vec` that doubles, which gives the
+/// factor 40. That memory also covers the stripe for the members' bodies.
 const COMMIT: BodyKind = BodyKind::Document(DocumentLimits::new(MIB, 40));
 
 table! {
@@ -19,7 +20,7 @@ table! {
     => {
         |route, Read(decision), request, _| route.feed.get(decision, request).await
     }
-    // The handler refuses the conditions, and names those of the members.
+    // Conditional headers pass validation so that the handler can refuse them, and point to per-member conditions.
     Commit: requires(bucket(cairn_iam::history::COMMIT, Owner))
         .route(Route::Post)
         .subresource("cairn-commit")

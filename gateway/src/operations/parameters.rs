@@ -83,7 +83,8 @@ pub fn role(method: &Method, name: &str, value: &str) -> Role {
     if !is_header {
         return Role::Parameter;
     }
-    // A presigner does not have the body. The AWS SDK for JavaScript announces a checksum all the same, and computes it over no bytes.
+    // Discard placeholder checksums. A presigner has no body, but the AWS SDK for JavaScript still adds the checksum of an empty
+    // one.
     let is_placeholder = name == "x-amz-sdk-checksum-algorithm" || is_digest_of_empty_body(name, value);
     // Bun adds its defaults for new objects to every URL.
     let is_unused = *method == Method::DELETE && matches!(name, "x-amz-acl" | "x-amz-storage-class");

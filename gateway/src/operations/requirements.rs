@@ -1,4 +1,5 @@
-//! The policy action and the ACL permission that an operation requires. Those that are also checked outside their row have names.
+//! The policy action and the ACL permission that an operation requires. Requirements that are also used outside the table of
+//! operations are named constants.
 
 use cairn_state_machine::rows::acl::Permission;
 

@@ -46,7 +46,8 @@ macro_rules! settings {
     };
 }
 
-// Object Lock needs versioning, a policy can deny later requests, and the public access block would refuse a public policy.
+// The order matters: Object Lock needs versioning, a policy can deny later requests, and the public access block would refuse a
+// public policy.
 settings! {
     Versioning: "versioning", "VERSIONING", Required;
     ObjectLock: "object-lock", "OBJECT_LOCK_CONFIGURATION", Required;

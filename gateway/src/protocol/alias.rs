@@ -84,8 +84,8 @@ impl NameValidation for BucketOrAlias {
     }
 }
 
-/// s3s limits the bucket of a copy source regardless of [`BucketOrAlias`]. If `source` has a longer alias, returns that, and the
-/// source with a placeholder that names no bucket.
+/// s3s limits the length of the bucket name in a copy source, regardless of [`BucketOrAlias`]. If `source` starts with a longer
+/// alias, returns the alias, and `source` with a placeholder that names no bucket.
 pub fn split_long_copy_source(source: &str) -> Option<(&str, String)> {
     let (alias, rest) = source.strip_prefix('/').unwrap_or(source).split_once('/')?;
     (!check_bucket_name(alias) && alias.parse::<Alias>().is_ok()).then(|| (alias, format!("long{SUFFIX}/{rest}")))

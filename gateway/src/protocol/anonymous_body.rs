@@ -35,7 +35,7 @@ pub fn decode(head: &mut request::Parts, body: Body) -> S3Result<Body> {
     let decoded_length = text(&head.headers, "x-amz-decoded-content-length");
     let is_chunked = match text(&head.headers, PAYLOAD_HEADER) {
         Some(UNSIGNED_CHUNKS) => true,
-        // It is the signer that adds the header, so an SDK without credentials names only the encoding.
+        // An SDK adds the payload header only when it signs. Without credentials, it only names the `aws-chunked` encoding.
         None | Some("UNSIGNED-PAYLOAD") => decoded_length.is_some() && names_aws_chunked(&head.headers),
         Some(hash) => return expect_sha256(&head.extensions, hash).map(|()| body),
     };

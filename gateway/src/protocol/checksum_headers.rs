@@ -51,8 +51,8 @@ pub fn md5_only(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
     Ok(ExpectedDigests { md5, checksum: None })
 }
 
-/// Applies the two algorithm headers. `x-amz-sdk-checksum-algorithm` requires a matching checksum. `x-amz-checksum-algorithm` has one
-/// computed if none is sent. AWS ignores that header here, so no value of it is an error.
+/// Applies the two algorithm headers. `x-amz-sdk-checksum-algorithm` requires a matching checksum. `x-amz-checksum-algorithm`
+/// makes the server compute a checksum if none is sent. AWS ignores the latter header here, so it never causes an error.
 fn apply_algorithm_headers(expected_digests: &mut ExpectedDigests, headers: &HeaderMap) -> S3Result<()> {
     let kind_of = |value: &HeaderValue| Some(parse_kind(value.to_str().ok()?)?.0);
     if let Some(announced) = headers.get("x-amz-sdk-checksum-algorithm").filter(|value| !value.is_empty()) {

@@ -128,7 +128,8 @@ impl From<MomentError> for GatewayError {
     }
 }
 
-/// The header has an index, because the oldest readable time moves on before the client can use it.
+/// The error for a moment that has expired. Its header gives the oldest readable moment as a log index, because the oldest
+/// readable time would advance before the client could use it.
 fn history_expired(message: String, oldest: LogIndex) -> S3Error {
     gone("HistoryExpired", message, ("x-cairn-oldest-moment", &Moment::Index(oldest).to_string()))
 }
@@ -196,7 +197,8 @@ impl From<GatewayError> for S3Error {
             GatewayError::Throttled { retry_after, .. } => {
                 let mut slow_down = s3_error!(SlowDown, "{error}");
                 let seconds = retry_after.as_secs_f64().ceil() as u64;
-                // boto3 ignores Retry-After, and cannot see SlowDown in the response to a HEAD, so it would retry too soon.
+                // Also send `x-amz-retry-after`, or boto3 would retry too soon: it ignores `Retry-After`, and cannot see SlowDown
+                // in the response to a HEAD.
                 let millis = HeaderValue::from(seconds.saturating_mul(1000));
                 let headers = [("retry-after", HeaderValue::from(seconds)), ("x-amz-retry-after", millis)];
                 slow_down.set_headers(with_headers(headers));

@@ -115,7 +115,7 @@ impl RequestSummary {
             condition: only_condition(headers),
             preflight_method: headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).cloned(),
             is_copy: headers.contains_key("x-amz-copy-source") || headers.contains_key("x-amz-rename-source"),
-            // By default nginx adds no header, but uses HTTP/1.0.
+            // Take HTTP/1.0 as a sign of a proxy: by default, nginx uses that version and adds no proxy header.
             is_proxied: request.version() == http::Version::HTTP_10 || headers.keys().any(is_proxy_header),
         }
     }
@@ -181,7 +181,7 @@ pub(super) fn complete(text: &Bytes, response_headers: &HeaderMap, context: Resp
     let unclosed = text.strip_suffix(b"</Error>")?;
     let code = std::str::from_utf8(between(unclosed, b"<Code>", b"</Code>")?.1).ok()?;
     let mut written = Vec::with_capacity(unclosed.len() + context.request.uri.path().len() + 320);
-    // Clients show only the message. Without a sign of a proxy it stays that of AWS.
+    // Put the hint in the message, because clients show nothing else. Keep AWS's message unless a proxy is suspected.
     let hint =
         (code == "SignatureDoesNotMatch" && context.request.is_proxied).then(|| context.request.signature_hint());
     match (between(unclosed, b"<Message>", b"</Message>"), hint.as_deref().or(aws_message(code))) {

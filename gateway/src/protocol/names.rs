@@ -107,7 +107,7 @@ macro_rules! put_checksum {
     };
 }
 
-/// The same for parts, which have no checksum type.
+/// Like `put_checksum!`, for parts, which have no checksum type.
 macro_rules! put_checksum_of_part {
     ($($(#[$doc:meta])* $function:ident($output:ty);)*) => {
         $(

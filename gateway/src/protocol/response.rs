@@ -57,7 +57,7 @@ pub fn finish(mut response: HttpResponse, context: ResponseContext<'_>) -> HttpR
         if response.status().is_client_error() || response.status().is_server_error() {
             response.headers_mut().remove(CONTENT_LENGTH);
             response.headers_mut().remove(CONTENT_TYPE);
-            // There is no body to carry the region. Clients discover it with a HEAD request, even without permissions.
+            // Send the region in a header, since HEAD has no body. Clients discover it this way, even without permissions.
             if matches!(response.status(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN)
                 && let Ok(region) = HeaderValue::try_from(context.region)
             {

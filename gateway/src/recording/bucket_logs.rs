@@ -199,7 +199,7 @@ impl Buffers {
 #[derive(Debug)]
 pub struct BucketLogs {
     delivery: Delivery,
-    /// How long a line waits for others.
+    /// How long lines are collected before they are delivered together.
     interval: Duration,
     buffers: Mutex<Buffers>,
     deliveries: FairSemaphore,

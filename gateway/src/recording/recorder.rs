@@ -119,7 +119,7 @@ impl Recorder {
     fn find_logged(&self, summary: &RequestSummary) -> Option<Arc<LoggedBucket>> {
         let name = BucketName::new(summary.target(&self.hosts).0?).ok()?;
         let view = self.authorizer.client.read_stale();
-        // Logging is best effort, and requests that need the unreadable row report the error.
+        // Ignore an unreadable bucket row. Logging is best effort, and requests that need the row report the error.
         let (id, row) = query::bucket_by_name(&view, &name).ok()??;
         self.authorizer.configs.logged(&view, id, &row)
     }
@@ -254,7 +254,8 @@ impl Drop for Recording<'_> {
 fn error_code_and_reason(notes: &mut Notes, status: u16, request: &RequestSummary) -> (Option<String>, Option<String>) {
     let (error_code, message) = notes.error_document.as_ref().map(record::parse_error).unwrap_or_default();
     let error_code = error_code.or(notes.error_code.take().filter(|_| status >= 400));
-    // s3s sends no document for a HEAD, and Cairn notes its own refusals.
+    // Cairn notes the code of its own refusals, but s3s sends no error document for a HEAD. An unauthenticated 403 without a code
+    // therefore means that s3s rejected the signature.
     let is_refused_by_s3s = status == 403 && request.method == Method::HEAD && notes.principal.is_none();
     let is_wrong_signature = error_code.as_ref().map_or(is_refused_by_s3s, |code| code == "SignatureDoesNotMatch");
     let reason = match notes.denial.as_deref().map(|denial| bounded(denial, REASON_BYTES_MAX)) {

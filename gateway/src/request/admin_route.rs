@@ -33,7 +33,7 @@ pub const MINIO_ADMIN_PREFIX: &str = "/minio/admin/v3/";
 
 pub const ADMIN_BODY_BYTES_MAX: u64 = 1024 * 1024;
 
-/// An element of a JSON array takes two bytes, and 32 when it is parsed.
+/// Parsing can take 16 times the size of the body: a JSON array element of 2 bytes becomes 32 bytes.
 const BODY_LIMITS: DocumentLimits = DocumentLimits::new(ADMIN_BODY_BYTES_MAX, 16);
 
 /// What an admin request requires of its caller.
@@ -66,7 +66,7 @@ pub trait AdminApi: Send + Sync + 'static {
         None
     }
 
-    /// Serves such a request. The response holds its own memory reservation.
+    /// Serves a request from the other site of a pair. The response holds its own memory reservation.
     async fn call_from_site(&self, _message: Bytes) -> Result<Bytes, StatusCode> {
         Err(StatusCode::FORBIDDEN)
     }
@@ -89,7 +89,7 @@ impl AdminRoute {
     /// Checks the permission that a request requires against the current rows.
     async fn authorize(&self, caller: Caller, method: &Method, uri: &Uri) -> Result<Caller, GatewayError> {
         let Caller { principal, context } = caller;
-        // Root can still inspect a cluster during an election.
+        // Use the local rows for root's GET requests, so that root can inspect the cluster during an election.
         let principal = if principal.is_root() && method == Method::GET {
             let view = self.client.read_stale();
             principal.refresh((&view, view.index()))?
@@ -181,7 +181,7 @@ impl S3Route for AdminRoute {
         let takes_turns = self.api.permission(forwarded.method(), forwarded.uri().path()) == AdminPermission::Identity;
         let is_read = forwarded.method() == Method::GET;
         if takes_turns && !is_read {
-            // Only once, because its proposal must not be delayed.
+            // A write takes only one turn, before it starts, because its proposal must not be delayed.
             transfer::take_turn().await;
         }
         let calling = self.api.call(forwarded);

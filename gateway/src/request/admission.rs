@@ -46,7 +46,8 @@ fn reject_response_overrides(uri: &Uri) -> S3Result<()> {
     Ok(())
 }
 
-/// The state machine checks this again. Here it saves the client from sending its body.
+/// Fails if this site does not accept writes. The state machine checks that too, but failing early saves the client from sending
+/// its body.
 async fn require_primary(client: &Client) -> Result<(), GatewayError> {
     if Site::write_refusal(&client.read_stale())?.is_none() {
         return Ok(());

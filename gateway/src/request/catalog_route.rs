@@ -72,7 +72,7 @@ fn catalog_error(error: impl Into<GatewayError>) -> Error {
     };
     let message = error.message().unwrap_or(error.code().as_str()).to_owned();
     match (error.status_code().map(|status| status.as_u16()), error.code().as_str()) {
-        // These requests are valid, and may be the repetition of a commit.
+        // Report these as retryable instead of invalid: the request is valid, and may be the retry of a commit.
         (_, "SlowDown" | "RequestTimeout" | "IncompleteBody") => Error::Throttled(message),
         (Some(403), _) => Error::Forbidden(message),
         (Some(400..500), _) => Error::Invalid(message),
@@ -118,7 +118,8 @@ pub async fn serve(service: &Service, head: request::Parts, body: Body, monitor:
 }
 
 fn respond(status: StatusCode, reply: Reply) -> HttpResponse {
-    // The reply has its own reservation. As a buffered body it could be replaced by an error, after its commit.
+    // Use a streamed body, since the reply has its own reservation. A buffered body is replaced by an error if memory is short,
+    // even though its commit has succeeded.
     let mut response = HttpResponse::new(Body::http_body(Full::new(Bytes::from_owner(reply))));
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -170,7 +171,8 @@ async fn check_token(service: &Service, token: &str) -> Result<Credentials> {
     Ok(Credentials { principal, secret, token: None })
 }
 
-/// The signature covers the body, so the body arrives within the anonymous share.
+/// Verifies a SigV4 signature. It covers the body, so the body is read before authentication, and is charged to the anonymous
+/// share.
 async fn check_signature(service: &Service, head: &request::Parts, body: Body) -> Result<(Credentials, Bytes)> {
     let malformed = || Error::invalid("The URL of a signed request must be percent-encoded, with %20 for a space");
     let pairs = query_string::pairs(head.uri.query().unwrap_or_default()).map_err(|_| malformed())?;
@@ -186,7 +188,7 @@ async fn check_signature(service: &Service, head: &request::Parts, body: Body) -
     let authenticator = &service.authenticator;
     let secret = authenticator.keys.secret(signature.access_key()).await.map_err(catalog_error)?;
     let body = document::read(body).await.map_err(catalog_error)?;
-    // If the secret has changed in the meantime, every subrequest fails.
+    // The secret may have changed while the body arrived. That is safe, because every subrequest then fails.
     let verify = |path: &str| signature.verify(&head.method, path, &query, &body, secret.expose());
     verify(path).or_else(|_| verify(&decoded)).map_err(signature_error)?;
     let key = VerifiedKey { access_key: signature.access_key().to_owned() };

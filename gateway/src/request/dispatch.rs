@@ -1,4 +1,5 @@
-//! Implements the `S3` trait of s3s with the handlers in the table of [`operations`]. They see the names of this module.
+//! Implements the `S3` trait of s3s with the handlers in the table of [`operations`]. The handlers are expanded here, so they use
+//! this module's imports.
 
 use std::sync::Arc;
 

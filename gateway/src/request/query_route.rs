@@ -139,7 +139,7 @@ impl QueryRoute {
             None => self.authenticator.authenticate(None, None).await,
         };
         let principal = principal.map_err(query_error)?;
-        // A read that is executed again has been counted, and still holds its memory.
+        // Skip this when a read is executed again: it already counted against the rate limits, and still holds its memory.
         if monitor.query_call().is_none() {
             self.rate_limits.count(principal.rate_limits().to_vec(), None).map_err(query_error)?;
             let parsed_bytes = body.len() as u64 * PARSE_MEMORY_PER_BYTE;

@@ -64,7 +64,8 @@ const LOG_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of times that a GET is re-executed after its response did not fit in the memory budget.
 const REPEATS_MAX: usize = 3;
 
-/// A parsed parameter takes about a hundred bytes outside the memory budgets. A presigned URL can have 500 fields of metadata.
+/// The most query parameters in a request. Each takes about a hundred bytes outside the memory budgets. The limit leaves room for
+/// a presigned URL with 500 metadata fields.
 const QUERY_PARAMETERS_MAX: usize = 1000;
 
 /// The APIs that share the port.
@@ -99,7 +100,7 @@ pub struct Service {
     /// Whether anyone knows the root key.
     pub has_public_key: bool,
     pub console: Option<ConsoleAddress>,
-    /// The rule of the buckets that have none.
+    /// The CORS rule for buckets that have no CORS configuration.
     pub default_cors: Option<CorsRule>,
     pub trusted_proxies: Vec<IpNet>,
     pub request_metrics: RequestMetrics,
@@ -127,7 +128,7 @@ fn declared_bytes(response: &HttpResponse) -> u64 {
 /// s3s reports every unreadable body as an internal error. This replaces it with the cause that the monitor has seen.
 fn explain_body_error(http_response: HttpResponse, monitor: &BodyMonitor) -> HttpResponse {
     match monitor.error() {
-        // The monitor limits only the size of documents, so a body that is too large is not an object.
+        // The monitor limits only the size of documents, so use the error for an oversized document, not an object.
         Some(BodyError::TooLarge) if http_response.status().is_server_error() => {
             response::from_error(s3_error!(MaxMessageLengthExceeded))
         }
@@ -411,7 +412,7 @@ impl Service {
                 Err(error) => Err(error),
             },
             Ok(Verification::Form) => {
-                // The fields before the file are shorter than what any request may hold without a reservation.
+                // Treat the form as a stream. The fields before the file are small enough to need no reservation.
                 monitor.stream();
                 Box::pin(post_object::post(&self.authenticator, &self.verified, Request::from_parts(head, body))).await
             }

@@ -69,7 +69,7 @@ impl Subresources {
     pub async fn call(&self, spec: &OperationSpec, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
         let S3Request { input: mut body, method, uri, headers, extensions, credentials, .. } = request;
         if matches!(spec.body, BodyKind::None) {
-            // A body that is sent although the operation takes none would keep its read buffers during a long poll.
+            // Drop an unexpected body, or its read buffers would stay allocated during a long poll.
             body = Body::empty();
         }
         let host_bucket = self.admission.authenticator.hosts.bucket_name(&headers, &uri);

@@ -84,7 +84,7 @@ pub async fn create(
     headers: &HeaderMap,
 ) -> Result<CreateBucketOutput, GatewayError> {
     let name = names::bucket(&input.bucket)?;
-    // Clients repeat CreateBucket for a bucket that exists, and rely on the usual response.
+    // Accept a reserved name if the bucket exists: clients repeat CreateBucket, and rely on the usual response.
     if let Err(reason) = names::check_not_reserved(&name)
         && !bucket_exists(&context.client.read().await?, name.as_str())?
     {

@@ -40,7 +40,7 @@ fn no_such_upload() -> GatewayError {
     GatewayError::from(Rejection::NoSuchUpload)
 }
 
-/// As on AWS, a wrong SSE-C key is an invalid request for an upload, although it is denied access to an object.
+/// As on AWS, a wrong SSE-C key is InvalidRequest for a multipart upload, but AccessDenied for an object.
 fn upload_key_error(error: ObjectError) -> GatewayError {
     match error {
         ObjectError::Encryption(EncryptionError::WrongCustomerKey) => {

@@ -211,7 +211,7 @@ fn header_value(name: &str, value: &str) -> S3Result<HeaderValue> {
 fn tagging(document: &str) -> S3Result<String> {
     check_xml(document.as_bytes()).map_err(|_| s3_error!(MalformedXML))?;
     let malformed = |_| s3_error!(MalformedXML);
-    // AWS accepts a document without a `TagSet`. Here it must be empty, so that no tag is dropped.
+    // AWS accepts a document without a `TagSet`. Accept one only if its root is empty, so that no tag is dropped.
     let mut xml = Deserializer::new(document.as_bytes());
     let empty = xml.element(|root, _| root.for_each_element(|_, _| Err(DeError::UnexpectedStart)));
     if empty.is_ok() && xml.expect_eof().is_ok() {

@@ -14,7 +14,7 @@ pub enum ConsoleAddress {
     Url(String),
 }
 
-/// No S3 client matches: ListBuckets must be signed, and none asks for HTML.
+/// Redirects an unsigned `GET /` that accepts HTML. S3 clients are unaffected: they sign ListBuckets, and do not request HTML.
 pub fn redirect(console: &ConsoleAddress, hosts: &Hosts, request: &Request<Body>) -> Option<HttpResponse> {
     let (uri, headers) = (request.uri(), request.headers());
     if uri.path() != "/" || uri.query().is_some() || request.method() != Method::GET {

@@ -72,7 +72,7 @@ impl<'a> Catalog<'a> {
         clock: &'a dyn Clock,
         entropy: &'a dyn Entropy,
     ) -> Result<Self> {
-        // Any other name could address another API on the S3 port.
+        // Validate the name, because an invalid one could address another API on the S3 port.
         let is_valid = (3..=WAREHOUSE_BYTES_MAX).contains(&warehouse.len())
             && !warehouse.starts_with('.')
             && warehouse.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
@@ -105,7 +105,7 @@ impl<'a> Catalog<'a> {
         loaded
     }
 
-    /// Also reserves the memory for applying a request of `request_bytes` to it.
+    /// Reads an entry's metadata file, and reserves the memory for applying a request of `request_bytes` to it.
     pub(crate) async fn read_metadata(&self, kind: Kind, entry: &Entry, request_bytes: u64) -> Result<Loaded> {
         let key = entry.metadata_key();
         let missing = || Error::damaged(&key, "it does not exist");

@@ -26,7 +26,8 @@ pub const MEMORY_PER_BODY_BYTE: u64 = 4;
 /// The limit of documents that hold only names and properties. Parsing can multiply their size.
 const SHORT_DOCUMENT_BYTES_MAX: u64 = 32 * KIB;
 
-/// A client that wants no vended key sends this header with another value. Some clients that need a key do not send it.
+/// A client declines a vended key by sending this header without `vended-credentials`. A missing header does not decline, because
+/// some clients that need a key omit it.
 pub const DELEGATION_HEADER: &str = "X-Iceberg-Access-Delegation";
 const VENDED_CREDENTIALS: &str = "vended-credentials";
 

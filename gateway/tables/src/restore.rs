@@ -23,13 +23,13 @@ use crate::records::OwnerRecord;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Effect {
-    /// It existed then, and does not exist now.
+    /// The item existed at the restore point, and does not exist now.
     Recreate,
     /// It has changed, or is damaged.
     Revert,
     /// Only files are missing or changed.
     Repair,
-    /// It did not exist then. Its files stay.
+    /// The item did not exist at the restore point. Its files are kept.
     Drop,
 }
 
@@ -66,7 +66,7 @@ pub struct Plan {
     /// The directories to which files are copied.
     #[serde(skip)]
     directories: Vec<Directory>,
-    /// Those of them that no entry protects from a purge, with the state of their owner records.
+    /// The `directories` that no entry protects from a purge, each with the state of its owner record.
     #[serde(skip)]
     unowned: Vec<(Directory, Expected)>,
     #[serde(skip)]
@@ -82,9 +82,10 @@ impl Plan {
 #[derive(Debug, Clone, Copy)]
 pub struct Restore<'a> {
     pub present: Catalog<'a>,
-    /// An alias of the same bucket, for a moment that cannot move: a log index.
+    /// The same bucket at the restore point. The alias must name a log index, so that its content is fixed.
     pub past: Catalog<'a>,
-    /// The keys that the bucket's diff reports as changed since then. An ETag shows neither changed attributes nor an MD5 collision.
+    /// The keys that the bucket's diff reports as changed since the restore point. Comparing ETags alone would miss changed
+    /// attributes and MD5 collisions.
     pub overwritten: &'a BTreeSet<String>,
 }
 
@@ -102,7 +103,7 @@ impl Restore<'_> {
         for batch in &plan.commits {
             self.commit(batch.clone(), &mut own_changes).await?;
         }
-        // Until the entries were replaced, engines could take the copies for expired files or orphans.
+        // Copy again: until the entries were replaced, engines may have deleted the copies as expired or orphaned.
         uncopied.extend(self.copy_files(&plan.directories, Lost::Missing, progress).await?);
         let mut failures = Vec::from_iter(uncopied.into_values());
         for PlannedNamespace { namespace, effect } in plan.namespaces.iter().rev() {
@@ -117,10 +118,11 @@ impl Restore<'_> {
         Ok(failures)
     }
 
-    /// For a key that this restore has already changed, that change replaces the state that the plan found.
+    /// Commits a batch. A key that this restore has already changed is expected in its new state, not in the state that the plan
+    /// found.
     async fn commit(&self, mut batch: Batch, own_changes: &mut BTreeMap<String, Expected>) -> Result<()> {
         for (key, (expected, action)) in &mut batch.0 {
-            // Guards are empty, and other writers may rewrite them at any time.
+            // Guards (empty objects) keep their condition, because other writers may rewrite them at any time.
             if let Some(changed) = own_changes.get(key).filter(|_| *action != Action::Put(String::new())) {
                 *expected = changed.clone();
             }

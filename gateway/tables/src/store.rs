@@ -17,7 +17,7 @@ use crate::transport::{S3Request, Transport, TransportError};
 /// An error document repeats the key.
 const ERROR_BYTES_MAX: u64 = 16 * KIB;
 
-/// A key of 1,024 bytes, percent-encoded, with its attributes.
+/// Upper bound on one entry of a listing: a percent-encoded key of 1,024 bytes and its attributes.
 pub const LISTED_BYTES_MAX: u64 = 4 * KIB;
 
 pub const PAGE_KEYS_MAX: usize = 1000;
@@ -134,7 +134,7 @@ impl Store<'_> {
             return Ok(Stored { expected: Expected::Absent, content: None });
         }
         let response = match self.check(key, response) {
-            // Such as an object that was encrypted with a customer key.
+            // The object cannot be read, for example because it was encrypted with a customer key.
             Err(Error::Invalid(reason)) => return Ok(unreadable(reason)),
             checked => checked?,
         };

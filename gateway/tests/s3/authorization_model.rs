@@ -28,7 +28,7 @@ use self::world::{Request, World};
 
 const ROUNDS: usize = 8;
 
-/// The operations of one round. Some are repeated, because they stand for many, or create what others need.
+/// The operations of one round. A name is repeated if it stands for many operations, or creates state that other operations need.
 fn round() -> impl Iterator<Item = &'static str> {
     let repeated =
         "Configuration Configuration CreateMultipartUpload CreateMultipartUpload AssumeRole AssumeRole PutObject
@@ -49,7 +49,7 @@ fn without_source(world: &World, request: &Request) -> Request {
 }
 
 impl Run {
-    /// A request on which the reference decides as `wanted`, if one is found, and otherwise any.
+    /// A random request, preferably one for which the reference's decision is `wanted`.
     fn random_request(&self, operation: &'static str, direct: bool, wanted: Truth) -> Option<Request> {
         let (random, world) = (&self.generator, &self.world);
         let mut candidates = (0..24).filter_map(|_| {
@@ -60,9 +60,9 @@ impl Run {
         candidates.find(|request| world.authorizes(request) == wanted).or(Some(first))
     }
 
-    /// A change that may affect `request`, and that leads to a state with a property.
+    /// Finds a change that may affect `request`, and after which the state satisfies `property`.
     fn find_change(&self, request: &Request, property: impl Fn(&World) -> bool) -> Option<Request> {
-        // The order of two changes of the same part of an identity could not be told afterwards.
+        // Skip a change to the same part of an identity as `request`: their order could not be determined afterwards.
         let subject =
             |it: &Request| reference::action(it).starts_with("iam:").then(|| it.operation.replace("Delete", "Update"));
         let changes = (0..24).filter_map(|_| self.generator.change(&self.world, request));
@@ -103,7 +103,8 @@ impl Run {
         for operation in round() {
             let Some(request) = self.random_request(operation, true, self.generator.one_in(2).into()) else { continue };
             let Some(reversal) = self.reversal(&request) else { continue };
-            // With this change first, the request is denied in all three states, but a mixture of them would allow it.
+            // With the decoy before the reversal, the request is denied before, between and after the two changes. Only a server
+            // that mixes those states would allow it.
             let is_denied = |world: &World| world.allows(&request) == Truth::No;
             let decoy = is_denied(&self.world)
                 .then(|| self.find_change(&request, |it| is_denied(it) && is_denied(&after(it, &reversal))));
@@ -244,7 +245,7 @@ fn decisions_equal_those_of_the_reference() {
     for operation in round().chain([run::FEDERATED]) {
         let [served, denied, refused, undecided] = findings.counts[operation];
         let total = served + denied + refused;
-        // Only an unusable key is denied a session of its own.
+        // GetSessionToken is denied only to an unusable key, so no minimum of denials applies.
         let denials_min = if operation == "GetSessionToken" { 0 } else { total / 8 };
         let is_balanced = served + refused >= total / 8 && refused <= total * 2 / 3 && denied >= denials_min;
         assert!(total >= 12 && is_balanced && undecided <= total / 4, "{operation} is not tested enough");

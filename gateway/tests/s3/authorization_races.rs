@@ -147,7 +147,7 @@ pub struct Case {
 }
 
 impl Case {
-    /// A bucket policy cannot grant `cairn:` actions to another account, or access to itself.
+    /// A bucket policy cannot grant another account `cairn:` actions, or access to the policy itself.
     fn needs_own_bucket(self) -> bool {
         self.target.contains("?cairn-") || self.operation.ends_with("BucketPolicy")
     }

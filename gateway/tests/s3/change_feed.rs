@@ -30,7 +30,8 @@ fn keys(page: &Value) -> Vec<&str> {
     page["changes"].as_array().unwrap().iter().map(|change| change["key"].as_str().unwrap()).collect()
 }
 
-/// Runs `meanwhile` while a request is waiting, and returns its response. One request too many is refused once the others wait.
+/// Runs `meanwhile` while a request waits, and returns that request's response. Sends one request more than the limit, because
+/// its refusal proves that the others are waiting.
 async fn wait_during(http: &HttpClient, query: &str, meanwhile: impl Future<Output = ()>) -> TestResponse {
     let query = format!("after=now&wait=20&{query}");
     let (refused, _, waiting) = future::select_all((0..=WAITING_MAX).map(|_| Box::pin(get(http, &query)))).await;

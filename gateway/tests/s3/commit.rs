@@ -228,7 +228,7 @@ async fn commit_needs_its_own_action() {
     let http = &server.http;
     let policy = r#"{"Statement": {"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "*"}}"#;
     http.put("/bucket?policy=", policy).await.ok();
-    // The body is not a document, so it was not read.
+    // The body is invalid, so a 403 shows that the request was denied before the body was parsed.
     as_user(request(http, &Value::Null)).send().await.assert_error(403, "AccessDenied");
     request(http, &Value::Null).anonymous().send().await.assert_error(403, "AccessDenied");
 }

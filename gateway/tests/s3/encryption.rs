@@ -47,7 +47,7 @@ pub fn read_headers(sse: SseHeaders) -> SseHeaders {
     if sse.len() == SSE_C.len() { sse } else { PLAIN }
 }
 
-/// Adds those headers for the source of a copy.
+/// Adds the [`read_headers`] of `sse`, renamed so that they apply to the source of a copy.
 pub fn with_source_sse(request: RequestBuilder<'_>, sse: SseHeaders) -> RequestBuilder<'_> {
     read_headers(sse).iter().fold(request, |request, (name, value)| {
         request.header(&name.replace("x-amz-server-side", "x-amz-copy-source-server-side"), value)
@@ -129,7 +129,7 @@ async fn metadata_contains_neither_plaintext_nor_key() {
     for (key, sse) in [("a", SSE_S3), ("b", SSE_KMS), ("c", SSE_C), ("d", PLAIN)] {
         with_sse(server.http.request("PUT", &format!("/bucket/{key}")), sse).body(text).send().await.ok();
     }
-    // The first bytes of the customer's key.
+    // Count the rows that contain the plaintext, and those that contain the first bytes of the customer's key.
     let (mut texts, mut keys) = (0, 0);
     let has = |value: &[u8], wanted: &[u8]| memchr::memmem::find(value, wanted).is_some();
     let scanned = server.metadata.read_stale().scan(&[0], None, &mut |_, value| {

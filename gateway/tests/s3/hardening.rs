@@ -119,7 +119,7 @@ async fn policy_can_forbid_every_kind_of_overwrite() {
     let (_server, http) = server_and_owner().await;
     let condition = json!({"Null": {"s3:if-none-match": "true"}, "Bool": {"s3:ObjectCreationOperation": "true"}});
     deny(&http, "s3:PutObject", condition).await;
-    // Another ETag than that of the object would allow an overwrite.
+    // Only `*` may satisfy the policy: `If-None-Match` with a non-matching ETag would allow an overwrite.
     for (number, (tag, expected)) in
         [(None, false), (Some(OTHER_ETAG), false), (Some("*"), true)].into_iter().enumerate()
     {

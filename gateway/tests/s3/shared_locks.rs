@@ -16,7 +16,7 @@ async fn small_get_takes_at_most_two_locks_that_all_requests_share() {
     for path in &paths {
         server.http.put(path, seeded_bytes(1, 100_000)).await.ok();
     }
-    // For each lock, the fewest acquisitions by any request. Those of a drive or a background task reach zero.
+    // For each lock, the fewest acquisitions by any request. This is zero for the lock of a drive or of a background task.
     let mut shared: Option<BTreeMap<usize, Vec<_>>> = None;
     for path in paths.iter().chain(&paths) {
         let get = server.http.request("GET", path).header("range", "bytes=0-4095");

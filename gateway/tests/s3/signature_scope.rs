@@ -91,7 +91,7 @@ async fn name_minio_is_reserved_but_an_existing_bucket_works() {
     let http = &server.http;
     http.put("/minio", "").await.assert_error(400, "InvalidBucketName");
 
-    // The state machine accepts the name, as it did in release 0.1.0.
+    // Get a bucket named `minio` through the state machine, which still accepts the name, as in release 0.1.0.
     server.enable_history("bucket").await;
     server.snapshot("bucket", "kept").await;
     let id = server.id_of("bucket");

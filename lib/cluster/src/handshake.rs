@@ -392,7 +392,7 @@ impl Responder {
             sender: local.node,
             receiver: hello.sender,
             nonce,
-            // A retired key is not trusted, so it cannot fence a node.
+            // Send no generation: a message under a retired key is not trusted, so it cannot fence a node.
             generation: None,
         };
         let error = HandshakeError::Rejected { from: local.node, rejection: HandshakeRejection::RetiredSecret };

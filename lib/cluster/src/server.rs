@@ -256,7 +256,7 @@ async fn connection(
         Ok(handshake_result) => handshake_result,
         Err(error @ HandshakeError::Rejected { rejection, .. }) => {
             shared.keys.observe(rejection);
-            // The peer retries several times per second until an operator fixes the cause.
+            // Rate-limit the warning: the peer retries several times per second until an operator fixes the cause.
             if shared.should_log_rejection() {
                 tracing::warn!(%from, %error, "rejected a connection from a node of this cluster");
             }

@@ -40,10 +40,10 @@ impl From<IpAddr> for Source {
 /// What an occupant is doing with its slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Activity {
-    /// It makes progress, or waits for the server.
+    /// The occupant is making progress, or is waiting for the server.
     #[default]
     Busy,
-    /// It has had no work for this long.
+    /// The occupant has had no work for this long.
     Idle(Duration),
     /// Its peer is this far behind.
     Slow(Duration),
@@ -52,11 +52,11 @@ pub enum Activity {
 /// The holder of a slot. Its methods are called with the table locked.
 pub trait Occupant {
     fn activity(&self) -> Activity;
-    /// The user or role that it serves now. The table supplies the source.
+    /// The user or role that the occupant serves now. The table adds the source address.
     fn share(&self) -> Share {
         Share::ANONYMOUS
     }
-    /// Ends it. Its slot has already been given away.
+    /// Terminates the occupant, whose slot has already been reassigned.
     fn evict(&self);
 }
 
@@ -96,7 +96,7 @@ impl<T: Occupant> Table<T> {
     fn victim(&self, incoming: Source) -> Option<(Source, u64)> {
         let newcomer = Share::ANONYMOUS.at(Some(incoming));
         let mut holdings = Holdings::default();
-        // This runs for every newcomer at the limit, so the holdings are consulted once per share and not once per occupant.
+        // Group the occupants by share to save lookups: a full table runs this search for every new arrival.
         let mut groups = Vec::new();
         for (&source, occupants) in &self.sources {
             let mut by_share: BTreeMap<Share, Vec<(u64, &T)>> = BTreeMap::new();
@@ -166,7 +166,7 @@ impl<T> Drop for Slot<T> {
     }
 }
 
-/// A task that should take only a moment, such as a handshake. If the table is full of them, they are all slow.
+/// A task that should be brief, such as a handshake. It always counts as slow, because only slow tasks fill the table.
 impl Occupant for AbortHandle {
     fn activity(&self) -> Activity {
         Activity::Slow(Duration::ZERO)

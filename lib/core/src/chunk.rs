@@ -102,7 +102,8 @@ impl Code {
         if geometry.local_groups() == 0 { Self::ReedSolomonSimd3 } else { Self::LocalReconstruction }
     }
 
-    /// An older release reports a newer version as such, but would take an unknown code for damage.
+    /// A new code needs a new header version: an older release recognizes a newer version, but would report an unknown code as
+    /// damage.
     fn header_version(self) -> u8 {
         match self {
             Self::ReedSolomonSimd3 => 1,
@@ -414,7 +415,7 @@ fn binding(name: &ChunkName, geometry: Geometry, block_bytes: u32, length: u32) 
     let mut binding = [0u8; BINDING_BYTES];
     binding[..ChunkName::BYTES].copy_from_slice(&name.to_bytes());
     binding[ChunkName::BYTES] = geometry.k() as u8;
-    // There are fewer than 32 parity chunks, and at most 4 groups.
+    // Both counts fit in one byte: there are fewer than 32 parity chunks, and at most 4 groups.
     binding[ChunkName::BYTES + 1] = (geometry.parity() + 32 * geometry.local_groups()) as u8;
     binding[ChunkName::BYTES + 2..ChunkName::BYTES + 6].copy_from_slice(&block_bytes.to_be_bytes());
     binding[ChunkName::BYTES + 6..].copy_from_slice(&length.to_be_bytes());

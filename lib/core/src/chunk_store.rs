@@ -132,7 +132,7 @@ pub struct DriveHealth {
     pub errors: u64,
 }
 
-/// An empty file in a copy that took the place of a drive while that was in use.
+/// The name of an empty file that marks a directory as a copy that replaced a drive while the drive was in use.
 pub const REPLACED_MARKER: &str = "replaced-while-in-use";
 
 /// The maximum number of candidates passed to [`ChunkStore::delete_with_neighbors`].
@@ -157,7 +157,8 @@ pub trait ChunkStore: Send + Sync + Debug {
         self.get(name, range)
     }
 
-    /// Whether [`Self::get`] expects to serve this range at once, from memory. Otherwise few long reads are faster than many short ones.
+    /// Whether [`Self::get`] expects to serve this range from memory. If not, callers should prefer a few long reads to many
+    /// short ones.
     fn is_cached(&self, _name: ChunkName, _range: Range<u32>) -> bool {
         false
     }
@@ -204,12 +205,12 @@ pub trait ChunkStore: Send + Sync + Debug {
         self.health().writable
     }
 
-    /// Whether its chunks will be missing at the next start. Those in open files can be read until then.
+    /// Whether the drive's chunks will be missing at the next start. Chunks in open files are readable until then.
     fn is_detached(&self) -> bool {
         self.writable().is_err_and(|fault| fault.kind == FaultKind::Detached)
     }
 
-    /// Whether it refuses writes for another reason than a lack of space.
+    /// Whether the drive refuses writes for a reason other than lack of space.
     fn has_failed(&self) -> bool {
         self.writable().is_err_and(|fault| !fault.is_full())
     }

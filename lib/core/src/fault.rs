@@ -6,23 +6,23 @@ use std::sync::Arc;
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 use serde::{Deserialize, Serialize};
 
-/// The numbers are part of the node-to-node protocol, and the names of the admin API.
+/// The numbers are part of the node-to-node protocol, and the variant names are part of the admin API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultKind {
-    /// Its filesystem, or a quota on it, ran out of space. What it holds is intact.
+    /// The drive's filesystem or quota ran out of space. The stored data is intact.
     Full = 1,
-    /// An operation has not completed for a long time. The fault ends if it does.
+    /// An operation has been pending for a long time. The fault clears if the operation completes.
     Hung = 2,
-    /// Its path no longer names its files. Those that are open can be read, but will be missing at the next start.
+    /// The drive's path no longer leads to its files. Open files can be read, but will be missing at the next start.
     Detached = 3,
-    /// Its node does not respond or does not report it, so its condition is unknown.
+    /// The drive's condition is unknown, because its node does not respond or does not report the drive.
     Unreachable = 4,
-    /// Its directory was absent or empty at the start.
+    /// The drive's directory was absent or empty at startup.
     Missing = 5,
     /// One of its files failed verification.
     Damaged = 6,
-    /// Its directory is a copy that took the place of the drive while that was in use.
+    /// The drive's directory is a copy that replaced the original while the drive was in use.
     OutdatedCopy = 7,
     /// An I/O error or any other failure, including a kind that a later release has added.
     #[serde(other)]

@@ -24,7 +24,7 @@ pub struct Frames {
 }
 
 impl Frames {
-    /// Whether these can be the frames of an extent with this stored length. The other methods require it.
+    /// Whether the frames are consistent with an extent of this stored length. The other methods assume that they are.
     pub fn is_valid_for(&self, stored_length: u32) -> bool {
         stored_length < self.logical_length
             && u64::from(self.logical_length) <= EXTENT_BYTES_MAX

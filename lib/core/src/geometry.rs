@@ -124,7 +124,8 @@ impl Geometry {
             positions |= 1 << position;
             groups |= self.group_of(position).map_or(0, |group| 1 << group);
         }
-        // The tolerance assumes that all losses hit one group. Each further group that is hit repairs one of them.
+        // The tolerance assumes that all losses are in one group. In each further group with a loss, the local parity repairs one
+        // more chunk.
         self.tolerance() as i32 - positions.count_ones() as i32 + groups.count_ones().saturating_sub(1) as i32
     }
 
@@ -136,7 +137,7 @@ impl Geometry {
     /// How many failure domains can be lost, whichever they are. `domains` yields the domain of each position, or `None`
     /// if its chunk is already missing.
     pub fn domains_survived<D: PartialEq>(self, domains: impl IntoIterator<Item = Option<D>>) -> usize {
-        // Each domain with its number of chunks and the set of their groups, and the same for the missing chunks.
+        // `held` has (domain, chunk count, bitmask of groups). `missing` has the count and bitmask of the missing chunks.
         let (mut held, mut missing) = (Vec::<(D, usize, u32)>::with_capacity(self.positions()), (0, 0));
         for (position, domain) in (0..).zip(domains) {
             let group = self.group_of(position).map_or(0, |group| 1 << group);
@@ -147,7 +148,7 @@ impl Geometry {
             }
         }
         held.sort_unstable_by_key(|&(_, chunks, _)| Reverse(chunks));
-        // Among the losses that hit only a given set of groups, those of the largest domains are the worst.
+        // Consider only domains whose chunks hit no group outside `groups`. In the worst case the largest fail first.
         let survived_within = |groups: u32| {
             let repairable = self.parity() - self.local_groups() + groups.count_ones() as usize;
             let Some(mut spare) = repairable.checked_sub(missing.0) else { return Some(0) };
@@ -183,7 +184,7 @@ impl Geometry {
         }
         let mut chosen = Vec::with_capacity(self.k());
         for &position in available {
-            // The last member of a group adds nothing to the others.
+            // Skip the last member of a local group: it can be computed from the members already chosen.
             if chosen.len() < self.k() && !self.group_of(position).is_some_and(|group| is_complete(&chosen, group)) {
                 chosen.push(position);
             }

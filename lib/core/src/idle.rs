@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::lock::Mutex;
 
-/// How long after a wake-up loops keep their own intervals. It covers a wake-up that arrives while a loop is working.
+/// For this long after a wake-up, polls are not delayed, so that a loop that was busy does not miss the wake-up.
 const WAKE_DURATION: Duration = Duration::from_secs(1);
 
 /// The most that a poll is delayed.
@@ -106,7 +106,7 @@ impl IdleTracker {
         self.is_idle() && self.since_last_entry() >= DORMANT_AFTER
     }
 
-    /// The pause of a polling loop. It lasts for `interval`, and without a wake-up until the next tick after that.
+    /// Pauses a polling loop for `interval`. While polls are delayed, the pause extends to the next tick or wake-up.
     pub async fn sleep(&self, interval: Duration) {
         let Some(shared) = &self.0 else { return tokio::time::sleep(interval).await };
         let due = Instant::now() + interval;
@@ -119,7 +119,7 @@ impl IdleTracker {
         sleep_until(due).await;
     }
 
-    /// For a loop that has a timer of its own: only the delay of [`Self::sleep`].
+    /// Waits only for the extra delay that [`Self::sleep`] adds. For a loop that has its own timer.
     pub async fn delay_poll(&self) {
         if self.delays_polls() {
             self.sleep(Duration::ZERO).await;

@@ -15,14 +15,14 @@ const NO_SPACE: [&str; 4] = ["no storage space", "No space left", "quota exceede
 const DISPLACED: &str = "another copy of this cluster has written to the backup location";
 const DRILL: &str = "a drill with ";
 
-/// Ends the reason of a migration's failed key if that is a conflict.
+/// The suffix of the failure reason of a key that a migration could not copy because of a conflict.
 pub const CONFLICT: &str = "; resolve it by hand";
 
-/// Why a node has no position in a recovery survey, if it has a log that it does not offer.
+/// The reason that a recovery survey gives for a node that has a log but withholds it.
 pub const WITHHELD_LOG: &str = "it has no usable log";
 
-/// Reads why a drive refuses writes. Release 0.2.0 searches the whole text, which may quote a path. Here a phrase counts
-/// only where 0.2.0 puts it; only that of damage can follow a path and precede anything.
+/// Parses the reason why a drive refuses writes. The text may quote a path, so unlike in release 0.2.0, a phrase counts only at
+/// the position where 0.2.0 writes it. The phrase for damage has no fixed position, and matches anywhere.
 pub fn read_drive_fault(text: &str) -> Fault {
     let innermost_cause = text.rsplit(": ").next().filter(|cause| !cause.contains(['/', '`'])).unwrap_or_default();
     let is_journal_full = text.contains(JOURNAL_FULL) && innermost_cause.ends_with(" are required");
@@ -45,7 +45,7 @@ pub fn read_drive_problem(problem: &str) -> FaultKind {
     read_drive_fault(problem.split_once(": ").map_or(problem, |(_, fault)| fault)).kind
 }
 
-/// The message of a fault for the status. If it lacks the phrase by which 0.2.0 recognizes the kind, that is added.
+/// A fault's message for the status. Adds the phrase by which 0.2.0 recognizes the kind, if the phrase is missing.
 pub fn write_drive_problem(Fault { kind, message }: &Fault) -> String {
     match kind {
         _ if read_drive_fault(message).kind == *kind => message.to_string(),
@@ -57,8 +57,8 @@ pub fn write_drive_problem(Fault { kind, message }: &Fault) -> String {
     }
 }
 
-/// Like [`write_drive_problem`], for a field that only 0.2.0 reads. If the message quotes a phrase that would make the drive
-/// count as full or detached, its spaces become no-break spaces.
+/// Like [`write_drive_problem`], for a field that only 0.2.0 reads. A quoted phrase that 0.2.0 would misread as "full" or
+/// "detached" is disguised with no-break spaces.
 pub fn write_drive_fault(fault: &Fault) -> String {
     let no_space = NO_SPACE.into_iter().chain([JOURNAL_FULL]).filter(|_| !fault.is_full());
     let misleading = no_space.chain((fault.kind != FaultKind::Detached).then_some(DETACHED));
@@ -87,7 +87,7 @@ pub fn write_recovery_source(source: String, is_drill: bool) -> String {
     begin_with(DRILL, is_drill, source)
 }
 
-/// Makes the text begin with the phrase if that `applies`, and otherwise not.
+/// Ensures that `text` begins with `phrase` if and only if `applies` is true.
 fn begin_with(phrase: &str, applies: bool, text: String) -> String {
     match (applies, text.starts_with(phrase)) {
         (true, false) => format!("{} {text}", phrase.trim_end()),

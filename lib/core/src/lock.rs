@@ -17,7 +17,7 @@ use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard, ShardedLockWriteG
 
 const SHARDS: usize = 16;
 
-/// Spares other processes than tests the access to `TRACE`.
+/// Lets a process that never traces, which is any but a test, skip the access to `TRACE`.
 static WAS_TRACED: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
@@ -150,7 +150,7 @@ impl<T> Shards<T> {
         self.0[shard.0].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The caller must not hold any of them.
+    /// Locks all shards. The caller must not already hold one.
     pub fn lock_all(&self) -> Vec<MutexGuard<'_, T>> {
         (0..SHARDS).map(|shard| self.lock(ShardId(shard))).collect()
     }

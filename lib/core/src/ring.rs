@@ -215,7 +215,8 @@ impl Ring {
         usable: &dyn Fn(DriveId) -> bool,
     ) -> Option<DriveId> {
         let cost = |held: &[u8]| {
-            // The last criterion leaves a domain that lacks another group free for that group's chunk.
+            // On a tie, prefer the domain with the fewest chunks of this local group. That leaves the other domains for the
+            // groups that they lack.
             let of_group = held.iter().filter(|&&other| geometry.group_of(other) == geometry.group_of(position));
             (-geometry.margin(held.iter().copied().chain([position])), held.len(), of_group.count())
         };

@@ -98,7 +98,7 @@ impl Holdings {
         [self.of_account(share), self.of_entity(share), self.of(share)]
     }
 
-    /// What `share` holds at the level at which it competes with `rival`.
+    /// What `share` holds at the first level (account, user or role, source) at which it differs from `rival`.
     pub fn against(&self, share: Share, rival: Share) -> u64 {
         if share.account != rival.account {
             self.of_account(share)

@@ -17,7 +17,7 @@ use crate::request::RequestScope;
 /// The most spans in one log. Further ones are only counted.
 pub const SPANS_MAX: usize = 512;
 
-/// Leaves room for the commit after the chunks of a large object.
+/// The limit for chunk spans is lower, so that the commit of a large object still fits in the log.
 const CHUNK_SPANS_MAX: usize = SPANS_MAX - 32;
 
 const ERROR_BYTES_MAX: usize = 256;

@@ -19,13 +19,13 @@ use crate::lock::Mutex;
 
 const RESTART_DELAY_MIN: Duration = Duration::from_secs(1);
 
-/// A task that has run for this long is restarted after the shortest delay again.
+/// The longest restart delay. The delay is reset to the minimum once a task has run for this long.
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// How long a panic is reported.
 const REPORTED_FOR: Duration = Duration::from_secs(3600);
 
-/// The records of all tasks must fit in one control message.
+/// Limits a panic message, so that the records of all tasks fit in one control message.
 const MESSAGE_BYTES_MAX: usize = 200;
 
 static PANICS: Mutex<BTreeMap<&str, (Instant, TaskPanic)>> = Mutex::new(BTreeMap::new());

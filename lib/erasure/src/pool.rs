@@ -34,7 +34,7 @@ pub struct CodingPool {
 enum Mode {
     Threads,
     Inline,
-    /// Inline, after holding a slot for this long for each MiB.
+    /// A job holds its slot for this duration per MiB, and then runs inline.
     Timed(Duration),
 }
 

@@ -323,7 +323,7 @@ impl<'a> WriteState<'a> {
 
     fn on_failed(&mut self, put: Put, error: ChunkError) {
         let Put { position, place } = put;
-        // A full drive is logged by its own node, with its path and not once for each write.
+        // Do not log a full drive on every write. The drive's own node logs that, with the path.
         if !matches!(error, ChunkError::Full(_)) {
             tracing::warn!(stripe = %self.encoded.id, position, drive = %place.drive, %error, "chunk write to drive failed");
         }

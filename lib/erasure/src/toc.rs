@@ -17,7 +17,8 @@ use cairn_core::units::{EXTENT_BYTES_MAX, OBJECT_KEY_BYTES_MAX, STRIPE_EXTENTS_M
 use cairn_core::{BucketId, ExtentId, ObjectKey, StripeId, VersionId, WriteId};
 use minicbor::{Decode, Encode};
 
-/// The newest version. It is written only for a stripe with a compressed extent, which version 1 would take for the object's bytes.
+/// The newest version. It is written only for a stripe with a compressed extent, because a reader of version 1 would mistake the
+/// compressed bytes for the object's.
 pub const TOC_VERSION: u8 = 2;
 
 pub const TRAILER_BYTES: usize = 64;

@@ -24,7 +24,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each field of an object's metadata is a header, and Cairn accepts about 500. The default of 100 would make such objects unreadable.
 const HEADERS_MAX: usize = 2048;
 
-/// The largest window of replication, which would otherwise reconnect after each pause.
+/// Matches the largest window of replication, so that replication need not reconnect after each pause.
 const IDLE_CONNECTIONS_PER_HOST_MAX: usize = 256;
 
 /// An exchange ended without a complete response. The request may still have taken effect.

@@ -13,7 +13,7 @@ use hyper_util::client::legacy::connect::dns::Name;
 
 pub(crate) const NOT_PUBLIC: &str = "the host has no public address, and no administrator has named it";
 
-/// The addresses to which a client may connect. It is the client's resolver.
+/// The addresses to which a client may connect. This type also serves as the client's DNS resolver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
     /// No loopback, link-local, private or reserved address.
@@ -42,7 +42,7 @@ impl tower::Service<Name> for Reach {
 }
 
 impl Reach {
-    /// The reach for a URL that was taken from a response. Only a server that is itself at a private address may refer to one.
+    /// The reach for a URL taken from a response. Only a server at a private address may refer to private addresses.
     pub fn referred_by<B>(response: &Response<B>) -> Self {
         Self::referred_from(response.extensions().get::<HttpInfo>().map(|connection| connection.remote_addr().ip()))
     }

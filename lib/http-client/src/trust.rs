@@ -130,7 +130,7 @@ impl ServerCertVerifier for AuthorityVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self.standard.verify_server_cert(end_entity, intermediates, name, ocsp_response, now) {
-            // The dates are checked before this error is raised, but the name is not.
+            // The standard verifier has checked the dates before it raises this error, but not the name, so check that here.
             Err(Error::InvalidCertificate(CertificateError::Other(reason)))
                 if matches!(reason.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
             {

@@ -5,20 +5,21 @@ pub struct JobSpec {
     pub name: &'static str,
     pub description: &'static str,
     pub runs_on: RunsOn,
-    /// Why `cairn jobs pause` refuses it. Required unless it is a [`Job`](crate::Job).
+    /// Why `cairn jobs pause` refuses this job. Required for a job that does not implement [`Job`](crate::Job).
     pub cannot_pause: Option<&'static str>,
     pub repair_pause: RepairPause,
-    /// During a recovery, the operator must first be able to repeat the changes of settings that were lost, or to choose
-    /// another point.
+    /// Whether the job waits during a recovery, so that the operator can first repeat lost changes of settings, or choose another
+    /// recovery point.
     pub waits_for_recovery: bool,
-    /// Whether data is less safe while it does not run.
+    /// Whether data is less safe while the job is not running.
     pub protects_data: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunsOn {
     RepairLeader,
-    /// The holder of the events lease. While the lease is free, the job runs on every node, and takes it when it finds work.
+    /// The holder of the events lease. While the lease is free, the job runs on every node, and a node that finds work takes the
+    /// lease.
     EventsLeader,
     EveryNode,
     /// The node that received an administrator's request.
@@ -30,7 +31,7 @@ pub enum RunsOn {
 pub enum RepairPause {
     Ignored,
     Stops,
-    /// It continues to count its remaining work.
+    /// The job moves no data, but still counts its remaining work.
     MovesNoData,
 }
 

@@ -24,8 +24,8 @@ pub struct Context {
 }
 
 impl Context {
-    /// Whether a long step may go on. The call also shows that the step is not stuck. The runner reports a gate that cannot be
-    /// read.
+    /// Whether a long step may continue. Also records a heartbeat, so that the step does not count as stuck. Returns false if the
+    /// gate cannot be read; the runner reports that error.
     pub fn may_continue(&self) -> bool {
         if let Some(heartbeat) = &mut self.instance.record().heartbeat {
             *heartbeat = Instant::now();

@@ -11,7 +11,7 @@ pub trait Job: Send + 'static {
     /// `()` if the rows that the job changes already record its progress.
     type Cursor: Cursor;
 
-    /// Whether a shutdown drops the current step. Otherwise it waits, so that the step leaves no orphan chunks.
+    /// Whether a shutdown cancels the current step. If not, the shutdown waits, so that the step leaves no orphan chunks.
     const STOPS_MID_STEP: bool = false;
 
     /// Steps must be idempotent, because a successor starts from an older cursor. A long step checks [`Context::may_continue`].
@@ -23,7 +23,7 @@ pub trait Job: Send + 'static {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// It made progress, and the next step follows at once.
+    /// The step made progress, and the next step follows at once.
     More,
     Idle,
     /// Other tasks do the work, and the job only starts and stops them.
@@ -41,7 +41,7 @@ pub trait Cursor: Default + Send + 'static {
 
     fn restore(saved: &[u8]) -> Option<Self>;
 
-    /// For an administrator. It must not reveal object keys.
+    /// Describes the position for an administrator. The text must not reveal object keys.
     fn describe(&self) -> Option<String>;
 }
 

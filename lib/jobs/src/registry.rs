@@ -19,7 +19,7 @@ const BLOCKED_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Failures that are this close belong to one series even if other steps succeed, as when one bucket of many keeps failing.
 const FAILURE_GAP_MAX: Duration = Duration::from_secs(150);
 
-/// Likewise, progress in other buckets ends a blockage only when that has not been reported for this long.
+/// Progress in other buckets ends a blockage only if the job has not reported being blocked for this long.
 const BLOCKED_GAP_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The statuses of all jobs must fit in one control message.
@@ -92,10 +92,10 @@ impl Instance {
         self.store.as_ref().map_or(Ok(Gate::Open), |store| store.gate(self.spec))
     }
 
-    /// Reads the gate again, because a job that waits for work has not seen it change.
+    /// Rereads the gate, because a job that is waiting for work does not notice a change of the gate.
     fn status(&self) -> JobStatus {
         let mut status = self.record().status();
-        // A failed request is not retried, and its administrator has received the error.
+        // An on-demand job is never stuck: a failure is not retried, and the administrator has received the error.
         status.stuck &= self.spec.runs_on != RunsOn::Request;
         let held = |state, reason| JobStatus { state, reason, stuck: false, ..status.clone() };
         match self.gate() {
@@ -161,7 +161,8 @@ impl Record {
         self.status.state == JobState::Failing || self.last_failure.is_some_and(|at| at.elapsed() < FAILURE_GAP_MAX)
     }
 
-    /// After a step has succeeded, only another failure makes the series longer.
+    /// Whether the series of failures has lasted for `limit`. If the latest step succeeded, the series is measured only up to its
+    /// last failure.
     fn has_failed_for(&self, limit: Duration) -> bool {
         let (Some(first), Some(last)) = (self.failing_since, self.last_failure) else { return false };
         let end = if self.status.state == JobState::Failing { Instant::now() } else { last };

@@ -48,7 +48,7 @@ impl RepairJobKind {
     }
 }
 
-/// The name that it has in JSON.
+/// Prints the same name as in JSON.
 impl fmt::Display for RepairJobKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)

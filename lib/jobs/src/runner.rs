@@ -17,10 +17,10 @@ use crate::job::{Cursor, Job, JobError, Step};
 use crate::registry::Jobs;
 use crate::store::{Gate, JobStore};
 
-/// The work that is repeated after a crash. Work that ends sooner stores no cursor.
+/// How often a cursor is saved, which bounds the work repeated after a crash. Shorter work saves no cursor.
 pub const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// At a shutdown the quorum may be gone already.
+/// The final save of a cursor has a short timeout, because the quorum may already be gone at shutdown.
 const LAST_SAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const GATE_INTERVAL: Duration = Duration::from_millis(250);

@@ -10,9 +10,9 @@ use crate::job::JobError;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Gate {
     Open,
-    /// It runs, but is reported as paused.
+    /// The job runs, but is reported as paused.
     MovesNoData(&'static str),
-    /// This node does not hold its lease.
+    /// This node does not hold the job's lease.
     Standby,
     Paused(String),
     Blocked(&'static str),

@@ -68,7 +68,7 @@ pub type SimulatedDelay = Pin<Box<dyn Future<Output = ()> + Send>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DelayPoint {
     BeforeCalls,
-    /// Before their results become visible. Only then is it known what they cost.
+    /// After the calls, when their cost is known, but before their results become visible.
     AfterCalls,
 }
 
@@ -103,7 +103,7 @@ pub trait FileSystem: Send + Sync + Debug + 'static {
     fn identity(&self, _path: &Path) -> io::Result<FileIdentity> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// On a drive, checks a directory and the next of its files in turn. Fails with `NotFound` if the drive is [`Detached`].
+    /// On a drive, checks a directory and one of its files, in rotation. Fails with `NotFound` if the drive is [`Detached`].
     fn verify(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }

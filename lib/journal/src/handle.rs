@@ -197,8 +197,8 @@ impl JournalHandle {
         self.control(|journal| journal.check()).await
     }
 
-    /// Records that the last group is complete, if no record was appended since the previous call. Until a later group does so,
-    /// recovery takes one bad block in that group for a torn write, and discards the whole record.
+    /// If nothing was appended since the previous call, records that the last group is complete. Until that is recorded, here or
+    /// by a later group, recovery mistakes a bad block in the group for a torn write, and discards the whole record.
     pub async fn confirm_if_idle(&self) -> SharedResult<()> {
         self.control(|journal| journal.writer.confirm_if_idle()).await
     }

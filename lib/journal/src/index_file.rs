@@ -39,7 +39,7 @@ pub(crate) const NEW_FILE_NAME: &str = "segments.index.new";
 /// The size of the reads and writes at startup.
 const TRANSFER_BYTES: u64 = 4 * 1024 * 1024;
 
-/// The number of segments that leave a full list of changed segments together. Appends wait while they are synced.
+/// How many segments are settled at once when the list of changed segments is full. Appends wait for their syncs.
 const SETTLE_BATCH: usize = 16;
 
 /// A file that cannot be compacted for lack of space is removed when its garbage exceeds this multiple of the threshold
@@ -67,7 +67,7 @@ struct Contents {
     summarized: BTreeMap<u32, SegmentFrames>,
     /// The size of the frames in `summarized`. All others are garbage.
     live_bytes: u64,
-    /// The durable header lists at least these.
+    /// The segments that may differ from their frames. The durable header lists all of them, and possibly more.
     changed: BTreeMap<u32, Change>,
     /// Counts deletes, to find the segments that were changed least recently.
     tick: u64,
@@ -85,7 +85,7 @@ struct SegmentFrames {
 enum Change {
     /// Exactly the records at these offsets were deleted. The list takes less memory than the owner's index did for them.
     Deletes { offsets: Vec<u32>, tick: u64 },
-    /// The segment stays listed until it is removed or a start has read it.
+    /// The changes are not known. The segment stays listed until it is removed, or is read at a later start.
     Unknown,
 }
 
@@ -97,7 +97,7 @@ struct Compaction {
 }
 
 impl IndexFile {
-    /// Continues the loaded file, or removes whatever has its name.
+    /// Continues the loaded index file. If none was loaded, removes any file with the index file's name.
     pub fn start(
         segments: Arc<Segments>,
         options: IndexFileOptions,
@@ -109,7 +109,8 @@ impl IndexFile {
         let mut index =
             Self { segments, options, reserve_bytes, contents, removal_pending, queued: Vec::new(), queued_bytes: 0 };
         index.try_remove();
-        // The previous process may have left a header, a rename or a segment's removal only in the page cache.
+        // Sync the directory and commit again: the previous process may have left a header, a rename or a segment's removal only
+        // in the page cache.
         index.update(|contents, segments| {
             if contents.changed.len() > IndexHeader::CHANGED_MAX {
                 return Err(io::Error::other("too many segments have changed"));
@@ -350,7 +351,7 @@ impl Contents {
                     stored.bytes += frame.stored_bytes();
                     frames.push(frame);
                 }
-                // Its removal could not be synced, so it may return without its latest punches.
+                // The segment's removal could not be synced, so a crash may bring it back without its latest punches.
                 _ => drop(self.changed.insert(ordinal, Change::Unknown)),
             }
         }

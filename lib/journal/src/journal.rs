@@ -92,8 +92,8 @@ impl Journal {
         self.writer.remove_segments(&[ordinal]).map(|removed| removed > 0)
     }
 
-    /// Durably removes all segments below `ordinal` except the active one, and returns their number. That includes those that
-    /// the start could not read.
+    /// Durably removes all segments below `ordinal` except the active one, including segments that were unreadable at startup.
+    /// Returns the number removed.
     pub fn remove_segments_below(&mut self, ordinal: u32) -> Result<usize, JournalError> {
         self.writer.remove_segments_below(ordinal)
     }

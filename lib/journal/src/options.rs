@@ -44,9 +44,9 @@ const ZERO_FILL_BYTES_MAX: u64 = 256 * 1024;
 /// The limits of the index file, from which a journal starts without opening its sealed segments.
 #[derive(Debug, Clone, Copy)]
 pub struct IndexFileOptions {
-    /// The most segments with deletes that the file does not list yet. A start after a crash opens these.
+    /// The most segments whose deletes are not yet in the index file. A start after a crash must open these segments.
     pub changed_segments_max: usize,
-    /// The least that one step of a compaction reads, while appends wait. Less garbage than this is never compacted.
+    /// The minimum that one compaction step reads. Appends wait meanwhile. Less garbage than this is never compacted.
     pub compaction_step_bytes: u64,
 }
 

@@ -172,7 +172,7 @@ impl Reader {
         probes.into_iter().flatten().any(is_device_readable)
     }
 
-    /// Makes calls in the time that a [simulated disk](crate::FileSystem::simulated_delay) takes.
+    /// Runs `calls`, with the delays of a [simulated disk](crate::FileSystem::simulated_delay) before and after.
     pub async fn simulate<T>(&self, calls: impl FnOnce() -> T) -> T {
         if let Some(delay) = self.segments.files.simulated_delay(self.dir(), DelayPoint::BeforeCalls) {
             delay.await;

@@ -99,7 +99,7 @@ pub struct RecoveryReport {
     pub segments_unsealed: u64,
     /// Files that are named like segments but contain no journal data. They are left unchanged.
     pub segments_unknown: u64,
-    /// Whether the newest segment is one of those, and may have had records. The next append starts a newer one.
+    /// Whether the newest segment is among `segments_unknown` and may have had records. The next append starts a newer segment.
     pub newest_overwritten: bool,
     pub records: u64,
     /// Punched records.

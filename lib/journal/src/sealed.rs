@@ -133,7 +133,7 @@ pub(crate) fn is_durable(file: &dyn File, footer: &Footer, length: u64, deleted:
     };
     for sharing in deleted.chunk_by(|a, b| block_start(*a) == block_start(*b)) {
         let begin = block_start(sharing[0]);
-        // A hole is filesystem metadata, which a failed sync only delays.
+        // A hole needs no check: it is filesystem metadata, which a failed sync delays but does not lose.
         if file.next_data(begin).is_ok_and(|data| data.is_none_or(|data| data >= begin + BLOCK_BYTES)) {
             continue;
         }

@@ -93,7 +93,7 @@ pub(crate) fn try_open(
 ) -> Result<(Journal, RecoveryReport, Recorder), JournalError> {
     let mut recorder = Recorder::default();
     let (journal, recovery) = Journal::open(files.shared(), &dir(), options, &mut recorder)?;
-    // The power may have failed while the index file was written, which does not fail the start.
+    // Check that the power is still on: `open` succeeds even if the power fails while it writes the index file.
     crate::FileSystem::list(files, &dir()).map_err(|source| JournalError::io("list", &dir(), source))?;
     let usage = journal.usage();
     assert_eq!(recorder.duplicates, []);

@@ -141,7 +141,7 @@ pub(crate) struct Writer {
     idle_at: u64,
     /// Segments with punches since the last [`Self::sync`].
     punched: BTreeSet<u32>,
-    /// Segments that were removed since the directory was last synced for that.
+    /// Removed segments whose removal has not yet been made durable by a sync of the directory.
     removed: Vec<u32>,
     /// Files that the start could not identify because of read errors.
     pub unreadable: BTreeSet<u32>,
@@ -162,7 +162,7 @@ impl Writer {
         let durable = active
             .as_ref()
             .map_or(DurableEnd::default(), |a| DurableEnd { segment: a.segment.key.ordinal, offset: a.end });
-        // With copy-on-write, only the first write to a block uses its preallocated space.
+        // No zero-fill with copy-on-write, where only the first write to a block uses its preallocated space.
         let copies_on_write = matches!(segments.files.allocation(&segments.dir), Ok(Allocation::CopyOnWrite));
         Self {
             zero_fill_bytes: if copies_on_write { 0 } else { options.zero_fill_bytes() },
@@ -205,7 +205,7 @@ impl Writer {
             return Err(JournalError::TooLarge { length: first.length(), length_max: self.record_bytes_max() });
         }
         if !self.options.filesystem.preallocates {
-            // The rest of the segment may have to come out of the reserve by now.
+            // Without preallocation, check the free space for every group, or the segment could grow into the reserve.
             self.plan_segment(first_bytes)?;
         }
         let mut count = self.active.as_ref().map_or(0, |active| active.count_fitting(queue));
@@ -218,7 +218,8 @@ impl Writer {
         self.write_group(&appends, false)
     }
 
-    /// Like [`Self::append_some`], with three quarters of the reserve. It writes one group, so it may return fewer locations.
+    /// Like [`Self::append_some`], but may use three quarters of the reserve. Writes one group, so it may return fewer locations
+    /// than there are copies.
     pub fn append_copies(&mut self, mut copies: VecDeque<Append>) -> Result<Vec<RecordLocation>, JournalError> {
         let reserve_bytes = self.options.reserve_bytes;
         self.options.reserve_bytes /= 4;
@@ -233,7 +234,7 @@ impl Writer {
         match &self.active {
             Some(active) if !active.clean => {
                 if active.has_space(Group::header_bytes(0), 0) {
-                    // Without the marker, the next start only verifies more.
+                    // Ignore a full disk: without the marker, the next start merely verifies more data.
                     match self.write_group(&[], true) {
                         Err(JournalError::Full { .. }) => Ok(()),
                         written => written.map(drop),
@@ -540,8 +541,9 @@ impl Writer {
         Ok(locations)
     }
 
-    /// Where segments are not preallocated, allocates from the end of the written part to each of these offsets. Unlike a write, that
-    /// can meet a quota without poisoning the journal. And on btrfs, a record in an extent of its own is freed by its hole.
+    /// If segments are not preallocated, allocates from the end of the written part up to each of `ends`. Unlike a write, an
+    /// allocation can hit a quota without poisoning the journal. On btrfs, punching a record also frees its space if the record
+    /// has its own extent.
     fn allocate_extents(&mut self, ends: impl IntoIterator<Item = u64>) -> Result<(), JournalError> {
         let Some(active) = self.active.as_ref().filter(|_| !self.options.filesystem.preallocates) else {
             return Ok(());

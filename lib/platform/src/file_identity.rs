@@ -14,7 +14,8 @@ use rustix::io::Errno;
 pub struct FileIdentity {
     pub device: u64,
     pub inode: u64,
-    /// Seconds and nanoseconds, if known. It tells a copy on another device from the same disk under a new device number.
+    /// The creation time in seconds and nanoseconds, if known. When the device number changes, this shows whether the file is a
+    /// copy or the original on a renumbered disk.
     pub created: Option<(i64, u32)>,
 }
 
@@ -29,11 +30,11 @@ pub fn identity_at(base: impl AsFd, path: &Path) -> io::Result<FileIdentity> {
 fn look_up(base: BorrowedFd<'_>, path: &Path) -> Result<FileIdentity, Errno> {
     #[cfg(target_os = "linux")]
     if !crate::is_portable() {
-        // Requesting the modification time would make the kernel record a precise one at the next write.
+        // Do not request the modification time, or the kernel would record a fine-grained timestamp at the next write.
         let wanted = StatxFlags::TYPE | StatxFlags::INO | StatxFlags::BTIME;
         match rustix::fs::statx(base, path, AtFlags::EMPTY_PATH, wanted) {
             Ok(found) => {
-                // On overlayfs, the first change of a directory gives it a new creation time.
+                // Ignore the creation time of a directory: on overlayfs, its first change gives it a new one.
                 let has_time = found.stx_mask & StatxFlags::BTIME.bits() != 0
                     && FileType::from_raw_mode(found.stx_mode.into()) != FileType::Directory;
                 return Ok(FileIdentity {

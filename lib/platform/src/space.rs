@@ -51,7 +51,7 @@ fn within_subvolume_quota(mut space: Space, fsid: u64) -> Option<Space> {
     let read = |name| std::fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
     for (limit, used) in [(read("max_referenced")?, "referenced"), (read("max_exclusive")?, "exclusive")] {
         if limit > 0 {
-            // Data counts as reserved until the next commit.
+            // Subtract `rsv_data` too: btrfs counts new data as reserved, not as used, until its next commit.
             let left = limit.saturating_sub(read("rsv_data")?).saturating_sub(read(used)?);
             space.available_bytes = space.available_bytes.min(left);
             space.total_bytes = space.total_bytes.min(limit);
@@ -100,7 +100,7 @@ pub fn next_data(file: &File, offset: u64) -> io::Result<Option<u64>> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// How a filesystem assigns space. No quick experiment shows that: btrfs updates its free space only every 30 seconds.
+/// How a filesystem assigns space. A quick probe cannot detect this, because btrfs updates its free space only every 30 seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Allocation {
     /// The blocks that a file reports are the blocks that it occupies: ext4, XFS and tmpfs.

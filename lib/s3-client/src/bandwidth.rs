@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// Limits the average rate: a transfer starts when those before it have been paid for. Clones share the limit, and the
-/// default is unlimited.
+/// Limits the average rate: a transfer starts once the earlier transfers would have finished at that rate. Clones share the
+/// limit, and the default is unlimited.
 #[derive(Debug, Clone, Default)]
 pub struct Bandwidth {
     bytes_per_second: Option<u64>,

@@ -48,7 +48,8 @@ impl RemoteBucket {
         Ok(response.headers().get(DATE).and_then(|date| parse_http_time(date.to_str().ok()?)))
     }
 
-    /// Whether the server is known to treat every key as an opaque string. A test with such keys could itself overwrite an object.
+    /// Whether the server is known to treat every key as an opaque string. Relies on the `Server` header, because probing with
+    /// ambiguous keys could overwrite an object.
     pub async fn has_opaque_keys(&self) -> Result<bool, S3Error> {
         let response = self.client.send(self.list_request("", Some(1)).query("list-type", 2)).await?;
         Ok(response.headers().get(SERVER).is_some_and(|server| server == "Cairn" || server == "AmazonS3"))

@@ -29,10 +29,10 @@ const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_
 /// A page of a listing has up to 1,000 keys of 1,024 bytes, each of which may be percent-encoded.
 const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 
-/// For the tags of an object, or an error. Hundreds of such requests can be in flight.
+/// The limit for an object's tags or an error document. It is low because hundreds of requests can be in flight.
 const OBJECT_DOCUMENT_BYTES_MAX: usize = 64 << 10;
 
-/// How long the fastest response counts as the latency. The route to the server may change.
+/// The fastest response time expires after this long, because the route to the server may change.
 const LATENCY_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A parsed `http[s]://HOST[:PORT][/BUCKET[/PREFIX]]`.
@@ -177,7 +177,7 @@ impl S3Client {
                 Some(transport) => transport.send(self.sign(&request)?).await,
                 None => self.http.send(self.sign(&request)?, timeout, bytes_max).await,
             };
-            // A server error may come from a nearby proxy.
+            // Do not record the latency of a server error, which may have come from a nearby proxy.
             if result.as_ref().is_ok_and(|response| !response.status().is_server_error()) {
                 self.record_latency(started);
             }
@@ -204,7 +204,7 @@ impl S3Client {
         }
     }
 
-    /// Of the credentials, the server has seen only the access key and the session token.
+    /// Redacts the session token from the error. The server has never seen the secret key, so cannot repeat it.
     fn error(&self, response: &Response<Bytes>, names_object: bool) -> S3Error {
         S3Error::from_response(response, names_object, self.access.session_token.as_deref().map(String::as_str))
     }
@@ -223,7 +223,7 @@ impl S3Client {
             host,
             path: &encode_path(&request.path),
             query: &request.query.join("&"),
-            // Otherwise the signed Content-MD5 covers the body, which need not be hashed again.
+            // Without `signs_body`, the signed Content-MD5 covers the body, so the body is not hashed again.
             body: (request.signs_body || body.is_empty()).then_some(&body[..]),
         };
         let extra: Vec<_> = request.headers.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();

@@ -44,7 +44,7 @@ pub struct ObjectPage {
     pub next: Option<String>,
 }
 
-/// A listing continues after this version, or without one after all versions of the key.
+/// Where a listing continues: after `version`, or after all versions of `key` if `version` is `None`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VersionMarker {
     pub key: String,
@@ -76,7 +76,7 @@ impl RemoteBucket {
             .query_if("continuation-token", query.token);
         let page = self.client.document(request, "ListBucketResult").await?;
         let parse = || {
-            // A folder object that is named like the prefix itself has no key here.
+            // Skip a folder object that is named like the prefix itself: without the prefix, its key is empty.
             let objects = page.all("Contents").map(|entry| self.entry(&page, entry));
             let objects =
                 objects.filter(|it| it.as_ref().is_none_or(|it| !it.key.is_empty())).collect::<Option<_>>()?;
@@ -184,14 +184,14 @@ async fn ordered_page<F: Future<Output = Result<VersionPage, S3Error>>>(
         is_repeated = true;
         page.versions = interleave(page.versions);
         match first_tie(&page.versions) {
-            // The limit must decrease, because a server may ignore it.
+            // Retry only with a lower limit, so that the loop ends even if the server ignores the limit.
             Some(at) if max_keys.is_none_or(|limit| at + 1 < limit) => max_keys = Some(at + 1),
             _ => return Ok(page),
         }
     }
 }
 
-/// What is known about the position of an entry without its time.
+/// The part of an entry's sort key that does not depend on time: by key, with the latest version first.
 fn place(entry: &Listed) -> (&str, bool) {
     (entry.key.as_str(), !entry.is_latest)
 }
@@ -200,7 +200,7 @@ fn order(entry: &Listed) -> ((&str, bool), Reverse<WallTime>) {
     (place(entry), Reverse(entry.modified))
 }
 
-/// The position of the first entry that [`order`] cannot tell from one of the other kind.
+/// Finds the first tie in [`order`] between a version and a delete marker. Returns where the tied entries begin.
 fn first_tie(merged: &[Listed]) -> Option<usize> {
     let is_tie = |a: &Listed, b: &Listed| a.is_delete_marker != b.is_delete_marker && order(a) == order(b);
     let tie = merged.windows(2).find(|pair| is_tie(&pair[0], &pair[1]))?;

@@ -1,4 +1,4 @@
-//! Reading remote objects. Data arrives in ranges of bounded size, which are pinned to the object that the first one found.
+//! Reading remote objects in ranges of bounded size. All later ranges are pinned to the object that the first request found.
 
 use std::ops::Range;
 
@@ -55,7 +55,7 @@ impl RemoteBucket {
             result => result?,
         };
         let (end, size) = (end.min(head.size), head.size);
-        // Reading by version id needs another permission, so only the caller decides to.
+        // Pin later ranges by ETag. A version id needs another permission, so it is sent only if the caller gave one.
         let (bucket, key, version) = (self.clone(), object.key.to_owned(), object.version.map(str::to_owned));
         let etag = head.etag.clone();
         let rest = stream::iter((start + first.len() as u64..end).step_by(RANGE_BYTES as usize)).map(move |start| {
@@ -93,7 +93,7 @@ impl RemoteBucket {
         let header = ("range", format!("bytes={}-{}", range.start, range.end - 1));
         let request = self.read_request(Method::GET, object).download(range.end - range.start);
         let (response, body) = self.client.send(request.headers([header])).await?.into_parts();
-        // The size of a response is not known in advance, so it is paid for afterwards.
+        // The size of a response is not known in advance, so it is charged to the bandwidth limit afterwards.
         self.client.bandwidth.acquire(body.len() as u64).await;
         let content_range = || {
             let text = response.headers.get("content-range")?.to_str().ok()?.strip_prefix("bytes ")?;

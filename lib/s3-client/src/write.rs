@@ -64,7 +64,7 @@ impl RemoteBucket {
     /// `headers` describe the object, and hold any conditions.
     pub async fn put(&self, key: &str, headers: Vec<(String, String)>, body: Bytes) -> Result<(), S3Error> {
         let response = self.client.send(self.object_request(Method::PUT, key).headers(headers).body(body)).await?;
-        // Any web server may respond with 200.
+        // Require an ETag, because a web server that is not S3 may also respond with 200.
         response.headers().get("etag").map(drop).ok_or_else(|| S3Error::malformed("ETag"))
     }
 

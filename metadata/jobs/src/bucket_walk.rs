@@ -71,7 +71,7 @@ pub enum Visited<P> {
 #[derive(Debug, Default)]
 pub struct Walks<P> {
     unfinished: BTreeMap<BucketId, Walk<P>>,
-    /// Not stored, so a new leader repeats them.
+    /// Finished walks are not saved in the cursor, so a new leader repeats them.
     finished: BTreeMap<BucketId, (Due, Forecast)>,
 }
 
@@ -140,7 +140,7 @@ pub struct BucketWalk<V> {
     queue: RoundRobin<BucketId>,
     /// When the queue was last filled. `None` after it has run empty.
     planned: Option<Instant>,
-    /// Why a bucket has left the queue unfinished since then.
+    /// Why a bucket has left the queue unfinished since the queue was last filled.
     blocked: Option<String>,
 }
 

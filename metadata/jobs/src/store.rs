@@ -33,7 +33,7 @@ impl JobStore for RowStore {
             RunsOn::EventsLeader => LeaseRow::get(&rows, &Lease::Events)?.is_none_or(is_own),
             RunsOn::EveryNode | RunsOn::Request => true,
         };
-        // A standby site receives the deletions of the primary.
+        // Expiration does not run on a standby site, which receives the deletions from the primary.
         if !runs_here || (job.name == cairn_jobs::catalog::EXPIRATION.name && Site::write_refusal(&rows)?.is_some()) {
             return Ok(Gate::Standby);
         }
@@ -55,7 +55,7 @@ impl JobStore for RowStore {
         self.0.idle().clone()
     }
 
-    /// Rows that show this session's lease also have the last cursor of its predecessor.
+    /// A stale read is enough: rows that show this session's lease also have the previous holder's last cursor.
     fn cursor(&self, job: &JobSpec) -> Result<Vec<u8>, JobError> {
         let row = JobCursorRow::get(&self.0.read_stale(), &job.name.to_owned())?;
         Ok(row.map(|row| row.cursor.into()).unwrap_or_default())
@@ -68,7 +68,7 @@ impl JobStore for RowStore {
             }
             let save = Operation::SaveJobCursor(job.name.to_owned(), cursor.into());
             match self.0.propose(vec![save]).await?.pop() {
-                // The gate shows a lost lease before the next step.
+                // A lost lease is not an error here: the gate reports it before the next step.
                 Some(Outcome::Rejected(rejection)) if rejection != Rejection::LeaseHeld => Err(rejection.into()),
                 _ => Ok(()),
             }

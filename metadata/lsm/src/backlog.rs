@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use crate::store::LsmStore;
 
-/// Writes are delayed from this many memtables' worth of unflushed rows on.
+/// Writes are delayed once the unflushed rows amount to this many memtables.
 const DELAY_MEMTABLES: u64 = 4;
 
-/// New writes are refused from this many on.
+/// New writes are refused once the unflushed rows amount to this many memtables.
 const REFUSE_MEMTABLES: u64 = 16;
 
 /// Writes are delayed from this many levels on, well before flushes have to wait.
 const DELAY_LEVELS: usize = 40;
 
-/// The rate of writes when they are first delayed, in memtables per minute. Each further memtable, and every second further
-/// level, halves it.
+/// The write rate when delays begin, in memtables per minute. The rate halves with each additional memtable, and with every two
+/// additional levels.
 const MEMTABLES_PER_MINUTE: u64 = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Backlog {
 }
 
 impl LsmStore {
-    /// The store accepts every committed entry, so the caller applies this before it commits one.
+    /// The current backlog. The store must accept every committed entry, so the caller applies backpressure before it commits.
     pub fn backlog(&self) -> Backlog {
         let sources = self.shared.sources();
         Backlog {

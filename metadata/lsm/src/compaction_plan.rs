@@ -13,8 +13,8 @@ use crate::run_set::{LEVELS_MAX, Merge};
 /// Above this many levels, any adjacent levels that fit are merged. The rest of [`LEVELS_MAX`] is left for flushes.
 const LEVELS_SOFT_MAX: usize = LEVELS_MAX - 8;
 
-/// All levels are merged once one in this many entries is a tombstone. Tombstones are small, so they alone would never make
-/// the newer levels outgrow the oldest. Each one hides a row, so the merge rewrites at most six entries for each.
+/// All levels are merged once one in this many entries is a tombstone, because tombstones are too small to trigger a merge by
+/// size. Each tombstone hides a row, so the merge rewrites at most six entries per tombstone.
 const ENTRIES_PER_TOMBSTONE: u64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +73,8 @@ pub(crate) fn plan_merge(
     unfinished.iter().map(|merge| (*merge, size(merge))).find(|(_, bytes)| *bytes <= policy.input_bytes_max)
 }
 
-/// Chooses among the newest levels. `older` is the number of levels that the others will leave.
+/// Chooses a merge among the newest `levels`. `older` is the number of older levels that will remain when the unfinished merges
+/// are complete.
 fn choose<'a>(levels: &'a [LevelSize], older: usize, policy: &CompactionPolicy) -> Option<&'a [LevelSize]> {
     let fits = |inputs: &[LevelSize]| total(inputs) <= policy.input_bytes_max;
     let (oldest, newer) = levels.split_last()?;
@@ -101,7 +102,8 @@ fn choose<'a>(levels: &'a [LevelSize], older: usize, policy: &CompactionPolicy) 
     // there are that many of them, every flush would rewrite one.
     let full_sized = levels.iter().filter(|level| !fits(&[**level, **level])).count();
     let levels_max = (policy.levels_max + full_sized).min(LEVELS_SOFT_MAX);
-    // For the same reason, the levels of unfinished merges always leave room for a regular merge.
+    // The older levels count against the limit, but must leave room for a regular merge of `width_min` levels. Otherwise every
+    // flush would again cause a rewrite.
     let levels_max = levels_max.saturating_sub(older).max(policy.width_min.min(levels_max));
     // Still too many levels: choose the cheapest adjacent ones that reduce the count within the limits.
     (2..=(levels.len() + 1).saturating_sub(levels_max))

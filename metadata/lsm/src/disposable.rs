@@ -20,7 +20,7 @@ use crate::store::{LsmStore, Shared};
 /// The most runs that one refill writes, so that obsolete copies are removed in between.
 const REFILL_RUNS_MAX: usize = 8;
 
-/// Each cache directory, and why it takes no more copies, if that is so.
+/// Each cache directory, with the reason why it accepts no more copies, or `None` if it accepts them.
 pub type CacheDirectories = BTreeMap<PathBuf, Option<String>>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct CacheStatus {
 }
 
 impl LsmStore {
-    /// Sets the directories for disposable copies, and uses the copies that new ones already hold. Blocks if there is a new one.
+    /// Sets the directories for disposable copies. Blocks if a directory is new, to find and use the copies in it.
     pub fn set_cache_directories(&self, directories: &[PathBuf]) {
         let added: Vec<&PathBuf> = {
             let mut current = self.shared.cache_directories.lock();
@@ -86,7 +86,7 @@ impl LsmStore {
     }
 }
 
-/// Gives a new run its disposable copy, unless every cache directory has a problem. Only a refill retries those.
+/// Writes a new run's disposable copy. Skips cache directories with a problem, which only a refill retries.
 pub(crate) fn write_through(shared: &Shared, run: &Run) {
     let mut directories = shared.cache_directories.lock().clone();
     write_to_any(shared, &mut directories, run);

@@ -83,8 +83,8 @@ fn freeze(shared: &Shared) -> Option<FrozenMemtable> {
     shared.sources().frozen.clone()
 }
 
-/// `older` may be replaced by a compaction meanwhile. That never makes a row visible, so a tombstone that hides nothing in it
-/// hides nothing in its successors.
+/// Tombstones that hide nothing in `older` can be dropped even if a compaction replaces `older` meanwhile, because a compaction
+/// never makes a row visible.
 fn write_runs(
     shared: &Shared,
     frozen: &FrozenMemtable,

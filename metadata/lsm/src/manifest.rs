@@ -20,14 +20,14 @@ use crate::run_writer::RunWriter;
 use crate::store::Shared;
 use crate::tree::{Draft, Tree};
 
-/// This many of the newest runs have the ends of every copy verified when a set is opened, which is all runs of a small
-/// store. The others are verified when they are read or scrubbed, so that the time to start is bounded.
+/// Opening a set verifies the header and footer of every copy of this many of the newest runs. Older runs are verified when they
+/// are read or scrubbed, which bounds the startup time.
 const RUNS_VERIFIED_AT_OPEN: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Manifest {
     pub run: Arc<Run>,
-    /// The level and first key that it records for each run. Nothing else about a run can change.
+    /// The level and first key that the manifest records for each run. Nothing else about a run can change.
     places: BTreeMap<RunId, (LogIndex, Bytes)>,
 }
 
@@ -40,7 +40,7 @@ fn entry(level: LogIndex, part: &LevelRun) -> RunEntry {
     RunEntry { run: *part.run.name(), level, first, last, trimmed: part.trimmed }
 }
 
-/// Describes a draft by its differences from a manifest, or without one.
+/// Describes a draft as its differences from `manifest`, or in full if there is no manifest.
 fn describe(draft: &Draft, manifest: Option<&Manifest>) -> RunSet {
     let mut set = RunSet { index: draft.index, merges: draft.merges.clone(), ..RunSet::default() };
     let mut kept = Vec::new();
@@ -60,7 +60,7 @@ fn describe(draft: &Draft, manifest: Option<&Manifest>) -> RunSet {
     set
 }
 
-/// Completes the tree that follows `old`. If that takes a new manifest, it is durable when this returns.
+/// Turns `draft` into the tree that follows `old`. If a new manifest is needed, writes it durably first.
 pub(crate) fn complete(shared: &Shared, old: &Tree, draft: Draft, directories: &[PathBuf]) -> Result<Tree, LsmError> {
     let mut manifest = old.manifest.clone().filter(|_| !draft.levels.is_empty());
     let mut set = describe(&draft, manifest.as_deref());

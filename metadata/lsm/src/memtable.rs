@@ -94,7 +94,7 @@ impl Memtable {
     /// Appends up to `limit` rows in `[from, to)` as of `at`, in key order. Fewer than `limit` means the end of the range.
     pub fn page(&self, from: &[u8], to: Option<&[u8]>, at: LogIndex, limit: usize, out: &mut Vec<Row>) {
         let rows = self.rows.read();
-        // Most pages are short, and searching for the end of the range would cost as much as reading them.
+        // Leave the range unbounded: most pages are short, so searching for `to` would cost as much as reading the page.
         let onward = rows.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
         let range = onward.take_while(|(key, _)| to.is_none_or(|to| key[..] < *to));
         let newest = range.filter_map(|(key, versions)| Some((key.clone(), versions.at(at)?.clone())));

@@ -74,7 +74,7 @@ impl Purges {
         self.scanned.sort_by_key(|&(_, skipped)| std::cmp::Reverse(skipped));
     }
 
-    /// The purge in progress, or one of a range that has cost scans about as much as rewriting a run.
+    /// The purge in progress, or else a new purge of a range whose tombstones have cost scans about as much as rewriting a run.
     pub fn due(&self, tombstones_min: u64) -> Option<Purge> {
         let costly = self.scanned.first().filter(|(_, skipped)| *skipped >= tombstones_min);
         self.current.clone().or_else(|| costly.map(|(range, _)| Purge::of(range.clone())))
@@ -92,7 +92,7 @@ impl Purges {
 
 /// The range of a run that is mostly tombstones, if purging it rewrites only a few entries for each of them.
 pub(crate) fn dense_range(tree: &Tree, tombstones_min: u64) -> Option<KeyRange> {
-    // The counts of a trimmed run include rows that are gone.
+    // Skip trimmed runs, whose counts include rows that are gone.
     let is_mostly_tombstones = |part: &&LevelRun| {
         let name = part.run.name();
         !part.trimmed && name.tombstones >= tombstones_min && name.tombstones > name.entries / 2

@@ -18,7 +18,7 @@ use crate::scrub::check_readable;
 use crate::store::LsmStore;
 use crate::tree::PinnedRuns;
 
-/// A new copy of a run, until it replaces a bad one. The next repair removes one that a crash has left.
+/// The temporary name of a new copy of a run, until it replaces a bad copy. The next repair removes a leftover from a crash.
 const REPLACEMENT_FILE: &str = "replacement";
 
 #[derive(Debug, Default)]
@@ -60,8 +60,8 @@ impl LsmStore {
     ) -> Result<(), (PathBuf, io::Error)> {
         let files = self.shared.options.files.as_ref();
         let dir_error = |error| (directory.to_owned(), error);
-        // The order matters: a listed file was created earlier, so if it is no longer pending and was completed, it is
-        // among the runs in use, which are read last.
+        // The order matters: list the files, then read the pending runs, then the runs in use. A listed run that is completed
+        // meanwhile is then found in at least one of the two sets.
         let listed: Vec<RunId> = files
             .list(directory)
             .map_err(dir_error)?
@@ -92,7 +92,7 @@ impl LsmStore {
     /// notice. A detached drive counts as empty. Any other directory that cannot be listed is skipped: its drive has failed,
     /// which the log detects. Blocks.
     pub fn runs_with_deleted_files(&self, directories: &[PathBuf]) -> BTreeSet<RunId> {
-        // Taken first, so that the files of its runs exist before and after they are listed.
+        // Hold the tree before listing, so that the store neither creates nor removes its files during the listing.
         let tree = self.shared.tree();
         let mut deleted = BTreeSet::new();
         for directory in directories {

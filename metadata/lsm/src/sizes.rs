@@ -59,7 +59,7 @@ impl LsmSizes {
         self.run_bytes / 64
     }
 
-    /// The number of tombstones that it takes about as long to skip as to rewrite one run.
+    /// Skipping this many tombstones takes about as long as rewriting one run.
     pub(crate) fn purge_tombstones(&self) -> u64 {
         self.run_bytes.div_ceil(256)
     }

@@ -36,7 +36,8 @@ use crate::view::Sources;
 /// Sync periodically. A single sync at the end would occupy the device for too long.
 const SYNC_BYTES: u64 = 8 << 20;
 
-/// Followed by a log index. While this file exists, unreferenced runs may belong to a snapshot at that index.
+/// A marker file's name is this prefix and a log index. While the marker exists, unreferenced runs may belong to a snapshot at
+/// that index.
 const MARKER_PREFIX: &str = "incoming-";
 
 /// Ends the name of a run that is not verified yet.
@@ -237,7 +238,7 @@ impl RunReceiver {
     /// does not restart the transfer: repair restores the others after the installation. Blocks.
     pub fn has_run(&self, name: &RunRef, directories: &[PathBuf]) -> bool {
         let files = self.shared.options.files.as_ref();
-        // The attempt that renamed the file may have ended before it synced the directory.
+        // Sync the directory, because the attempt that renamed the file may have ended before doing so.
         let has_copy = |directory: &PathBuf| {
             open_copy(files, &directory.join(name.id.file_name()), name).is_ok() && files.sync_dir(directory).is_ok()
         };

@@ -122,7 +122,7 @@ impl Cursor {
         let (mut skipped, mut tombstones): (Option<KeyRange>, u64) = (None, 0);
         let mut found = None;
         while found.is_none() && self.iterator.key().is_some_and(|key| self.to.as_deref().is_none_or(|to| key < to)) {
-            // A purge cannot remove the tombstones of a memtable.
+            // Count only the tombstones in levels, because a purge cannot remove those in a memtable.
             let is_at_level = self.iterator.is_at_level();
             match self.iterator.next_row()? {
                 Some((key, Some(value))) => found = Some((key, value)),

@@ -138,7 +138,8 @@ impl Contents {
         self.spans.first_key_value().map(|(_, span)| span.group)
     }
 
-    /// The lowest index whose purge releases a group. Only a purge raises the floor, so this is never an index that was purged already.
+    /// The lowest index up to which the log must be purged to release `group`. Never an index that is already purged, because
+    /// only a new purge raises the floor.
     pub fn index_to_purge(&self, group: GroupNumber) -> Option<u64> {
         let last = self.spans.values().rfind(|span| span.group <= group);
         last.map(|span| span.first_index + span.count - 1).or(self.first_index()).or(self.next_index)

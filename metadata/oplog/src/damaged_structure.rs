@@ -14,8 +14,8 @@ use crate::recover::{Decision, RecoveryDirectives, RecoveryParams, decide};
 use crate::rejection::RecoveryRejection;
 use crate::scan::DriveScan;
 
-/// The scans as they would be without the damage that caused `rejection`. Returns `None` unless they then have every group from the floor
-/// to the newest. `has_intact_end` tells whether all damage on the drive at a position precedes its newest group.
+/// The scans as they would be without the damage that caused `rejection`, or `None` if they lack a group between the floor and
+/// the newest group. `has_intact_end(position)` is true if all damage on that drive precedes its newest group.
 pub(crate) fn overlook_damage(
     found: &[DriveScan],
     has_intact_end: impl Fn(usize) -> bool,

@@ -134,7 +134,8 @@ impl DriveLog {
             }
         }
         let mut collector = RecordCollector::default();
-        // Later groups reveal the loss of an older segment. The loss of the newest would look like the end of the log.
+        // Losing the newest segment would look like the end of the log, so it makes the scan incomplete. The loss of an older
+        // segment is revealed by later groups.
         let newest_overwritten = log.open(&mut collector)?.newest_overwritten;
         if newest_overwritten {
             tracing::warn!(dir = %log.dir().display(), "the newest segment of the operation log is corrupt");
@@ -160,7 +161,7 @@ impl DriveLog {
         for name in lost {
             match name.as_ref().and_then(StoredName::decode) {
                 Some(StoredName::Group(name)) => scan.damaged.push(name),
-                // A rewrite begins by storing the epoch record again.
+                // Nothing is lost if the drive has another copy of the epoch record, which a rewrite stores as its first step.
                 Some(StoredName::Epoch(id)) if log.locations.epochs.contains_key(&id) => {}
                 Some(StoredName::Epoch(_)) | None => scan.incomplete = true,
             }

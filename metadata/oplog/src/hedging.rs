@@ -89,7 +89,8 @@ impl WriteTimers {
         oldest.is_some_and(|(_, since)| now.since(*since) >= timeouts.hedge)
     }
 
-    /// For how long each drive has been writing a group that another drive has synced, and that is not acknowledged without it.
+    /// The drives that delay the oldest unacknowledged group although another drive has synced it, each with the duration of its
+    /// write so far.
     pub fn awaited(&self, now: MonotonicTime) -> impl Iterator<Item = (usize, Duration)> {
         let lagging = self.groups.first_key_value().filter(|(_, times)| times.first_synced.is_some());
         self.outstanding.iter().enumerate().filter_map(move |(drive, outstanding)| {

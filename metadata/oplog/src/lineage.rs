@@ -37,7 +37,7 @@ pub(crate) struct Lineage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Dropped {
     pub record: EpochRecord,
-    /// Whether all its quorums may have synced its record.
+    /// Whether all quorums of the dropped epoch may have synced `record`.
     pub may_have_begun: bool,
 }
 

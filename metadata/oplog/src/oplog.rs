@@ -59,7 +59,7 @@ pub(crate) struct Shared {
     under_replicated: Arc<Notify>,
     /// See [`OpLog::wait_for_unreadable_group`].
     pub found_unreadable: Notify,
-    /// Starts a scrub, because damage often extends to the neighboring blocks.
+    /// Notified when damage is found. This starts a scrub, because damage often extends to neighboring blocks.
     pub found_damage: Arc<Notify>,
     /// Wakes tasks that wait for queue capacity or for a change in the pipeline's state.
     progress: Notify,
@@ -317,7 +317,8 @@ impl OpLog {
         }
     }
 
-    /// If a group has no readable copy, which would prevent the next start: the index up to which the log must be purged to remove it.
+    /// The index up to which the log must be purged to remove a group that has no readable copy, if there is one. Such a group
+    /// would prevent the next start.
     pub fn unreadable_up_to(&self) -> Option<u64> {
         let pipeline = self.shared.pipeline();
         let number = pipeline.unreadable.filter(|&it| pipeline.is_retained(it) && pipeline.is_under_replicated(it))?;
@@ -339,7 +340,8 @@ impl OpLog {
         self.shared.pipeline().has_damage_that_prevents_a_start()
     }
 
-    /// Waits until a group is found unreadable. That is repeated every minute, until it is read or purged. Only one task may wait.
+    /// Waits until a group is found unreadable. The notification repeats every minute until the group is read or purged. Only one
+    /// task may wait.
     pub async fn wait_for_unreadable_group(&self) {
         loop {
             self.shared.found_unreadable.notified().await;

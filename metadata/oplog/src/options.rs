@@ -43,13 +43,15 @@ pub struct Options {
     /// See [`crate::copies_wanted`].
     pub copies_wanted: u8,
     pub directives: RecoveryDirectives,
-    /// A group that is known to have been acknowledged. By itself, a log that has lost its end looks like one whose power failed.
+    /// A group that is known to have been acknowledged. Without this bound, recovery cannot distinguish a log that has lost its
+    /// end from a log after a power failure.
     pub acknowledged_min: GroupNumber,
     /// Opens the log read-only even if it has a write quorum. No epoch is written, so a loss that `directives` accept is not final.
     pub read_only: bool,
-    /// The log consults and updates it. Call [`crate::OpLog::refresh_witness`] after a reconfiguration.
+    /// The witness that the log consults and updates. Call [`crate::OpLog::refresh_witness`] after a reconfiguration.
     pub witness: Option<Arc<dyn Witness>>,
-    /// The log has a witness that the caller does not use. It is opened read-only if a returning drive proves a loss.
+    /// Set if the log has a witness that the caller does not use. The log is then opened read-only if a returning drive proves
+    /// that acknowledged groups were lost.
     pub bypasses_witness: bool,
     /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,

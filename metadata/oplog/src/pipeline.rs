@@ -135,7 +135,7 @@ pub(crate) struct Pipeline {
     pub closing: bool,
     /// The last group that the witness's record allows.
     pub group_limit: Option<GroupNumber>,
-    /// The group for whose acknowledgement the witness's recorder waits.
+    /// The witness's recorder is woken when this group is acknowledged.
     pub wake_recorder_at: Option<GroupNumber>,
     /// The epoch that a reconfiguration is writing.
     attempt: Option<Attempt>,
@@ -520,7 +520,7 @@ impl Pipeline {
             }
         }
         for drive in due.timed_out {
-            // Its journal is intact if the write completes after all. If that fails instead, so does every retry.
+            // Retry the drive later: its journal is intact if the hung write completes. If that write fails, so does every retry.
             if self.tracker.healthy().contains(&drive) {
                 self.retried.insert(drive);
             }

@@ -33,7 +33,7 @@ pub(crate) async fn read(shared: &Arc<Shared>, range: Range<u64>, bytes_max: usi
                     Ok(group) => extract_entries(&group, &located, index, range.end),
                     // A rewrite may have removed the segment after the lookup.
                     Err(_) if !std::mem::replace(&mut has_retried, true) && has_moved() => continue,
-                    // An error is always that of the first entry.
+                    // Return the entries read so far, so that an error always refers to the first requested entry.
                     Err(_) if !entries.is_empty() => break,
                     Err(error) => return Err(error),
                 }
@@ -107,7 +107,7 @@ pub(crate) async fn read_stored(
     Err(OpLogError::Unreadable { name, detail })
 }
 
-/// Has a copy replaced that could not be read. Until then, the status reports the group as under-replicated.
+/// Schedules the replacement of an unreadable copy. Until it is replaced, the group is reported as under-replicated.
 pub(crate) fn report_damage(shared: &Arc<Shared>, name: GroupName, copy: (usize, RecordLocation), reason: &str) {
     let mut effects = Effects::default();
     let was_counted = shared.pipeline().mark_damaged(name.number, copy, &mut effects);

@@ -21,10 +21,11 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 
 const DRIVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// While a rewrite makes progress. It removes one segment each time, and a stop may be waiting for it.
+/// The check interval while a rewrite makes progress. It is short because each check removes only one segment, and a stop may be
+/// waiting for the rewrite.
 const REWRITE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How soon a group is tried again if it has no readable copy, and if its only possible targets are slow.
+/// The retry delay for a group without a readable copy. `SLOW_TARGET_INTERVAL` applies if all possible targets are slow.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const SLOW_TARGET_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -23,7 +23,8 @@ pub(crate) async fn advance(shared: &Arc<Shared>, drive: usize, handle: &Journal
         return;
     }
     shared.idle().wake();
-    // The epoch does not change while this is held. A drive that hangs must not delay the change that removes it for long.
+    // The lock blocks epoch changes. The steps therefore have a timeout, so that a hung drive cannot long delay the change that
+    // removes it.
     let _reclaims = shared.reclaim_lock().lock().await;
     let steps = async {
         while step(shared, drive, handle).await? {}

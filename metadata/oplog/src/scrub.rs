@@ -23,14 +23,14 @@ use crate::segments::Rewrite;
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Damage starts a pass at once. If more is found, the next waits this long, and then twice as long each time.
+/// Damage starts a pass at once. If more damage is found, the next pass waits this long, and the delay then doubles.
 const REPEAT_DELAY_MIN: Duration = Duration::from_secs(60);
 const REPEAT_DELAY_MAX: Duration = Duration::from_secs(3600);
 
-/// Fewer failures may be due to a few bad blocks.
+/// The damaged copies needed in one pass to suspect the whole drive. Fewer may be due to a few bad blocks.
 const UNREADABLE_COPIES_MIN: usize = 8;
 
-/// Leaves the drives to appends most of the time.
+/// The pause between groups, which leaves the drives free for appends most of the time.
 const GROUP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs until the log is dropped.
@@ -69,7 +69,7 @@ struct Counts {
     damaged: usize,
 }
 
-/// Excludes a drive that has returned no intact copy in two passes. Its writes may still succeed, so each
+/// Excludes a drive that has returned no intact copy in two passes. Otherwise its writes could still succeed, and each unreadable
 /// replacement would count as a copy.
 fn exclude_unreadable(shared: &Arc<Shared>, counts: &BTreeMap<usize, Counts>, suspects: &mut BTreeSet<usize>) {
     for (&drive, count) in counts {
@@ -81,7 +81,7 @@ fn exclude_unreadable(shared: &Arc<Shared>, counts: &BTreeMap<usize, Counts>, su
             let error = Arc::new(JournalError::Io { operation: "verify", path, source });
             let mut effects = Effects::default();
             let mut pipeline = shared.pipeline();
-            // The exclusion may restart the log, which then needs every group.
+            // Exclude the drive only if other drives have every group: the exclusion may restart the log, which needs them all.
             if pipeline.is_complete_without(drive) {
                 pipeline.exclude_drive(drive, error, shared.clock().elapsed(), &mut effects);
             }

@@ -110,7 +110,8 @@ fn decide_and_start(
         let may_discard = |base| check_proven_loss(&recovery.scans, base).is_err();
         let read_only = options.read_only || (options.bypasses_witness && base.as_ref().is_some_and(may_discard));
         decision = require_end(decision, options);
-        // If the log is rejected even without its damage, that known loss is reported instead of the possible one.
+        // If the log is rejected even with its damage overlooked, keep that rejection: it reports a known loss, and
+        // `DamagedStructure` only a possible one.
         if let Some(drives) = overlooked
             && !matches!(decision, Decision::Reject(_))
             && !(options.directives.accept_loss && read_only)
@@ -203,7 +204,8 @@ impl Recovery {
         Ok(recovery)
     }
 
-    /// Also records a torn end. The scan has truncated it, so the next start would not see it.
+    /// Reads the witness, and records there if the log had a torn end. The scan has truncated that end, so the next start would
+    /// not see it.
     fn read_witness(&self, witness: &dyn Witness, identity: &LogIdentity) -> Option<WitnessRecord> {
         let mut record = witness.read(identity)?;
         if self.logs.iter().any(|log| log.was_torn && record.must_record_torn_end(log.drive.id)) {
@@ -216,7 +218,8 @@ impl Recovery {
         Some(record)
     }
 
-    /// Rejects a log that may lack acknowledged groups. Otherwise returns whether the witness confirms that it ends at `last`.
+    /// Rejects a log that may lack acknowledged groups. Otherwise returns whether the witness confirms that the log ends at
+    /// `last`.
     fn check_against_witness(&self, base: &EpochRecord, last: GroupNumber) -> Result<bool, RecoveryRejection> {
         check_proven_loss(&self.scans, base)?;
         self.record.as_ref().map_or(Ok(false), |record| record.confirms(&self.scans, base, last))

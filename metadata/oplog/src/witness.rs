@@ -23,14 +23,15 @@ use crate::group::GroupNumber;
 use crate::rejection::RecoveryRejection;
 use crate::scan::{DriveScan, ScannedGroup};
 
-/// How many groups a quiet log may be ahead of its record. Half of them cover the time of a renewal.
+/// How many groups a quiet log may write beyond the witness's record. The lease is renewed when half is used, so the other half
+/// covers the time that a renewal takes.
 pub(crate) const LEASE_GROUPS_MIN: u64 = 16;
 
 /// Stores one [`WitnessRecord`]. All methods block.
 pub trait Witness: Debug + Send + Sync {
     /// `None` if there is no valid record of this log.
     fn read(&self, log: &LogIdentity) -> Option<WitnessRecord>;
-    /// Replaces the record. It must not succeed while the previous one could still be read, even after a crash.
+    /// Replaces the record. Must succeed only if the previous record can no longer be read, even after a crash.
     fn vote(&self, record: &WitnessRecord) -> io::Result<()>;
     /// Replaces the record if that is possible.
     fn record(&self, record: &WitnessRecord);
@@ -46,7 +47,8 @@ pub struct WitnessRecord {
     pub copies: u8,
     /// A group that was acknowledged.
     pub acknowledged: GroupNumber,
-    /// No later group is written while this record is current. `None` unless the drive set can be complete without a write quorum.
+    /// The last group that may be written while this record is current. `None` unless fewer drives than a write quorum can hold
+    /// the complete log.
     pub limit: Option<GroupNumber>,
     pub state: LogState,
 }
@@ -65,7 +67,7 @@ fn can_be_complete_without_quorum(epoch: &EpochRecord) -> bool {
     epoch.quorum.drive_set.len() <= 2 * epoch.missing_max()
 }
 
-/// True for a mirror, also on its last drive. Other drive sets are spared the periodic write.
+/// Whether the witness periodically records the end of the log. True only for a mirror, even one reduced to its last drive.
 fn is_end_recorded(epoch: &EpochRecord) -> bool {
     let was_forced = || epoch.forced || epoch.ancestors.iter().any(|ancestor| ancestor.forced);
     can_be_complete_without_quorum(epoch) || (epoch.quorum.drive_set.len() == 1 && was_forced())
@@ -93,7 +95,7 @@ impl WitnessRecord {
 
     /// Whether a torn end on `drive` must be recorded as [`LogState::Torn`].
     pub(crate) fn must_record_torn_end(&self, drive: DriveId) -> bool {
-        // After a vote, the torn write is that of an interrupted start.
+        // If a vote has left fewer drives than a write quorum, a torn write comes from an interrupted start and is not recorded.
         let had_quorum = self.drives.len() >= usize::from(self.copies);
         self.drives.contains(&drive) && had_quorum && self.state == LogState::Open && self.limit.is_some()
     }
@@ -119,7 +121,7 @@ impl WitnessRecord {
             let current = self.drives.difference(&present).copied().collect();
             return Err(RecoveryRejection::Stale { current, missing: base.missing(|drive| present.contains(&drive)) });
         }
-        // A drive that the log had dropped is no evidence that an operator has restored all of them.
+        // If a drive that the log had dropped is present, its older epoch does not prove that an operator restored all drives.
         let has_dropped = present.iter().any(|drive| base.quorum.contains(*drive) && !self.drives.contains(drive));
         if !is_complete && (base.id == self.epoch || (has_dropped && !base.descends_from(self.epoch))) {
             return Err(RecoveryRejection::Shortened { last });

@@ -13,7 +13,7 @@ pub const BUCKETS_MAX: usize = 65_536;
 const BUCKET_TABLES: [Table; 5] =
     [Table::Object, Table::OlderVersion, Table::Upload, Table::Bucket, Table::BucketConfig];
 
-/// They determine the age and the storage class of the versions in all buckets.
+/// A change in these tables affects all buckets, because they determine the age and storage class of versions.
 const SHARED_TABLES: [Table; 2] = [Table::Clock, Table::Profile];
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl BucketChanges {
         }
     }
 
-    /// No later entry has changed the bucket.
+    /// An upper bound on the index of the bucket's last change.
     pub fn last(&self, bucket: BucketId) -> LogIndex {
         self.later.get(&bucket).copied().unwrap_or(self.floor)
     }

@@ -19,7 +19,7 @@ use crate::config::MetadataConfig;
 use crate::error::NodeFailure;
 use crate::leader::clock::Timestamps;
 
-/// Each round of prefetching evaluates the entry again. Overwriting objects takes about eight when nothing is cached.
+/// Each round of prefetching evaluates the entry again. An overwrite needs about eight rounds if nothing is cached.
 const PREFETCH_ROUNDS_MAX: usize = 16;
 
 /// How much of the following entries is prefetched with an entry: a few thousand operations.
@@ -74,7 +74,7 @@ impl Evaluator {
         loop {
             match self.attempt(&rows, index, &batch)? {
                 Ok(evaluation) => return Ok(evaluation),
-                // The rows may be intact, and stopping the node would mark them as corrupt.
+                // Retry instead of stopping the node, which would mark the rows as corrupt although they may be intact.
                 Err(error) => tracing::warn!(%index, %error, "cannot apply a log entry; retrying. Check the drives"),
             }
             tokio::time::sleep(STALLED_RETRY_INTERVAL).await;
@@ -97,7 +97,8 @@ impl Evaluator {
         let mut following = if index < *prefetched { Vec::new() } else { self.decode_after(index, committed) };
         *prefetched = following.last().map_or(*prefetched, |(last, _)| *last);
         for _ in 0..PREFETCH_ROUNDS_MAX {
-            // These rows are too old for the following entries, but they lead to nearly the same reads.
+            // Evaluate the following entries only to find their reads. `rows` is too old for them, but yields nearly the same
+            // reads.
             following.retain(|(index, batch)| matches!(self.attempt(rows, *index, batch), Ok(Err(_))));
             if !rows.fetch_missed(self.config.blocking).await {
                 break;
@@ -162,7 +163,7 @@ impl Evaluator {
     }
 }
 
-/// Whether the operation carries the end of a lock. A default retention is counted from the entry's date instead.
+/// Whether the operation carries an explicit retain-until date. A default retention is counted from the entry's date instead.
 fn sets_retain_until(operation: &Operation) -> bool {
     match operation.unguarded() {
         Operation::PutObject { attributes, .. } => attributes.lock.is_some_and(|lock| lock.retention.is_some()),

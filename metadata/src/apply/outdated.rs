@@ -36,13 +36,14 @@ pub(crate) async fn purge_point(log: &OpLog, checkpoint: &CheckpointRecord) -> O
     Some(last)
 }
 
-/// The versions of the entries never decrease, so this is that of the first batch.
+/// The version of the first batch, which is the oldest because versions never decrease along the log.
 async fn oldest_version(log: &OpLog, indexes: RangeInclusive<u64>) -> Option<u8> {
     for index in indexes {
         match batch_version(log, index).await {
             Ok(None) => {}
             Ok(version) => return version,
-            // Damage before the checkpoint must not prevent a start, and is purged. The replay reports damage after it.
+            // Ignore the error. Damage before the checkpoint is purged, and must not prevent a start. Damage after the checkpoint
+            // is reported by the replay.
             Err(error) => {
                 tracing::warn!(index, %error, "cannot read an entry of the operation log");
                 break;

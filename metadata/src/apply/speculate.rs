@@ -24,7 +24,8 @@ use crate::raft::{Position, SoleMember, StoredEntry, decode_entry};
 #[derive(Debug)]
 pub struct Speculator {
     evaluator: Evaluator,
-    /// Held during evaluation, which never waits for a device. The applier waits for it, which is faster than starting over.
+    /// Locked during evaluation, which never waits for a device. The applier waits for the lock, which is faster than evaluating
+    /// the entry again.
     next: Mutex<NextEntry>,
     written: Notify,
 }
@@ -44,8 +45,8 @@ impl Speculator {
         Self { evaluator, next: Mutex::default(), written: Notify::new() }
     }
 
-    /// Submits an entry that is being written. Never blocks: if another entry is being evaluated or awaits its commit,
-    /// this one is not next.
+    /// Submits an entry that is being written. Never blocks: if another entry is being evaluated or awaits its commit, `entry`
+    /// cannot be the next to apply, and is ignored.
     pub fn submit(&self, entry: Bytes) {
         let Some(mut next) = self.next.try_lock() else { return };
         if !matches!(*next, NextEntry::Evaluated(..)) {

@@ -43,7 +43,7 @@ const TERM_STARTS_MAX: usize = 64;
 pub struct Applied {
     inner: Mutex<Inner>,
     index: Sender<LogIndex>,
-    /// The same value, for requests to read without a lock.
+    /// A copy of `index` that requests can read without a lock.
     index_number: AtomicU64,
     row_cache: Arc<RowCache>,
     policy: FlushPolicy,
@@ -171,13 +171,14 @@ impl Applied {
         self.inner.lock().state.clone()
     }
 
-    /// The time by which periods end. It falls when the clocks do. A client always finds that of a batch, its session's first.
+    /// The confirmed time, which decides when periods end. It decreases if the clocks are set back. A client never sees
+    /// `inner.confirmed` unset, because its session's first batch has been applied.
     pub(crate) fn confirmed_time(&self) -> WallTime {
         let inner = self.inner.lock();
         inner.confirmed.unwrap_or(WallTime::LATEST).min(inner.state.confirmed_time())
     }
 
-    /// The last date, and the base of the confirmed time's cap.
+    /// The date of the last batch, and the stored confirmed time, on which the leader bases its cap of later confirmed times.
     pub(crate) fn times(&self) -> Timestamps {
         let inner = self.inner.lock();
         Timestamps { date: inner.state.time, confirmed: inner.state.confirmed_time() }
@@ -201,7 +202,7 @@ impl Applied {
     }
 
     fn publish_index(&self, index: LogIndex) {
-        // The number comes first, so that a receiver that has seen the index finds it there too.
+        // Store `index_number` first, so that it is never behind an index that a receiver has seen.
         self.index_number.store(index.0, Ordering::Release);
         self.index.replace(index);
     }
@@ -424,7 +425,8 @@ impl AppliedState {
             self.last_change = Some(step.position.index);
         }
         if let Some(times) = step.times {
-            // A client's retain-until date was checked against the present clock, so no higher time from before may end that lock.
+            // An entry with a retain-until date may lower the confirmed time. The date was checked against the current clock, so
+            // a higher time from an earlier entry must not end that lock.
             let confirmed =
                 if step.sets_retain_until { times.confirmed } else { self.confirmed_time().max(times.confirmed) };
             self.time = times.date;

@@ -12,7 +12,7 @@ pub trait StripeObserver: Send + Sync {
     /// that must include it has not returned yet.
     fn changed(&self, _key: &[u8], _value: Option<&Bytes>) {}
 
-    /// The same for the row that counts a stripe's live data.
+    /// Like [`Self::changed`], for the row that counts a stripe's live data.
     fn live_changed(&self, _key: &[u8], _value: Option<&Bytes>) {}
 
     /// A snapshot has replaced all rows.

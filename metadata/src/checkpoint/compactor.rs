@@ -16,7 +16,8 @@ use super::backoff::CompactionBackoff;
 use super::{CheckpointError, RunStore};
 use crate::config::RunLocations;
 
-/// Readers create work without a flush: scans find ranges to purge, and views release replaced runs.
+/// How often an idle compactor checks for work. Work can arise without a flush: scans find ranges to purge, and views release
+/// replaced runs.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often the run directories are listed to find deleted files.

@@ -17,8 +17,8 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(600);
 pub struct Directories(Vec<(PathBuf, Option<Instant>)>);
 
 impl Directories {
-    /// Prefers drives that work, and among those the ones with free space, for which `reserve_left` returns `None`. Among full
-    /// drives, a copy stays where it is, and others go to the emptiest reserves.
+    /// Prefers drives that work, and among those the drives with free space (`reserve_left` returns `None`). Among full drives,
+    /// prefers those that already have a copy, and then those with the most reserve left.
     pub fn choose(
         &mut self,
         mut locations: RunLocations,

@@ -29,10 +29,11 @@ const STEP_BYTES: u64 = 1 << 20;
 /// Pause after each step, which limits the rate to about 50 MiB/s.
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
 
-/// In the first run directory. It needs no checksum, because a pass can begin at any id.
+/// The file in the first run directory that stores the scrub's position. It needs no checksum, because a pass can begin at any
+/// run id.
 const POSITION_FILE: &str = "scrubbed";
 
-/// The work that a restart repeats: about a minute.
+/// The position is saved after this many runs, so a restart repeats about a minute of work at most.
 const RUNS_PER_SAVE: usize = 32;
 
 pub(crate) struct Scrubber {

@@ -37,7 +37,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A reserve grows in steps of this size.
 const STEP_BYTES: u64 = 4 * MIB;
 
-/// How much too large a reserve may be on a drive that may be nearly full, so that it does not follow every small change.
+/// How far a reserve may exceed its target on a drive that may be nearly full. The slack avoids a resize after every small
+/// change.
 const SLACK_BYTES: u64 = 2 * STEP_BYTES;
 
 /// A drive is low on space below this. Chunks always leave more than this free.
@@ -46,7 +47,8 @@ const LOW_BELOW_BYTES: u64 = 32 * MIB;
 /// A drive has no space for more metadata when less than this is free beside a complete reserve.
 const FULL_BELOW_BYTES: u64 = 8 * MIB;
 
-/// It has space again from this much on. The gap is wider than what a flush frees, so that the state does not flap.
+/// A full drive has space again once this much is free. The gap to `FULL_BELOW_BYTES` is wider than what a flush frees, so that
+/// the state does not flap.
 const RESUME_FROM_BYTES: u64 = 24 * MIB;
 
 /// What one append takes on a drive at most beside its entries: a block for the group's header, and padding.
@@ -82,12 +84,12 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// `capacities` has the size to which each reserve could grow. It leaves out those of the `drives` that have failed.
+    /// `capacities` has the size to which each reserve could grow. It omits failed drives, while `drives` counts them.
     pub fn next(&self, demand: Demand, capacities: &BTreeMap<PathBuf, u64>, drives: usize) -> Self {
         let margin = |is_full| if is_full { RESUME_FROM_BYTES } else { FULL_BELOW_BYTES };
         let mut usable: Vec<u64> = capacities.values().map(|it| it.saturating_sub(margin(self.is_full))).collect();
         usable.sort_unstable();
-        // The largest drive may fail, unless one has failed already.
+        // Plan for the loss of the largest drive, unless a drive has failed already.
         usable.truncate(drives.saturating_sub(1));
         let next = reserve_bytes(demand, &usable);
         // Space that a reserve is about to release does not count, because another program may take it.
@@ -105,7 +107,7 @@ fn reserve_bytes(demand: Demand, capacities: &[u64]) -> u64 {
     let working_bytes = WORKING_RUNS * demand.run_bytes;
     // A member of a cluster keeps its runs while it receives those of a snapshot. The room for compaction covers a small one.
     let snapshot_bytes = if demand.is_standalone { 0 } else { demand.row_bytes.saturating_sub(working_bytes) };
-    // Half as much again holds the tombstones and garbage rows that wait for a compaction.
+    // Add 50% for the tombstones and garbage rows that wait for a compaction.
     let copy_bytes = (demand.row_bytes + snapshot_bytes) / 2 * 3;
     let fixed_bytes = BASE_BYTES + copy_bytes.min(working_bytes);
     let rooms: Vec<u64> = capacities.iter().map(|capacity| capacity.saturating_sub(fixed_bytes)).collect();
@@ -252,7 +254,7 @@ async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations, plan:
     }
     if full {
         state.cluster_full.store(true, Ordering::Relaxed);
-        // Refused writes cause no wake-up, and must be accepted as soon as there is space.
+        // Stay awake while full. Refused writes cause no wake-up, and writes must resume as soon as there is space.
         node.config.idle.wake();
     }
     let with_reserve = |path: &PathBuf| Some((path.clone(), Arc::downgrade(&reserves.of(path).ok()?)));

@@ -71,7 +71,8 @@ impl RunStore {
         let checkpoint = CheckpointRecord { run_set: set.encode().into(), applied: state.clone(), purge_points };
         let record = LogRecord::Checkpoint { payload: checkpoint.to_bytes() };
         if let Err(error) = async { self.log.append(vec![record])?.await }.await {
-            // Fail before releasing the lock, so that the other task deletes nothing that this checkpoint may name.
+            // The log may hold this checkpoint despite the error. Fail the node before releasing the lock, so that no other task
+            // deletes a run that the checkpoint names.
             self.failure.fail(NodeFailure::Log(error.to_string()));
             return Err(CheckpointError::Closing);
         }

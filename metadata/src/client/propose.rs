@@ -303,7 +303,8 @@ pub(crate) async fn run_batcher(Queue(mut queue): Queue, node: Arc<Node>) {
         left_over = batch.fill(&mut queue, last_batch_len).await;
         last_batch_len = batch.count();
         match leader.locate() {
-            // This node became the leader during the wait. The permit is for forwarding, and does not exclude another entry.
+            // This node became the leader during the wait. The permit is only for forwarding, so a write with it could put a
+            // second entry in flight.
             LeaderLocation::Local if !was_leader => batch.fail(&WriteError::NotLeader),
             LeaderLocation::Local => write_entry(&node, &mut timestamper, &mut caught_up_term, permit, batch).await,
             LeaderLocation::Remote { member, node } => {

@@ -65,7 +65,7 @@ async fn serve_waiting(client: Arc<Inner>) {
             std::mem::take(&mut state.waiting)
         };
         let view = view(&client).await;
-        // The last waiter gets the original. A copy kept here could outlive the session that this waiter closes next.
+        // `repeat_n` moves the view to the last waiter. A clone left here could outlive the session if the waiter closes it.
         for (view, reply) in std::iter::repeat_n(view, waiting.len()).zip(waiting) {
             // The reader may have been cancelled.
             drop(reply.send(view));

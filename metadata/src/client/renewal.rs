@@ -142,7 +142,8 @@ async fn publish(node: &Node, session: &Arc<Session>) -> Result<Watermarks, Rene
         write_watermark: published.write_watermark,
         read_watermark: published.read_watermark,
     };
-    // Not the index of the response: that of a repeated request is later than the one at which it took effect.
+    // A lower bound on the index of the renewal. The index in the response is no such bound: after a retry, it can be later than
+    // the entry at which the renewal took effect.
     let earliest = LogIndex(node.rows.applied().0 + 1);
     let response = node.proposer.in_session(session, &[renewal]).await.map_err(RenewError::Propose)?;
     match response.outcomes.as_slice() {

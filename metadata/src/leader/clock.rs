@@ -20,16 +20,17 @@ use cairn_state_machine::rows::clock::{ClockRow, Provisional, Shift, TimeChange}
 use self::confirm::{Confirmation, Gap};
 use self::reading::{Agreement, Now, Reading, RunningTime};
 
-/// Smaller steps of a clock are ordinary adjustments.
+/// A clock step below this size is treated as an ordinary adjustment.
 pub(crate) const SLACK_MS: u64 = 5_000;
 
 /// Clocks that differ by more than this disagree, and a log time that is further off is reported.
 pub const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
-/// After a pause, clocks lag until they are synchronized. Confirming a pause therefore corrects the dates of this long before its step.
+/// After a pause, a clock lags until it is synchronized. So when an operator confirms a pause, the correction also covers the
+/// dates assigned up to this long before the clock stepped.
 const SYNCHRONIZATION_MS: u64 = 3_600_000;
 
-/// For this long after the first entry, the first majority overrules a founder whose clock is ahead.
+/// For this long after the first entry, the first majority of clocks sets the date back if the bootstrap node's clock was ahead.
 const FORMATION_MS: u64 = 3_600_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -51,7 +52,7 @@ pub(crate) struct ClockRows {
 pub(crate) struct LeaderClock {
     /// The cap of the confirmed time, without the slack. `None` before the log's first entry, whose clock is trusted.
     trusted: Option<RunningTime>,
-    /// The log's base of the cap before the last entry. When it falls, the cap follows.
+    /// The previous value of `applied.confirmed`. If the next value is lower, `trusted` is limited to that value.
     base: WallTime,
     /// The last date.
     carried: RunningTime,
@@ -69,7 +70,7 @@ impl LeaderClock {
         Self { trusted: None, base: WallTime(0), carried: own, unstepped: own, held_at: None, sole_step: None }
     }
 
-    /// `applied` has the log's last date and the base of the cap.
+    /// `applied` has the log's last date, and the confirmed time from which the cap starts.
     pub(crate) fn begin_term(&mut self, now: Now, applied: Timestamps) {
         // The logged time already includes the slack. Adding it again in each term would let the time run away.
         let trusted = RunningTime::new(earlier(applied.confirmed, SLACK_MS), now);
@@ -104,7 +105,7 @@ impl LeaderClock {
         let sets_back = is_behind && rows.is_some() && (confirmation.set_back || overrules_founder);
         let date = if sets_back { estimate } else { estimate.max(previous) };
 
-        // A cap that ran on while the date is held would shorten the periods that begin meanwhile.
+        // Limit the cap to the date. If the cap advanced while the date is held, periods that begin meanwhile would end early.
         let capped = self.trusted.map_or(low, |trusted| trusted.at(now)).min(date);
         let trusted = if is_majority || confirmation.gap.is_some() { capped.max(low) } else { capped };
         let times = Timestamps { date, confirmed: low.min(date).min(WallTime(trusted.0.saturating_add(SLACK_MS))) };
@@ -153,8 +154,8 @@ impl LeaderClock {
             (Some(Gap::WasOff), Some(date)) if lag > SLACK_MS => {
                 shifts.push(Shift { since: earlier(date, SYNCHRONIZATION_MS), step: Some(lag) });
             }
-            // The first majority is ahead of the founder's time. Nothing shows whether the founder was off or its clock was
-            // behind, and the second needs a correction.
+            // The first majority is ahead of the bootstrap node's time. Either that node was switched off or its clock was
+            // behind. The two cases look the same and the second needs a correction, so all dates are corrected.
             _ if first_majority.is_some() && lag > CLOCK_TOLERANCE_MS => {
                 shifts.push(Shift { since: WallTime(0), step: Some(excess(date, capped)) });
             }

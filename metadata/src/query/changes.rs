@@ -21,7 +21,8 @@ pub struct ChangesRequest<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangesPage {
     pub changes: Vec<(VersionId, ChangeRow)>,
-    /// Where to continue. After the last change it is the end of the rows' index, so the cursor of an idle bucket stays valid.
+    /// The cursor for the next page. On the last page it advances to the end of the last applied entry, so that the cursor of an
+    /// idle bucket does not expire.
     pub next: VersionId,
     pub more: bool,
 }

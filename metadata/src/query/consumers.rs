@@ -116,7 +116,7 @@ pub fn lag<S: RowSource + ?Sized>(
 /// The last recovery or detected rollback of the metadata. A replica may have received changes that this cluster has lost.
 #[derive(Debug, Clone, Copy)]
 pub struct Rollback {
-    /// Every position from this index on was written after it.
+    /// Every position from this index on was written after the rollback.
     before: LogIndex,
     /// The generation that the last recovery began, and when.
     pub recovery: Option<(LogIndex, WallTime)>,
@@ -154,7 +154,8 @@ impl Rollback {
         position.index < self.before
     }
 
-    /// Whether a position that a replica names may be that of a lost change. Only a new generation does not reuse their indexes.
+    /// Whether a position that a replica names may belong to a lost change. Unless the rollback began a new generation, the
+    /// indexes of lost changes are reused, so any position may.
     pub fn may_have_undone(&self, position: VersionId) -> bool {
         self.is_after(position) || self.recovery.is_none_or(|(generation, _)| generation != self.before)
     }
@@ -201,7 +202,7 @@ pub fn replication_status<S: RowSource + ?Sized>(
     (bucket, key): (BucketId, &ObjectKey),
     version: &ObjectRow,
 ) -> Result<Option<ReplicationStatus>, RowError> {
-    // Every read comes here, and a lookup is cheaper than a scan.
+    // Every object read calls this, so rule out a bucket without consumers by a lookup, which is cheaper than the scan.
     if HistoryRow::get(rows, &bucket)?.is_none_or(|history| history.consumed.is_none()) {
         return Ok(None);
     }
@@ -226,7 +227,8 @@ pub fn replication_status<S: RowSource + ?Sized>(
             || consumer.unlisted_failures > 0
             || needs_comparison(rows, (bucket, &target), &consumer)?
         {
-            // Any key may be among the unlisted failures, and clients delete what is completed.
+            // Any key may be among the unlisted failures. When in doubt, report `Pending`, because clients delete objects that
+            // are reported as `Completed`.
             ReplicationStatus::Pending
         } else {
             ReplicationStatus::Completed

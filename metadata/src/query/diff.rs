@@ -22,7 +22,7 @@ const CHANGES_MAX: usize = 2048;
 #[derive(Debug, Clone)]
 pub struct DiffRequest<'a> {
     pub bucket: BucketId,
-    /// Both must be readable in the rows. `from` may be the later one.
+    /// `from` and `to` must both be readable indexes. `from` may be later than `to`.
     pub from: LogIndex,
     pub to: LogIndex,
     /// See [`AsOf::administrator`].

@@ -68,7 +68,7 @@ impl ListEntry {
     }
 }
 
-/// Whether a bucket has an Iceberg catalog. If that cannot be decided within one page, the answer is the one that keeps data.
+/// Whether a bucket has an Iceberg catalog. If one listing page cannot decide that, returns `true`, which keeps data.
 pub fn has_catalog<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<bool, RowError> {
     let page =
         list(rows, &ListRequest { bucket, prefix: CATALOG_PREFIX, delimiter: None, start_after: None, limit: 1 })?;

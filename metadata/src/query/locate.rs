@@ -26,7 +26,7 @@ pub struct LocatedRange {
     /// The logical offset within the extent.
     pub extent_offset: u32,
     pub profile: ProfileId,
-    /// Of this range or, if the extent is compressed, of the whole extent.
+    /// The location of this range or, if the extent is compressed, of the whole extent.
     pub place: LocatedPlace,
     /// `None` if the extent is not compressed.
     pub frames: Option<Arc<Frames>>,
@@ -35,7 +35,7 @@ pub struct LocatedRange {
 }
 
 impl LocatedRange {
-    /// The logical range of the extent for a range of the object, which must lie within this one.
+    /// Converts a range of the object to a logical range of the extent. `range` must lie within `self`.
     pub fn in_extent(&self, range: &Range<u64>) -> Range<u32> {
         let end = self.object_offset + u64::from(self.length);
         assert!(self.object_offset <= range.start && range.end <= end, "the range lies within the location");
@@ -43,13 +43,13 @@ impl LocatedRange {
         offset(range.start)..offset(range.end)
     }
 
-    /// The stored bytes of the extent that are needed for that range.
+    /// The stored bytes of the extent that are needed to read `range` of the object.
     pub fn stored(&self, range: &Range<u64>) -> Range<u32> {
         let logical = self.in_extent(range);
         self.frames.as_ref().map_or(logical.clone(), |frames| frames.stored_range(logical))
     }
 
-    /// The same bytes, counted from the start of `place`.
+    /// Like [`Self::stored`], but counted from the start of `place`.
     pub fn in_place(&self, range: &Range<u64>) -> Range<u64> {
         let (stored, start) = (self.stored(range), if self.frames.is_some() { 0 } else { self.extent_offset });
         u64::from(stored.start - start)..u64::from(stored.end - start)

@@ -122,7 +122,7 @@ pub fn resolve_moment<S: RowSource + ?Sized>(
     let history = HistoryRow::get(rows, &bucket)?.filter(|it| it.settings.is_some()).ok_or(MomentError::NoHistory)?;
     let clock = ClockRow::read(rows)?;
     let mut index = readable_index((rows, present), bucket, &history, &clock, moment, now)?;
-    // A primary has never had the states within a round.
+    // A standby's states in the middle of a round never existed on the primary, so move back to the round's start.
     if let Some(tracking) =
         history.tracking.filter(|_| index >= history.horizon && !matches!(moment, Moment::Snapshot(_)))
     {
@@ -131,7 +131,8 @@ pub fn resolve_moment<S: RowSource + ?Sized>(
         index = round.map_or(index, |round| round.clamp(history.horizon, index));
     }
     for period in MigrationPeriod::all(&history, MigrationRow::get(rows, &bucket)?.as_ref()) {
-        // The start and the end of a migration have no change rows.
+        // The start and the end of a migration have no change rows, so the search by time has missed them. Advance the index to
+        // those that had happened by `time`.
         if let Moment::Time(time) = moment {
             let bounds = [(period.start, period.started)].into_iter().chain(period.end);
             index = bounds

@@ -23,7 +23,7 @@ pub struct VersionRequest<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VersionStart {
-    /// Before all versions of this key. No page ends with it.
+    /// Before all versions of this key. Never returned as the continuation of a page.
     Before(String),
     /// After all versions of this key.
     Key(String),

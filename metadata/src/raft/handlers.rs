@@ -21,7 +21,8 @@ impl Raft {
         let named =
             request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id).chain(request.leader_commit);
         self.guard.check_leader(term, named.map(Position::from)).map_err(rejected)?;
-        // openraft would truncate here, before the leader's search has shown whether the committed entries match.
+        // Report the conflict without calling openraft. It would truncate the log before the leader's search has shown whether
+        // the committed entries match.
         if request.prev_log_id.is_some_and(|previous| self.guard.has_older_entry(term, previous.into())) {
             return Ok(AppendReply::Conflict.to_body());
         }

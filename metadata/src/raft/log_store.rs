@@ -373,9 +373,9 @@ impl RaftLogReader<TypeConfig> for LogReader {
                 in_memory.or(self.log.stats().next_index).unwrap_or(0)
             }
         };
-        // A starting Raft searches the retained entries for the boundaries of the terms, and uses only their positions. The checkpoint
-        // has those, so a damaged entry does not prevent the start. The blank is neither applied nor sent: the replay begins after
-        // the checkpoint, and there is no other member.
+        // At startup, Raft searches the retained entries for the boundaries of the terms, and uses only their positions. Return a
+        // blank entry with the position from the checkpoint, so that a damaged entry does not prevent the start. The blank is
+        // neither applied nor sent: the replay begins after the checkpoint, and there is no other member.
         if end == start + 1
             && let Some(position) = self.checkpointed.upgrade().and_then(|state| state.position_of(start))
         {
@@ -393,7 +393,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
                 tracing::debug!(index, "an entry to replicate is no longer in the log");
                 Ok(Vec::new())
             }
-            // The checkpointer purges the entry, and the member then gets a snapshot. Stopping would lose this copy of the rows.
+            // Wait until the checkpointer purges the unreadable entry; the follower then gets a snapshot. Stopping this node
+            // instead would lose its copy of the rows.
             Err(OpLogError::Unreadable { .. }) if self.is_committed(start) => {
                 tokio::time::sleep(UNREADABLE_RETRY_DELAY).await;
                 Ok(Vec::new())

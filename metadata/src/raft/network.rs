@@ -44,8 +44,9 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Additional timeout per MiB of entries.
 const APPEND_TIMEOUT_PER_MIB: Duration = Duration::from_secs(1);
 
-/// A healthy stream also sends an empty request now and then. One that is stuck sends one every 10 ms. While a member receives
-/// a snapshot, each commit causes one too; failing such a request is harmless, because openraft does not report it to the transfer.
+/// The number of consecutive empty requests at which a replication stream counts as stuck. A healthy stream sends one now and
+/// then, a stuck stream every 10 ms. While a member receives a snapshot, each commit also causes an empty request. Failing it is
+/// harmless, because openraft does not report the failure to the transfer.
 const STALLED_REQUESTS_MAX: u32 = 32;
 
 /// Interval at which the leader polls the progress of a snapshot transfer.
@@ -98,7 +99,7 @@ pub(super) struct MemberClient {
     log: OpLog,
     /// Distinguishes the client of a replication stream from that of the heartbeats.
     has_sent_entries: bool,
-    /// Consecutive requests of that stream that were empty although committed entries remained to be sent.
+    /// Consecutive replication requests that were empty although committed entries remained to be sent.
     stalled_requests: u32,
 }
 
@@ -112,8 +113,8 @@ impl Drop for Outgoing<'_> {
 }
 
 impl MemberClient {
-    /// Repeats an offer until it is installed. Once the member has accepted it, errors do not end it: the next offer would
-    /// be of a newer checkpoint, and would waste the fetched runs that compaction has replaced.
+    /// Repeats an offer until the snapshot is installed. Once the member has accepted the offer, errors are retried: a new offer
+    /// would name a newer checkpoint, and would waste the fetched runs that compaction has replaced.
     async fn offer(&self, body: Bytes, timeout: Duration) -> Result<StoredVote, RPCError<TypeConfig>> {
         let (_outgoing, member, started) = (Outgoing(self), self.target, Instant::now());
         let failed = |reason: &str| {
@@ -176,8 +177,9 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // openraft can keep a stream that a rollback of the member has made obsolete. Once its next entry is purged, it sends
-        // empty requests forever, and only an error ends it. A stream that waits for an unreadable entry even prevents its purge.
+        // openraft can keep a replication stream that a rollback of the member has made obsolete. Once the stream's next entry is
+        // purged, it sends empty requests until one fails. A stream that waits for an unreadable entry even prevents the purge of
+        // that entry.
         let is_stalled = rpc.entries.is_empty()
             && rpc.prev_log_id < rpc.leader_commit
             && (self.has_sent_entries || self.log.unreadable_up_to().is_some());

@@ -140,7 +140,7 @@ impl SnapshotReceiver {
         let (stopping, mut applied) = (self.node.tasks.stopping(), self.node.applied.watch());
         loop {
             let expected = self.runs.expected_index();
-            // By installing the snapshot, or from the log of another leader.
+            // The expected index can be reached by installing the snapshot, or by applying the log of another leader.
             let reached = async { applied.wait_for(|applied| Some(*applied) >= expected).await.is_ok() };
             tokio::select! {
                 biased;
@@ -160,7 +160,7 @@ impl SnapshotReceiver {
     async fn release(&self) {
         let (runs, directories) = (self.runs.clone(), self.node.run_locations.borrow().all());
         self.node.config.blocking.run(move || runs.release(&directories)).await;
-        // This fails only if the node has failed, and the next start then deletes them.
+        // This fails only if the node has failed. The next start then deletes the unused runs.
         if self.store.remove_unused().await.is_ok() {
             self.store.flushed.notify_one();
         }
@@ -214,7 +214,8 @@ impl SnapshotReceiver {
         failure.into_inner().map_or(Ok(()), Err)
     }
 
-    /// Protects the runs of the offer, deletes those of earlier offers that it lacks, and returns those not yet verified.
+    /// Protects the runs of this offer, deletes the runs that only earlier offers needed, and returns the runs that are not yet
+    /// verified.
     async fn list_missing(&self, transfer: &Transfer) -> Result<Vec<RunRef>, FetchError> {
         let (set, targets) = (transfer.set.clone(), self.store.target_directories());
         let directories = self.node.run_locations.borrow().all();

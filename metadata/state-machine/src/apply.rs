@@ -118,7 +118,7 @@ pub fn apply(rows: &dyn RowSource, index: LogIndex, batch: &Batch) -> Result<App
         };
         match result {
             Ok(of_proposal) => outcomes.push(of_proposal),
-            // After a skipped operation, a complete attempt might not have met this error.
+            // If an operation was skipped because rows were busy, this error may be only a consequence. Report `Busy` then.
             Err(error) => return Err(ApplyError::Rows { index, source: transaction.take_busy().unwrap_or(error) }),
         }
     }
@@ -164,7 +164,8 @@ fn apply_operation(
         Err(Stop::Rows(error)) => {
             rows.defer_if_busy(error)?;
             look_ahead::request_rows(rows.base(), operation);
-            // Any read can exceed the budget, so the later operations see a state that a rejection could also leave.
+            // Treat the skipped operation as `TooLarge`. Any read can cause that rejection, so the later operations still see a
+            // possible state.
             rows.roll_back();
             context.record_rejection(operation.unguarded());
             Ok(Outcome::Rejected(Rejection::TooLarge))

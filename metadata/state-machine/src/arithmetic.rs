@@ -17,7 +17,7 @@ pub(crate) enum OutOfRange {
     Underflow,
 }
 
-/// Outcomes are stored, also for entries of old versions, so these are rejections that every release can decode.
+/// Uses only rejections that every release can decode, because outcomes are stored, even for entries of old versions.
 impl From<OutOfRange> for Rejection {
     fn from(error: OutOfRange) -> Self {
         match error {

@@ -154,7 +154,8 @@ impl<S: RowSource + ?Sized> RowSource for PastRows<'_, S> {
     }
 }
 
-/// Whether a key of the table of older versions has the version [`NEWEST`]. Its past rows belong to the other table.
+/// Whether a key in the table of older versions has the version [`NEWEST`]. The past rows under such a key belong to the table of
+/// newest versions.
 fn names_newest(key: &[u8]) -> bool {
     key[0] == Table::OlderVersion as u8 && key.ends_with(&[0; POSITION_BYTES])
 }
@@ -173,7 +174,7 @@ pub(crate) fn past_prefix(key: &[u8]) -> Vec<u8> {
     prefix
 }
 
-/// Of the past rows under `prefix`, only the first from this key on can be visible at `index`.
+/// The seek key for `index`. Of the past rows under `prefix`, only the first at or after this key can be visible.
 pub(crate) fn visible_from(prefix: &[u8], index: LogIndex) -> Vec<u8> {
     let mut from = Vec::with_capacity(prefix.len() + POSITION_BYTES);
     from.extend_from_slice(prefix);
@@ -191,7 +192,7 @@ fn past_bound(bound: &[u8]) -> Vec<u8> {
     past
 }
 
-/// The key that a past row had in its version table, and the first past key that belongs to a later one.
+/// The key that a past row had in its version table, and where the past rows of later keys begin.
 type PastKeys = (Vec<u8>, Option<Vec<u8>>);
 
 /// Merges a version table with the past rows.

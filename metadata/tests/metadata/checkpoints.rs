@@ -244,7 +244,7 @@ fn scrub_resumes_after_a_restart() {
                 recorded.lock().push(path.to_owned());
             }
         });
-        // It creates the file, writes and syncs it, and syncs its directory.
+        // Allow the four steps of saving the first position: create the file, write it, sync it, and sync its directory.
         world.files.power_off_after(4);
         tokio::time::sleep(Duration::from_secs(2)).await;
         world.files.stop_faults();

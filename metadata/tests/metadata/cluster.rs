@@ -193,7 +193,8 @@ pub(super) struct Machine {
 }
 
 pub(super) struct Cluster {
-    /// The start and the first reading of synchronized clocks. Otherwise they differ, and jump at each restart.
+    /// If set, all clocks are synchronized, and had this reading at this instant. Otherwise the clocks differ, and jump at each
+    /// restart.
     pub(super) synchronized: Option<(Instant, u64)>,
     pub(super) founder_clock_ahead: i64,
     pub(super) seed: u64,

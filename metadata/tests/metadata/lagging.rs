@@ -62,7 +62,7 @@ fn new_member_receives_snapshot_after_log_purge() {
             assert!(status.run_index > status.purged_index || status.run_index.0 > 0, "{status:?}");
             client.promote(cluster.machines[learner].member).await.unwrap();
             wait_for_convergence(cluster, &[0, 1, 2, learner]).await;
-            // It then flushes on its own and restarts from its own disk.
+            // The new member then flushes on its own and restarts from its own disk.
             let value = fill(cluster, &client, value).await;
             drop(remote);
             cluster.kill(learner).await;
@@ -184,7 +184,7 @@ fn snapshot_transfer_completes_while_the_leader_compacts_its_runs() {
             }
         })
         .await;
-        // A few of these replace every run, in less time than a transfer takes.
+        // A few rounds of overwrites replace every run, in less time than a transfer takes.
         for value in 1.. {
             overwrite(value).await;
             tokio::time::sleep(Duration::from_millis(15)).await;

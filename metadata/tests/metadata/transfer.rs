@@ -190,7 +190,7 @@ fn transfer_converges_while_writes_purge_the_log_past_the_offer() {
         let (snapshots, bytes) = (node.inner.applied.snapshots_installed(), cluster.net.run_bytes());
         println!("under writes: {bytes} bytes transferred in {snapshots} snapshots of about {size}");
         assert!(snapshots > 1, "the log was not purged during the transfer");
-        // Each later snapshot costs its manifest and the new runs. Fetching even one of them whole would exceed this.
+        // Each later snapshot costs only its manifest and the new runs. A second full transfer would exceed this bound.
         assert!(bytes < 2 * size, "{bytes} bytes for snapshots of {size}");
     });
 }

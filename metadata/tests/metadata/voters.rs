@@ -249,15 +249,15 @@ fn voter_with_lost_log_must_rejoin_under_new_id() {
         cluster.wipe(2);
         let old = cluster.machines[2].member;
         assert!(matches!(cluster.start(2).await, Err(StartError::Log(_))), "the log detects the loss");
-        // The node also detects it if the log is not expected to exist.
+        // The node also detects the loss when the log's own check is disabled.
         assert!(cluster.start_with_lost_log(2).await);
-        // That attempt has written an epoch under the old id.
+        // Wipe again, because the failed start has written an epoch under the old id.
         cluster.wipe(2);
         cluster.rejoin(&client, 2).await;
         let new = cluster.machines[2].member;
         assert!(new > old);
         client.promote(new).await.unwrap();
-        // The change can commit without the new voter, which has applied it once it can read.
+        // The promotion can commit without the new voter. Read through that voter to be sure that it has applied the change.
         let client = cluster.node(2).client(SessionKind::Gateway).await.unwrap();
         drop(client.read().await.unwrap());
         let members = cluster.node(2).status().members;

@@ -50,7 +50,7 @@ pub(super) struct World {
     pub(super) config: MetadataConfig,
     pub(super) sizes: LsmSizes,
     pub(super) drives: u64,
-    /// Of the log. It bounds the size of an entry.
+    /// The segment size of the log, which bounds the size of an entry.
     pub(super) segment_bytes: u64,
     entropy: Arc<SeededEntropy>,
     starts: u64,

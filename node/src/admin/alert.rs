@@ -79,7 +79,7 @@ pub(super) async fn test(monitor: Arc<Monitor>, _: Empty) -> Result<Alerts> {
 
 pub(super) async fn remove(monitor: Arc<Monitor>, AlertRequest { name }: AlertRequest) -> Result<Empty> {
     let mut settings = settings_to_change(&monitor).await?;
-    // The name is not repeated, because it may be the URL by mistake.
+    // The error does not quote the name, because the user may have passed the alert's URL by mistake.
     settings.alerts.remove(&name).ok_or_else(|| not_found("there is no alert with this name: see `cairn alert ls`"))?;
     store(&monitor, settings).await
 }

@@ -95,7 +95,7 @@ impl Audits {
             let report = |stripes| drop(progress.send_replace(AuditProgress::Comparing { stripes }));
             comparison = audit::compare(&self.client, &view, &self.drives, clock, &report).await?;
         }
-        // Repair and the verdict learn of missing chunks from a scan.
+        // Request a scan, because that is how repair and the status verdict learn of missing chunks.
         if !comparison.missing.is_empty()
             && let Err(error) = self.client.propose(vec![Operation::ControlRepair(RepairCommand::Run)]).await
         {

@@ -25,7 +25,7 @@ use crate::api_error::{AdminError, Result, unavailable};
 use crate::peers::forward;
 use crate::peers::rpc::CLIENTS;
 
-/// The trace buffer then keeps up with 200,000 requests a second.
+/// How often the trace buffer is read. This keeps up with 200,000 requests a second.
 const READ_INTERVAL: Duration = Duration::from_millis(50);
 const NODE_TIMEOUT: Duration = Duration::from_secs(SAMPLE_SECONDS + 3);
 
@@ -145,7 +145,7 @@ pub(super) async fn get(tracer: Arc<Tracer>, caller: Caller, ClientsRequest { by
         _ if is_operator => Visible::All,
         (PrincipalKind::Account, Some(id)) if principal.is_unrestricted() => Visible::Account(id.to_owned()),
         (PrincipalKind::User, _) if principal.is_unrestricted() => Visible::Arn(principal.arn().to_owned()),
-        // Such credentials share their name with others, whose requests may name objects that they cannot list.
+        // These credentials share their name with other callers, whose requests may name objects that this caller cannot list.
         _ => {
             let reason = "roles, single sign-on and keys with a policy of their own need cairn:GetTrace";
             return Err(AdminError(ApiError::new(ErrorCode::AccessDenied, reason)));

@@ -44,7 +44,8 @@ pub(super) async fn confirm_locally(node: &MetadataNode, request: ConfirmClockRe
         (false, since) => since.map(|since| Gap::WasBehind { since: WallTime(since) }),
     };
     let plan = node.plan_clock().await?;
-    // Setting the date back does not depend on the cause of a gap, which the status then goes on to report.
+    // Require the cause of a gap, unless the date must be set back. That works without the cause, and the status keeps reporting
+    // the gap afterwards.
     if gap.is_none() && plan.gap_ms > CLOCK_TOLERANCE_MS && plan.ahead_ms == 0 {
         return Err(conflict(format_args!(
             "the server was off for {}, or its clock jumped. Object locks would end early if that time has not really passed. Run `cairn raft \

@@ -108,7 +108,7 @@ pub(super) async fn clear(
     ((client, local, cluster), metadata): (Owners, MetadataNode),
     request: DriveRequest,
 ) -> Result<ClearedDrive> {
-    // The counts make the next start look for that damage at once.
+    // Keep the error counts while a run is damaged, because they make the next start look for the damage at once.
     if let Some(error) = metadata.unrepairable_run() {
         return Err(conflict(format_args!(
             "the metadata is still damaged: {error}. If you have removed the cause, restart the server"

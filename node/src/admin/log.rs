@@ -203,7 +203,7 @@ impl<'a> PageBuilder<'a> {
     }
 
     fn user(&self, key: &str, time: WallTime) -> Result<Option<String>> {
-        // The id of a deleted key can be given to another user.
+        // Ignore a key that was created after `time`: the id of a deleted key can be reused for another user.
         let row = AccessKeyRow::get(&self.view, &key.to_owned())?.filter(|row| row.created <= time);
         let Some(row) = row else { return Ok(None) };
         Ok(entity::get(&self.view, row.owner)?.as_ref().map(super::user_names::of_entity))

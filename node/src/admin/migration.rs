@@ -82,7 +82,7 @@ async fn open_bucket(deps: &Deps, target: &String, name: &str) -> Result<Source>
     Ok(bucket)
 }
 
-/// Never a server error, or the client would repeat the request on every node.
+/// A failure of the source is never reported as a server error, which the client would retry on every node.
 pub(super) async fn from_source<T>(request: impl Future<Output = Result<T, S3Error>>) -> Result<T> {
     let result = timeout(SOURCE_TIMEOUT, request).await.map_err(|_| conflict("the source does not respond"))?;
     result.map_err(|error| conflict(format_args!("the source cannot be read: {error}")))
@@ -129,7 +129,8 @@ pub(super) async fn plan(deps: Deps, request: PlanMigrationRequest) -> Result<Mi
     Ok(plan)
 }
 
-/// A source omits the tags and locks that a key may not read from its responses, so the copy cannot notice their absence.
+/// Finds the subresources that the source's access key may not read. The source silently omits such tags and locks from its
+/// responses, so the copy itself would not notice that they are missing.
 async fn denied_subresources(source: &RemoteBucket, sample: &Listed, has_locks: bool) -> Result<Vec<String>, S3Error> {
     let subresources: &[_] = if has_locks { &["tagging", "retention", "legal-hold"] } else { &["tagging"] };
     let mut denied = Vec::new();

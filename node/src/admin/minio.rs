@@ -121,7 +121,8 @@ pub(super) fn refuse(method: &Method, path: &str) -> Option<Response<Bytes>> {
     }
     let message = unsupported::message(path)?;
     if path.strip_prefix(MINIO_ADMIN_PREFIX) == Some("trace") {
-        // `mc admin trace` discards the body of an error response, but prints the path of a record. It fails when the stream ends.
+        // `mc admin trace` discards the body of an error response, so send the message as the path of a trace record, which it
+        // prints. The command then fails when the stream ends.
         return Some(json_response(StatusCode::OK, &json!({ "type": 1, "path": message })));
     }
     Some(error_response(StatusCode::NOT_IMPLEMENTED, "NotImplemented", &message))
@@ -183,7 +184,8 @@ impl MinioApi {
             Output::Empty(status) => response(status, Bytes::new()),
             Output::Json => json_response(StatusCode::OK, &result),
             Output::Encrypted => {
-                // Deriving a key can fail under load, which must not lose the secret of an access key that was just created.
+                // Reuse the request's key if there is one. Deriving a new key can fail under load, which would lose the secret of
+                // an access key that was just created.
                 let key = match request_key {
                     Some(key) => key,
                     None => self.cipher.new_key(share, &secret).await?,

@@ -91,7 +91,7 @@ pub(super) async fn add_remote(
                 "{class} is already a storage class on the drives: choose another name"
             )));
         }
-        // Any bucket may already have a rule with this name.
+        // Refuse these names, because any bucket may already have a lifecycle rule that uses them.
         None if INSTANT_ACCESS_CLASSES.contains(&class.as_str()) => {
             return Err(conflict(format_args!("clients use {class} for ordinary objects: choose another name")));
         }

@@ -21,7 +21,7 @@ pub(super) async fn get(status: Arc<StatusService>, _: Empty) -> Result<Quaranti
 pub(super) async fn purge(client: Client, request: PurgeRequest) -> Result<Empty> {
     let writes =
         parse_token(&request.token).ok_or_else(|| invalid("token: expected the token of a quarantine listing"))?;
-    // Adoption and salvage look only at quarantined chunks.
+    // A recovery still needs the quarantine, because adoption and salvage look only at quarantined chunks.
     if RecoveryRow::unfinished(&client.read().await?)?.is_some() {
         return Err(conflict("a recovery is unfinished: `cairn recover finish` purges the quarantine"));
     }

@@ -340,7 +340,7 @@ fn decode<Q: Serialize + DeserializeOwned>(route: &Route, uri: &Uri, body: &[u8]
     let mut in_query: Vec<(String, String)> = serde_urlencoded::from_str(query).map_err(bad_query)?;
     // These belong to the signature of a presigned URL.
     in_query.retain(|(name, _)| !name.starts_with("X-Amz-"));
-    // A tree of the values could take over a hundred times the size of the body.
+    // Parse only the field names. A tree of the values could take over a hundred times the size of the body.
     let in_body: BTreeMap<String, IgnoredAny> =
         if body.is_empty() { BTreeMap::new() } else { serde_json::from_slice(body).map_err(bad_body)? };
     if let Some((name, _)) = in_query.first().filter(|_| input != Input::Query) {

@@ -34,7 +34,7 @@ const PAGE_BUCKETS: usize = 200;
 
 const TABLES: [Table; 4] = [Table::Object, Table::OlderVersion, Table::Past, Table::Upload];
 
-/// Operators scan one page at a time, and so do all other callers together.
+/// Allows one page scan at a time for operators, and one for all other callers together.
 #[derive(Default)]
 pub(super) struct Turns {
     operators: Arc<Mutex<()>>,
@@ -86,7 +86,7 @@ impl Scan {
         };
         self.page.next = next.map(|(bucket, row)| format!("{}.{}", bucket.0, hex::encode(row)));
 
-        // The first and the last entry may be small parts of large ones.
+        // Always keep the first and the last entry: each may be part of a large entry that continues on an adjacent page.
         let entries = &mut self.page.entries;
         if let Some(last) = entries.pop() {
             entries.get_mut(1..).unwrap_or_default().sort_by_key(|entry| Reverse(entry.usage.bytes()));
@@ -117,7 +117,7 @@ impl Scan {
             }
             let name = format!("{}{}", row.name, if is_deleted { " (deleted)" } else { "" });
             let ledger = BucketLedgerRow::get(view, &id)?.unwrap_or_default();
-            // The counters cannot tell old versions from current ones.
+            // Scan the rows if the bucket has old versions, because the ledger does not separate their bytes from current ones.
             if self.request.by_user || !from.is_empty() || ledger.versions != ledger.objects {
                 match self.rows(id, Some(&name), &from)? {
                     None => continue,
@@ -153,7 +153,7 @@ impl Scan {
         if let Some(at) = TABLES.iter().position(|table| from.starts_with(&bucket_prefix(*table, bucket))) {
             let key = object_key(from)?;
             for (number, cursor) in cursors.iter_mut().enumerate() {
-                // The earlier tables have finished this key.
+                // The tables before `at` have already been read for this key, so they resume after it.
                 let start = format!("{}{}", key.as_str(), if number < at { "\0" } else { "" });
                 cursor.seek(Some(&row_prefix(TABLES[number], bucket, &start)));
             }

@@ -31,7 +31,7 @@ fn require(is_allowed: bool, reason: impl Display) -> Result<()> {
     if is_allowed { Ok(()) } else { Err(AdminError(ApiError::new(ErrorCode::AccessDenied, reason))) }
 }
 
-/// All other credentials are copies, which an attacker at the other site has too.
+/// Requires a site key. All other credentials exist at both sites, so an attacker at the other site has them too.
 pub(super) fn require_site_key(caller: &Caller, action: &str) -> Result<()> {
     let is_site_key = caller.principal.is_root() && caller.principal.key().is_some_and(|key| key.is_site_key.is_some());
     require(

@@ -17,7 +17,7 @@ use crate::peers::rpc::{ADD_DRIVE, JOBS, METRICS_HISTORY};
 #[derive(Debug)]
 pub struct StorageAdmin {
     pub local_drives: Arc<LocalDrives>,
-    /// It has no traffic, but the cluster's used and free space is the sum over all nodes.
+    /// A storage-only node has no client traffic, but its history is needed to sum the cluster's used and free space.
     pub history: History,
     pub jobs: Jobs,
     /// Set once the node is registered.

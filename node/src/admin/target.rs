@@ -53,7 +53,7 @@ pub(super) async fn put((client, targets, files): Deps, request: PutTargetReques
         if !request.replace {
             return Err(conflict(format_args!("the target {name} exists; use --replace to change it")));
         }
-        // Rotating the credentials must not give other buckets access by omission.
+        // Keep the old restrictions unless the request gives new ones, so that rotating credentials does not widen access.
         (row.account, row.buckets) = (before.account, before.buckets.clone());
     }
     if let Some(account) = &request.account {
@@ -88,7 +88,7 @@ async fn check(targets: &Targets, files: &Files, name: &str, row: &TargetRow) ->
     from_source(files.run(&row.address, |drives| drives.buckets())).await.map(drop).map_err(TargetError::unavailable)
 }
 
-/// The repair of one replica would delete the objects of another one in the same place.
+/// Refuses an S3 target that overlaps another, because repairing one replica would delete the objects of the other.
 fn check_overlap(view: &View, name: &str, row: &TargetRow) -> Result<()> {
     let location = |row: &TargetRow| {
         let url = S3Url::parse(&row.address).ok().filter(|_| row.kind == TargetKind::S3)?;
@@ -139,7 +139,7 @@ pub(super) async fn remove(
     apply(&client, name, TargetChange::Remove).await.map(|()| Empty {})
 }
 
-/// Never a server error, or the client would repeat the test on every node.
+/// An unusable target is never reported as a server error, which the client would retry on every node.
 fn unusable(name: &str, error: &TargetError) -> AdminError {
     let code = if matches!(error, TargetError::Invalid(_)) { invalid } else { conflict };
     code(format!("the target {name} does not work: {error}"))

@@ -3,7 +3,7 @@
 use cairn_iam::entity::Stored;
 use cairn_state_machine::rows::identity::EntityId;
 
-/// Users of different accounts can have the same name, so all but the default account are named too.
+/// Adds the account to a user's name, except for the default account. Users of different accounts can share a name.
 pub(super) fn qualified(user: &str, account: &str) -> String {
     if account.parse().ok() == Some(EntityId::DEFAULT_ACCOUNT) { user.to_owned() } else { format!("{account}/{user}") }
 }

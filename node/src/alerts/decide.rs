@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_admin_api::api::verdict::{Protection, SafetyLevel};
 use serde::{Deserialize, Serialize};
 
-/// A problem is reported once it has been seen this often, so that the restart of a node is not.
+/// A problem is reported only after this many checks have seen it, so that the restart of a node causes no alert.
 const CHECKS_TO_CONFIRM: u32 = 6;
 
-/// The same for an unknown verdict, which is normal until the first scan has finished.
+/// Like `CHECKS_TO_CONFIRM`, for an unknown verdict, which is normal until the first scan has finished.
 const CHECKS_TO_CONFIRM_UNKNOWN: u32 = 90;
 
 /// A problem has ended when it has been absent for this long. That doubles with each recent message, up to about eight hours.
 const CHECKS_TO_END: u32 = 3;
 const DOUBLINGS_MAX: u32 = 10;
 
-/// A problem that comes and goes adds up until it has been absent for this long.
+/// Sightings of an intermittent problem accumulate until it has been absent for this many checks.
 const CHECKS_TO_FORGET: u32 = 30;
 
 const DAY_MS: u64 = 24 * 3_600_000;

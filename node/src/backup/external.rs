@@ -37,10 +37,10 @@ use crate::status::nodes::id_of;
 const WINDOW_SECONDS_MAX: u64 = 365 * 24 * 3600;
 const LOCK_SECONDS_MIN: u64 = 60;
 
-/// A lower one probably lacks its unit.
+/// The lowest rate, in bytes per second. A lower value was probably given without its unit.
 const RATE_MIN: u64 = 16 * 1024;
 
-/// A recovery begins above every timeline, and log indexes have 48 bits.
+/// Leaves room for a recovery, whose log indexes must be above every timeline and fit in 48 bits.
 const TIMELINE_MAX: LogIndex = LogIndex(3 << 46);
 
 /// Below the timeout of the client.
@@ -81,7 +81,7 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
         change.commit(&service, &checked).await.map(|()| unchecked_nodes)
     };
     let committed = committed.await;
-    // After any other error, the settings may have been committed.
+    // Remove the new label only after a conflict. After any other error, the settings may have been committed.
     if committed.as_ref().is_err_and(|error| error.0.code == ErrorCode::Conflict)
         && !catalog.has_label()
         && let Err(error) = repository.remove_label().await
@@ -166,13 +166,15 @@ impl Change {
             Location::S3(bucket) => require_other_cluster(service, bucket).await?,
         }
         let catalog = repository.catalog().await.map_err(conflict)?;
-        // A restore with --as-of ignores later files, which may be forged. A copy or another spelling of the URL has them too.
+        // A restore with --as-of ignores later files, which may be forged. Refuse a new location that could have those files: a
+        // copy of the old location, or another spelling of its URL.
         if before.options().as_of.is_some() && !self.is_same_place && catalog.file_count() > 1 {
             return Err(conflict(
                 "after a restore with --as-of, a new location must have no files of the old backup, other than packs/",
             ));
         }
-        // With a new key, a location that has only packs would get a label that refuses the key of those packs.
+        // Refuse a new key while there is remote data. A location that has only packs would get a label for the new key, and
+        // would then refuse the key that those packs need.
         let previous = before.destination.as_ref().and_then(|destination| access.settings(destination));
         let changes_key = previous.is_some_and(|it| !it.key.eq_ignore_ascii_case(&settings.key));
         if changes_key && CopyLedgerRow::read(view)?.totals.remote_bytes > 0 {
@@ -228,7 +230,8 @@ impl Change {
     async fn commit(&self, service: &BackupService, checked: &View) -> Result<()> {
         let drops_lock = self.before.is_locked() && self.options.lock_seconds.is_none();
         if !self.is_same_place || drops_lock {
-            // If the lock is dropped, no data may have become remote since `options` checked that, which was in the earlier view.
+            // `options` checked in `self.view` that no data is remote. If the lock is dropped, pass that earlier index, so that
+            // the change is rejected if data has become remote since.
             let change = BackupChange::ReplaceExternal(
                 self.destination.clone(),
                 if drops_lock { self.view.index() } else { checked.index() },
@@ -271,7 +274,7 @@ fn options(view: &View, before: BackupOptions, request: &EnableExternalRequest) 
     if options.bytes_per_second.is_some_and(|rate| rate < RATE_MIN) {
         return Err(invalid("the rate must be at least 16 KiB per second"));
     }
-    // The rows do not say which remote data belongs to buckets with Object Lock.
+    // Any remote data prevents removing the lock, because the rows do not say which of it belongs to locked buckets.
     if before.lock_seconds.is_some()
         && options.lock_seconds.is_none()
         && CopyLedgerRow::read(view)?.totals.remote_bytes > 0
@@ -283,7 +286,7 @@ fn options(view: &View, before: BackupOptions, request: &EnableExternalRequest) 
     Ok(options)
 }
 
-/// The shipper builds on the files that it finds, without reading them.
+/// Verifies the metadata files at a new location, because the shipper builds on existing files without reading them.
 async fn require_intact_metadata(repository: &Repository) -> Result<()> {
     let problem = match tokio::time::timeout(METADATA_CHECK_TIMEOUT, repository.verify(&|_| ())).await {
         Ok(found) => found.map_err(conflict)?.first_damaged().map(|name| format!("{name} is damaged")),

@@ -57,7 +57,7 @@ pub async fn start(
         sample,
         entropy: service.access.entropy.clone(),
     });
-    // The files may be intact, but they are not this cluster's backup.
+    // If another copy of the cluster has taken the location, its files may be intact but are not this cluster's backup.
     let displaced = progress.failure.as_ref().filter(|_| progress.is_displaced()).map(|failure| failure.reason.clone());
     let mut jobs = service.verifications.lock();
     let latest = jobs.get(&target).filter(|job| job.configured == configured).map(|job| job.state.poll());

@@ -44,7 +44,7 @@ pub enum ClusterFileError {
          (TOKEN is the output of `cairn node token` on another node). If no node has it any more, see `cairn init --recover`"
     )]
     Missing { path: PathBuf },
-    /// It does not belong to the drives.
+    /// The file belongs to a different cluster than the drives.
     #[error(
         "{path} belongs to cluster {found}, but the drives belong to cluster {expected}. Restore the right file, or move this \
          one away to continue without the existing access keys"
@@ -77,8 +77,8 @@ struct Json {
     /// Handshake keys that recognize peer secrets that are no longer accepted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     retired: Vec<String>,
-    /// The fingerprint of `secret`, in version 2. There the handshake no longer proves `secret`, and a node with a damaged one
-    /// would encrypt access keys that no other node can decrypt.
+    /// The fingerprint of `secret`, in format 2, where the handshake no longer verifies `secret`. Without the fingerprint, a node
+    /// with a damaged `secret` would encrypt access keys that no other node can decrypt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     secret_fingerprint: Option<String>,
 }

@@ -17,7 +17,7 @@ pub struct Host {
     pub name: Option<String>,
     /// Whether the root filesystem is deleted with the container.
     has_transient_root: bool,
-    /// The directory of the cluster secret, if its only copy on this node is in such a filesystem.
+    /// The directory of the cluster secret, if the secret's only copy on this node is deleted with the container.
     transient_keys: Option<String>,
 }
 
@@ -64,7 +64,7 @@ pub fn image_hints(state: &Path) -> Vec<String> {
 
 impl Host {
     pub fn detect(config: &NodeConfig) -> Self {
-        // Most engines use an overlay. Those on btrfs and ZFS are known only by their marks.
+        // Most container engines use an overlay root. On btrfs and ZFS, only these marker files reveal a container.
         let is_marked = ["/.dockerenv", "/run/.containerenv"].iter().any(|mark| Path::new(mark).exists());
         let root = locate_directory(Path::new("/")).mount.map(|root| root.filesystem).unwrap_or_default();
         let is_container =
@@ -72,7 +72,8 @@ impl Host {
         let has_transient_root = is_container && !config.persistent_root && !config.is_temporary;
         let keys = resolve(config.cluster_file.as_ref().unwrap_or(&config.state));
         let are_keys_transient = has_transient_root && config.cluster_secret.is_none() && is_on_no_volume(&keys);
-        // Docker's default host name is the container's id, and nodes on a loopback address share one machine.
+        // Do not name the node after its host if the host name is a container id (Docker's default), or if a loopback peer
+        // address shows that the nodes share one machine.
         let is_container_id = |name: &str| name.len() == 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
         let host_name = Some(cairn_platform::network::host_name())
             .filter(|name| is_node_name(name) && !is_container_id(name) && name != "localhost")
@@ -111,7 +112,7 @@ impl Host {
 /// What the mounts of one or more drives cannot promise.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct MountReport {
-    /// They name no drive, so that each appears once.
+    /// These messages name no drive, so that a weakness of several drives appears only once.
     #[n(0)]
     pub weaknesses: BTreeSet<String>,
     /// What is in a container's own layer.

@@ -105,7 +105,7 @@ pub fn require_writable(dir: &Path) -> Result<(), NotWritable> {
 
 /// Writes and syncs a temporary file with mode 0600. The caller gives it its final name and then calls [`sync_parent`].
 pub fn write_temporary(path: &Path, content: &[u8]) -> io::Result<()> {
-    // A leftover file would keep its mode.
+    // Remove any leftover file first, because the mode is set only when a file is created.
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

@@ -173,7 +173,7 @@ pub struct NodeConfig {
     pub timeouts: Timeouts,
     #[serde(skip_serializing_if = "is_default")]
     pub import: ImportSettings,
-    /// In a takeover, the directories as they were listed. `drives` then has those inside them.
+    /// In a takeover, MinIO's directories as the user listed them. `drives` then has Cairn's drives inside them.
     #[serde(skip)]
     pub taken_over: Vec<PathBuf>,
     /// With `import.dirs`, all files that the settings name.

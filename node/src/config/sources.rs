@@ -87,7 +87,8 @@ impl<S: Scope> Settings<S> {
         self.file.is_none() && !self.values.contains_key("state") && !self.values.contains_key("peers")
     }
 
-    /// Whether a state directory was chosen, other than by the container image. That one would be a bucket of MinIO's, or on no volume.
+    /// Whether the user chose a state directory. The container image's default does not count: that directory would be one of
+    /// MinIO's buckets, or on no volume.
     pub fn names_state(&self) -> bool {
         let is_from_image =
             |given: &Given| given.origin == "CAIRN_STATE" && given.value.as_str() == Some(IMAGE_STATE_DIR);

@@ -111,7 +111,7 @@ fn inspect(dir: &Path) -> Contents {
     }
 }
 
-/// A directory that does not respond is left to the start.
+/// Inspects the directories in parallel. A directory that does not respond is marked `hangs`, for the start to handle.
 fn inspect_all(dirs: &[PathBuf]) -> Vec<Contents> {
     let (sender, receiver) = mpsc::channel();
     for (position, dir) in dirs.iter().cloned().enumerate() {
@@ -136,7 +136,8 @@ pub fn locate(config: &mut NodeConfig, names_state: bool) -> Result<bool, Takeov
     let can_begin =
         first(|it| it.has_minio).is_some() && first(|it| it.is_drive).is_none() && !config.is_cluster_node();
     if !has_begun && !can_begin {
-        // MinIO's command must work in the image with a new volume too, which has the state directory in it.
+        // MinIO's command line must also work in the image with a new volume. That volume contains the state directory, so use
+        // the image's default drive instead of the whole volume.
         if let [(dir, contents)] = &found[..]
             && !names_state
             && config.state == Path::new(IMAGE_STATE_DIR)
@@ -162,7 +163,7 @@ pub fn locate(config: &mut NodeConfig, names_state: bool) -> Result<bool, Takeov
     }
     let drive = |(dir, contents): &(&PathBuf, Contents)| match contents {
         Contents { has_minio: true, .. } | Contents { has_inner_drive: true, .. } => Some(drive_in(dir)),
-        // It may be the mount point of one of MinIO's drives, and must not be formatted.
+        // Skip an empty directory. It may be the mount point of one of MinIO's drives, and must not be formatted.
         Contents { has_files: false, .. } if !has_begun => None,
         _ => Some(dir.to_path_buf()),
     };
@@ -172,7 +173,7 @@ pub fn locate(config: &mut NodeConfig, names_state: bool) -> Result<bool, Takeov
     Ok(true)
 }
 
-/// Call it before a new store is formatted. It would look as if the old data were lost.
+/// Refuses a new store near MinIO's drives, where it would look as if the old data were lost. Call before formatting.
 pub fn refuse_beside_minio(config: &NodeConfig, new_drives: &[PathBuf]) -> Result<(), TakeoverError> {
     let others = new_drives.iter().filter(|drive| config.taken_over.is_empty() || outer(drive).is_none());
     let mut nearby: Vec<PathBuf> = Vec::new();
@@ -203,7 +204,8 @@ pub fn has_keys_on_drive(config: &NodeConfig) -> bool {
     config.taken_over.iter().any(is_inside)
 }
 
-/// Moves the keys from a drive to the state directory that the settings name now. The container image has no program that could.
+/// Moves the keys from a drive to the state directory that the settings name now. The server does this itself, because the
+/// container image has no tool for moving files.
 #[derive(Debug)]
 pub struct KeyMove {
     from: PathBuf,
@@ -251,7 +253,7 @@ impl KeyMove {
     /// Removes the files that have a copy. Call it once the drives are locked. Returns whether the keys have left the drive.
     pub fn finish(self) -> Result<bool, TakeoverError> {
         let remove = || {
-            // Two mounts can show one directory under different device numbers.
+            // Use a probe file to detect that `from` and `to` are one directory. Device numbers can differ between two mounts.
             key_files::write_temporary(&self.to.join(TEMPORARY_FILE), &[])?;
             let is_same_directory = self.from.join(TEMPORARY_FILE).exists();
             fs::remove_file(self.to.join(TEMPORARY_FILE))?;

@@ -29,7 +29,8 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A demotion does not count on a voter that has been silent for this long. Short, because a mistake only delays it.
+/// When planning a demotion, a voter that has been silent for this long does not count toward the quorum. The time is short,
+/// because a mistake only delays the demotion.
 const DEMOTION_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 pub fn target(
@@ -145,8 +146,8 @@ pub async fn reconcile(
                 Step::TransferLeadership(member) => node.transfer_leadership(member, TRANSFER_TIMEOUT).await,
             }
         };
-        // The client would forward the step to the next leader. But a leader that was cut off takes the other voters for dead,
-        // and does not know which changes its successor has made.
+        // Abandon the step when leadership is lost, or the client would forward it to the next leader. The step may be wrong: a
+        // leader that was cut off takes the other voters for dead, and does not know its successor's changes.
         let result = tokio::select! {
             biased;
             () = stop.cancelled() => return,
@@ -174,7 +175,7 @@ async fn successor_in_preferred_zone(
     let member = handover.successor(&zone, status.term, status.last_index, &voters, Instant::now())?;
     let successor = voters.iter().find(|voter| voter.member == member)?.node;
     let members = status.members.iter().map(|member| member.node).collect();
-    // A node that cannot reach the leader serves nothing.
+    // The successor must reach as many nodes as this leader, because a node that cannot reach the leader serves nothing.
     if !links::reaches_as_many(pool, successor, members).await {
         tracing::warn!(
             zone,
@@ -182,7 +183,7 @@ async fn successor_in_preferred_zone(
         );
         return None;
     }
-    // A node that is shutting down has just given up the leadership.
+    // The successor must be ready. Otherwise leadership could return to a node that just gave it up to shut down.
     let info = node_info::request(pool, successor).await;
     info.is_ok_and(|info| info.ready).then_some(member)
 }

@@ -106,7 +106,7 @@ pub fn discover(files: &dyn FileSystem, paths: &[PathBuf], form: bool) -> Result
     }
     require_one_node(&discovery.present)?;
     let bootstrapped = discovery.present.iter().find(|(_, identity)| identity.state == Formation::Formed);
-    // Only an existing server starts without a damaged drive. A new one might replace the cluster that the drive belongs to.
+    // Only an existing server may skip a damaged drive. A new server might replace the cluster that the drive belongs to.
     if let Some(error) = damaged.filter(|_| bootstrapped.is_none()) {
         return Err(error.into());
     }

@@ -30,7 +30,7 @@ fn newest(records: &[MemberRecord]) -> MemberRecord {
     MemberRecord {
         starts: records.iter().map(|record| record.starts).max().unwrap_or(0),
         superseded_by: records.iter().filter_map(|record| record.superseded_by).max().filter(is_newer),
-        // Consent can be withdrawn, so that of an older record does not count.
+        // Ignore the consent in older records, because it may have been withdrawn since.
         consent: current.filter_map(|record| record.consent).max().filter(is_newer),
         ..newest
     }

@@ -233,7 +233,8 @@ impl LocalDrives {
         }
         let disks = self.disks.lock().clone();
         let mut log = metadata.map(|node| LogReport::new(node, &faults));
-        // The log leaves a detached drive before the runs do, and a restart would lose those that have not moved.
+        // The log leaves a detached drive before the runs do. Report the runs as having deleted files until they have moved,
+        // because a restart would lose them.
         if let Some((log, location)) = log.as_mut().zip(self.metadata.location())
             && location.moving
             && self.opened().iter().any(|drive| drive.is_detached())
@@ -355,7 +356,8 @@ impl LocalDrives {
         Ok(must_reopen)
     }
 
-    /// The files of a detached drive would be closed for good, and a start without an unreadable drive may be refused.
+    /// Fails if reopening the drives is unsafe: the files of a detached drive could not be opened again, and a start without an
+    /// unreadable drive may be refused.
     async fn require_reopenable(&self) -> Result<(), ClearError> {
         let unreadable = self.unreadable(REOPEN_CHECK_TIMEOUT).await;
         let is_obstacle = |open: &&Arc<Drive>| {
@@ -466,7 +468,7 @@ impl LocalDrives {
         let mut entries = self.entries.lock();
         if let Some(entry) = entries.iter_mut().find(|entry| entry.drive.drive() == store.drive()) {
             entry.replaced = true;
-            // A drive that has failed for good cannot return to service, and may have the only good copy of a block.
+            // Keep a permanently failed drive readable. It cannot return to service, and may have the only good copy of a block.
             if entry.drive.is_detached() || (entry.drive.has_failed() && !entry.drive.is_hung()) {
                 return;
             }
@@ -483,7 +485,7 @@ impl LocalDrives {
         let (files, dir) = (self.files.clone(), path.to_owned());
         let inspect = self.threads.run_blocking(path, move || Ok(DriveDir::inspect(&*files, &dir)));
         let found = tokio::time::timeout(REOPEN_CHECK_TIMEOUT, inspect).await;
-        // A disk that fails or hangs now may work again.
+        // If the disk fails or hangs, assume that the drive is there, because the disk may work again.
         let Ok(Ok(Ok(state))) = found else { return true };
         matches!(state, DirState::Drive { identity, .. } if identity.drive == drive)
     }
@@ -577,7 +579,8 @@ fn start_scrub(drive: &Arc<Drive>, env: &Environment) -> Scrub {
     Scrub::start(&env.jobs, drive.clone(), ScrubConfig::default(), sink, env.clock.clone())
 }
 
-/// Also true for an empty drive. A dead disk gets enough errors for its drive to fail, so that repair begins.
+/// Whether the drive returns any of its first chunks, or is empty. On a dead disk, these reads cause enough errors to mark the
+/// drive as failed, so that repair begins.
 async fn returns_a_chunk(drive: &Drive) -> bool {
     let Ok(chunks) = drive.list(None, DriveOptions::default().faults_max as usize).await else { return false };
     for chunk in &chunks {
@@ -602,7 +605,7 @@ fn monitor(drive: &Arc<Drive>, faults: Arc<FaultRecord>, failed_since: FailureTi
                 failed_since.lock().remove(&drive.drive());
             } else {
                 failed_since.lock().entry(drive.drive()).or_insert(started);
-                // Supervision and failover must not be delayed.
+                // Wake an idle server, so that supervision and failover are not delayed.
                 idle.wake();
             }
             faults.store_on(drive.clone()).await;

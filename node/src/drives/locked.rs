@@ -39,7 +39,7 @@ pub struct LockedDrives {
     moved: Vec<Arc<DriveDir>>,
     added: AddedDirs,
     metadata: Arc<MetadataDrives>,
-    /// Only a standalone server that is going to serve has one: an offline command may work on copies of its drives.
+    /// Set only for a standalone server that is going to serve. An offline command may be working on copies of the drives.
     witness: Option<Arc<WitnessFile>>,
     read_only: Option<ReadOnlyMode>,
     unusable: Vec<UnusableDir>,

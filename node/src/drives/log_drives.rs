@@ -77,7 +77,7 @@ pub struct LogDrives {
     reserves: Arc<Reserves>,
     /// The data drives.
     local: Mutex<BTreeMap<DriveId, LogLocation>>,
-    /// Those of them that this start has dropped because they fail repeatedly.
+    /// The data drives that this start has dropped because they fail repeatedly.
     dropped: BTreeSet<DriveId>,
     metadata_drives: Arc<MetadataDrives>,
     witness: Option<Arc<WitnessFile>>,
@@ -113,7 +113,8 @@ impl Plan {
     fn compute(snapshot: Snapshot<'_>) -> Self {
         let is_retired = |drive: &DriveId, row: &DriveRow| match row.state {
             DriveState::Removed => true,
-            // When a node returns after its drives were declared lost, they stay lost until repair has scanned them.
+            // In a cluster, keep the log on a lost drive that is present and working. When a node returns after its drives were
+            // declared lost, they stay lost until repair has scanned them.
             DriveState::Lost => {
                 snapshot.standalone || !snapshot.local.contains(drive) || snapshot.failed.contains(drive)
             }
@@ -126,7 +127,8 @@ impl Plan {
         let staying = staying.into_iter().map(|(drive, _)| *drive).chain(snapshot.local.iter().copied());
         let mut staying: BTreeSet<DriveId> = staying.filter(|drive| !leaving.contains(drive)).collect();
         if staying.is_empty() {
-            // A fully drained node remains a Raft member until it is removed, and has no other place for its log.
+            // Keep the log on the usable drives: a fully drained node remains a Raft member until it is removed, and has no other
+            // place for its log.
             let is_usable = |drive: &DriveId| snapshot.local.contains(drive) && !snapshot.failed.contains(drive);
             (staying, leaving) = leaving.into_iter().partition(is_usable);
         }

@@ -215,7 +215,7 @@ fn with_remedy(problem: &str, path: &Path) -> String {
 
 pub fn format(env: &Environment, path: &Path, cluster: ClusterId, node: NodeId) -> Result<DriveDir, DirError> {
     require_capacity(&*env.files, path)?;
-    // Only data drives decide whether a cluster exists.
+    // A metadata drive can be `Formed` from the start, because only data drives decide whether a cluster exists.
     let identity = env.new_drive_identity(cluster, node, Formation::Formed);
     DriveDir::format(env.files.clone(), path, DriveIdentity { class: DriveClass::Metadata, ..identity })
 }

@@ -93,7 +93,8 @@ impl Names {
             |row: &DriveRow| row.state != DriveState::Removed && node.is_none_or(|node| node == row.node);
         let found: Vec<_> =
             self.drives.iter().filter(|(drive, row)| is_candidate(row) && is_match(drive, row)).collect();
-        // Not across nodes or paths: an operator who means the lost drive must not be given an unrelated healthy one.
+        // Only a drive with the same node and path supersedes a lost drive. An operator who means the lost drive must not be
+        // given an unrelated healthy drive.
         let is_superseded = |row: &DriveRow| {
             let is_successor = |other: &DriveRow| {
                 other.state != DriveState::Lost && other.node == row.node && other.label == row.label
@@ -112,8 +113,8 @@ impl Names {
     }
 }
 
-/// A name that several nodes have, as a pod and its replacement do, gets the beginning of the id. If all have the same, they are on
-/// one machine, and are known by their addresses.
+/// All nodes, with unique names. If several nodes share a name, as a pod and its replacement do, the beginning of each id is
+/// appended. If all share one name, they are on one machine, and the name is dropped in favor of their addresses.
 pub fn registered_nodes(rows: &impl RowSource) -> Result<Vec<(NodeId, NodeRow)>, RowError> {
     let mut nodes = NodeRow::all(rows)?;
     let mut counts = BTreeMap::<String, usize>::new();

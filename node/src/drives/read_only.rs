@@ -21,7 +21,7 @@ pub enum ReadOnlyReason {
         stripes: u64,
     },
     VoteFailed(String),
-    /// The drives are current, because this process saw the others fail.
+    /// There is no usable witness. The remaining drives are still known to be current, because this process saw the others fail.
     NoWitness,
     AutoHealOff,
 }

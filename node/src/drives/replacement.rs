@@ -173,7 +173,7 @@ impl DriveAdder {
         self.added.lock().push(Arc::downgrade(&dir));
         self.local.add(drive, &self.env);
         if let Some((old, row)) = old {
-            // The old drive may resume, and a lost drive that works would return to service.
+            // Treat the old drive as failed from now on. Otherwise it would return to service if it worked again.
             let error = OpenError::Directory {
                 drive: old,
                 reason: Fault::new(FaultKind::Missing, "the drive has been replaced"),
@@ -199,8 +199,8 @@ impl DriveAdder {
                 && rows.get(&drive).is_some_and(|row| matches!(row.state, DriveState::Active | DriveState::Draining))
         };
         let others = self.local.opened().into_iter().filter(|open| is_other_in_service(open.dir().identity().drive));
-        // The chunk directory, because a drive's own directory may remain on the parent filesystem after an unmount.
         notes.extend(self.local.mounts().notices());
+        // Use the chunk directory, because a drive's own directory may remain on the parent filesystem after an unmount.
         notes.extend(shared_device_note(new, others.map(|open| open.dir().chunks())));
         Ok(AddedDrive {
             drive: dir.identity().drive.to_string(),
@@ -229,7 +229,8 @@ impl DriveAdder {
         }
         let standard = ProfileRow::get(view, &ProfileId::STANDARD).map_err(unavailable)?;
         let tolerated = standard.map_or(0, |row| Geometry::tolerance(row.geometry));
-        // Only lost stripes are fetched from the backup. A lost drive that returns is still used for the newest data.
+        // With a complete data backup, allow more lost drives: stripes are fetched from the backup only once they are lost. A
+        // lost drive that returns is still used for the newest data.
         let copies = CopyLedgerRow::read(view).map_err(unavailable)?;
         // The stripes on this drive may have more parity than STANDARD.
         if lost > tolerated
@@ -265,7 +266,7 @@ impl DriveAdder {
             operations.extend(match row.state {
                 // A storage-only node may not return a drive to service.
                 DriveState::Lost if self.log_drives.is_none() => Vec::new(),
-                // A drive counts as replaced if it was declared lost in the same log entry that added another one.
+                // A drive counts as replaced only if the entry that adds the new drive declares it lost, so do that again.
                 DriveState::Lost => vec![change(row.state, DriveState::Active), change(DriveState::Active, row.state)],
                 state => vec![change(state, DriveState::Lost)],
             });
@@ -331,13 +332,13 @@ impl DriveAdder {
     }
 
     fn format(&self, path: &Path) -> Result<Arc<DriveDir>, AddDriveError> {
-        // Unless it is formed, a start that finds only replacements would bootstrap a new cluster on them.
+        // Mark the drive as formed. Otherwise a start that finds only replacements would bootstrap a new cluster.
         let identity = self.env.new_drive_identity(self.cluster, self.node, Formation::Formed);
         let dir = DriveDir::format(self.env.files.clone(), path, identity)?;
         let record =
             MemberRecord { generation: self.generation, consent: None, ..self.member_record.unwrap_or_default() };
         if record != MemberRecord::default() {
-            // This drive may one day be the only one that the node has left.
+            // Copy the member record, because this drive may one day be the only one that the node has left.
             dir.set_member_record(record)?;
         }
         dir.use_generation(self.generation)?;

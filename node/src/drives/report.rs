@@ -25,8 +25,8 @@ const VOTER_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct StorageReport {
-    /// The physical disks below each data and metadata drive, and last its filesystem. Equal names mean the same disk, also
-    /// on different nodes.
+    /// For each data and metadata drive, the names of its physical disks, followed by the name of its filesystem. Equal names
+    /// mean the same disk, even on different nodes.
     #[n(0)]
     pub disks: BTreeMap<DriveId, Vec<String>>,
     /// The faults in the words of release 0.2.0.
@@ -38,7 +38,7 @@ pub struct StorageReport {
     /// For how many milliseconds drives have not accepted writes, if that began while the node ran.
     #[n(3)]
     pub failed_for_ms: BTreeMap<DriveId, u64>,
-    /// Release 0.2.0 does not send them, so read them with [`Self::fault`].
+    /// Release 0.2.0 does not send this field, so read faults with [`Self::fault`].
     #[n(4)]
     #[cbor(default)]
     pub faults: BTreeMap<DriveId, Fault>,
@@ -83,7 +83,7 @@ pub struct LogReport {
     /// The fewest copies of any run, if that is less than `copies`. Runs follow the log to a new drive in the background.
     #[n(6)]
     pub run_copies: Option<u8>,
-    /// On the leader, the voters that acknowledge no entries. One whose log hangs still responds to everything else.
+    /// On the leader, the voters that acknowledge no entries. A voter with a hung log still responds to other requests.
     #[n(7)]
     #[cbor(default)]
     pub silent_voters: BTreeSet<NodeId>,
@@ -99,7 +99,7 @@ impl LogReport {
         let (log, quorum) = (&status.log, &status.log.epoch.quorum);
         let has_failed = |drive: &DriveId| {
             let is_full = log.failures.iter().any(|failure| failure.drive == *drive && failure.is_full());
-            // A read-only log writes to no drive, so it calls none healthy.
+            // A read-only log reports no drive as healthy, so check whether the drive is missing instead.
             let is_only_read = node.read_only().is_some_and(|log| !log.missing.contains(drive));
             !(log.healthy.contains(drive) || is_full || is_only_read)
                 || faults.get(drive).is_some_and(|fault| !fault.is_full())
@@ -127,7 +127,7 @@ impl LogReport {
 /// Whether a member has acknowledged nothing for this long. `status` must be the leader's.
 pub(crate) fn is_silent(status: &MetadataStatus, member: u64, duration: Duration) -> bool {
     match member == status.voter {
-        // A leader whose log hangs continues to commit through the other voters.
+        // Check the leader's own log too: if that hangs, the leader still commits through the other voters.
         true => status.log.unacknowledged_for >= duration,
         false => status.member_contact_ages.get(&member).is_none_or(|age| *age >= duration),
     }
@@ -137,7 +137,8 @@ pub(crate) fn is_silent(status: &MetadataStatus, member: u64, duration: Duration
 /// its free space.
 pub(super) fn disk_names(dir: &DriveDir, location: device::DeviceLocation) -> Vec<String> {
     let names = local_disk_names(location, dir.path());
-    // Except for those of servers, the names are unique within one running kernel, which several nodes may share.
+    // Disk names are unique only within one kernel, which nodes may share, so prefix them with the kernel's id. The names of file
+    // servers need no prefix.
     let machine = cairn_platform::device::kernel_id().unwrap_or_else(|| dir.identity().node.to_string());
     names
         .into_iter()

@@ -66,7 +66,7 @@ fn list() -> Result<Vec<PathBuf>, StateFileError> {
     Ok(states)
 }
 
-/// Those whose server is running. A killed server leaves its `nodes.json`.
+/// The state directories whose server is running. `nodes.json` is no proof, because a killed server leaves it.
 pub fn running() -> Vec<PathBuf> {
     let is_alive = |node: &RunningNode| !has_exited(node.pid);
     let states = list().into_iter().flatten().map(|state| state.read_link().unwrap_or(state));
@@ -116,8 +116,8 @@ pub fn find(drives: &[PathBuf]) -> Result<Option<PathBuf>, UserStateError> {
     Ok(None)
 }
 
-/// The state directory with which to start. With `form`, that of an earlier server at these paths is not reused, because its drives
-/// may still exist elsewhere. Changes nothing.
+/// Chooses the state directory, and changes nothing. With `form`, the directory of an earlier server at these paths is not
+/// reused, because that server's drives may still exist elsewhere.
 pub fn choose(drives: &[PathBuf], form: bool) -> Result<PathBuf, UserStateError> {
     let formed = drives.iter().find(|path| formed_drive(path).is_some());
     let found = find(drives)?;
@@ -133,15 +133,16 @@ pub fn choose(drives: &[PathBuf], form: bool) -> Result<PathBuf, UserStateError>
     }
 }
 
-/// A start with `sudo` would replace such keys. The files tell the owner, because a mount point often has another one.
+/// Whether another user may have this drive's keys, which a start with `sudo` would replace. Checks the owner of the files,
+/// because the mount point often has a different owner.
 fn may_have_keys_of_another_user(drive: &Path) -> bool {
     let entries = drive.read_dir().into_iter().flatten().filter_map(|entry| entry.ok()?.metadata().ok());
     let is_foreign = entries.filter(std::fs::Metadata::is_file).any(|file| file.uid() != geteuid().as_raw());
     is_foreign && !Path::new(DEFAULT_STATE_DIR).join(CLUSTER_FILE).exists()
 }
 
-/// Also true if the directory is only read-only now, or links to an unmounted disk. With another state directory, a server would format
-/// the mount points of its missing drives.
+/// Whether this user should use the state directory `dir`, even if it is read-only now or links to an unmounted disk. With
+/// another state directory, a server would format the mount points of its missing drives.
 fn is_for_this_user(dir: &Path) -> bool {
     let is_owned = dir.metadata().map_or(dir.is_symlink(), |dir| dir.uid() == geteuid().as_raw());
     is_owned || geteuid().is_root() || key_files::require_writable(dir).is_ok()
@@ -182,7 +183,7 @@ pub fn record_paths(state: &Path, drives: &[PathBuf]) -> Result<(), StateFileErr
 
 /// Lets commands find the state directory of a takeover among those of this user.
 pub fn link(state: &Path) -> io::Result<()> {
-    // In the container image, the home directory can be MinIO's.
+    // Create no link inside a MinIO drive, which can be the home directory in the container image.
     let Some(root) = root().filter(|root| !root.ancestors().any(takeover::has_minio)) else { return Ok(()) };
     let state = key_files::resolve(state);
     let link = root.join(format!("takeover-{}", &blake3::hash(state.as_os_str().as_encoded_bytes()).to_hex()[..12]));

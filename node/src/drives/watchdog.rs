@@ -54,7 +54,7 @@ pub struct Watchdog {
     drives: Mutex<BTreeMap<PathBuf, Arc<WatchedDrive>>>,
     /// `None` if the witness would not allow a failover.
     witness: Mutex<Option<WitnessRecord>>,
-    /// A start waits for every drive, and a running log only for its write quorum.
+    /// Whether the server is starting. A start waits for every drive; a running log waits only for its write quorum.
     is_starting: AtomicBool,
     /// Whether an abandoned drive has responded again since the last start began.
     has_recovered: AtomicBool,
@@ -142,7 +142,7 @@ impl Watchdog {
             let calls = drive.0.lock();
             calls.is_abandoned && calls.running == 0
         };
-        // Files that were opened earlier keep failing.
+        // Replace the state instead of resetting it, so that files that were opened earlier keep failing.
         if has_recovered {
             *drive = Arc::default();
             self.has_recovered.store(true, Ordering::Relaxed);
@@ -150,7 +150,7 @@ impl Watchdog {
         Some(drive.clone())
     }
 
-    /// Whether a drive could be abandoned. Other servers are spared the handoff to a worker.
+    /// Whether a drive could be abandoned. If not, calls need no handoff to a worker thread.
     fn is_active(&self) -> bool {
         let is_starting = self.is_starting.load(Ordering::Relaxed) && self.drives.lock().len() > 1;
         let applies = |log: &WitnessRecord| log.limit.is_some() || (is_starting && log.drives.len() <= LOG_DRIVES_MAX);
@@ -182,7 +182,7 @@ impl Watchdog {
             while matches!(result, Err(RecvTimeoutError::Timeout)) {
                 let dispensable = self.dispensable();
                 checks = if dispensable.is_some() { checks + 1 } else { 0 };
-                // All at once, so that the restart waits for none of them.
+                // Abandon all slow drives at once, so that the restart waits for none of them.
                 for (dir, drive) in dispensable.iter().flatten().filter(|_| checks >= CHECKS) {
                     drive.abandon_if_slow(dir);
                 }
@@ -239,7 +239,7 @@ impl Watchdog {
         (is_waiting && is_complete && data > 0).then_some(drives)
     }
 
-    /// Returns the drive if it works, as of the last probe, and starts the next one. Does not block.
+    /// Returns the drive's identity if the last probe succeeded, and starts the next probe. Does not block.
     fn probe(&self, dir: &Path, drive: &Arc<WatchedDrive>) -> Option<DriveIdentity> {
         let timeout = self.check_interval;
         let mut calls = drive.0.lock();

@@ -45,9 +45,10 @@ struct Contents {
     state: LogState,
     /// Unused, and written empty. Release 0.2.0 requires the field.
     exact_ends: Vec<EpochId>,
-    /// False if the file would fail together with only some of the drives. It could then return with a stale one.
+    /// False if this file would fail together with only some of the drives. A stale witness could then reappear together with a
+    /// stale drive.
     independent: bool,
-    /// Of the file itself, so that a copy from a backup is invalid.
+    /// The inode of the witness file itself, so that a copy restored from a backup is invalid.
     inode: u64,
     created: Option<(i64, u32)>,
 }
@@ -151,7 +152,7 @@ impl WitnessFile {
         self.problem.lock().clone()
     }
 
-    /// Whether the file may confirm that drives are current. Any valid file may show that they are stale.
+    /// Whether the witness can prove that drives are current. To prove them stale, it only needs to be valid.
     pub fn is_independent(&self) -> bool {
         self.load().is_ok_and(|contents| contents.independent)
     }
@@ -254,7 +255,7 @@ impl Witness for WitnessFile {
             let Err(error) = self.store(record) else { return Ok(()) };
             tracing::warn!(%error, path = %self.path().display(), "cannot update the witness; removing it");
         }
-        // Without a witness the other drives are refused too, and a removal needs no space.
+        // Removing the witness serves as a vote: the other drives cannot start without it. A removal needs no space.
         self.remove_if_present(&self.path())?;
         self.files.sync_dir(&self.dir)
     }

@@ -10,9 +10,9 @@ const WRITE_FAILURES_MAX: u32 = 1;
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Evidence {
     pub errors: DriveErrors,
-    /// It is unavailable, or the log or the chunk store has stopped writing to it for another reason than a lack of space.
+    /// The drive is unavailable, or the log or the chunk store has stopped writing to it. Being full does not count.
     pub has_fault: bool,
-    /// It is being opened, and the other drives of its node can carry on without it.
+    /// The drive is being opened, and the other drives of its node can continue without it.
     pub can_be_dropped: bool,
     /// The metadata has declared it lost.
     pub is_lost: bool,

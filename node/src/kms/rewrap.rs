@@ -136,7 +136,7 @@ impl Rotation {
     /// Finds everything that depends on the old key, in one view.
     async fn plan(&self) -> Result<RewrapPlan> {
         let mut plan = RewrapPlan { vault_version: self.to.version, ..RewrapPlan::default() };
-        // Defaults that name a key follow it to its latest version.
+        // A default always uses the latest version of its key, so defaults matter only if the key's name changes.
         let changes_name = self.from != self.to.name;
         if changes_name {
             for node in self.kms.broadcast(&NodeRequest::Describe).await?.nodes {
@@ -210,7 +210,7 @@ impl Rotation {
         let mut rewrapped = 0;
         for outcome in self.kms.nodes.client.propose(operations).await? {
             match outcome {
-                // A client or another rewrap was first. If the data key still exists, the next count finds it.
+                // A client or another rewrap changed the row first. If the data key still exists, the next count finds it.
                 Outcome::Rejected(
                     Rejection::Conflict | Rejection::NoSuchVersion | Rejection::NoSuchUpload | Rejection::NoSuchBucket,
                 ) => {}

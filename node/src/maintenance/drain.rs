@@ -164,7 +164,8 @@ impl Drainer {
         Ok((plan, operations))
     }
 
-    /// A drain ends with the advice to unplug the disk, but moves neither MinIO's files nor the keys.
+    /// Fails if `dir` may hold uncopied MinIO files or the keys. A drain moves neither, and ends with the advice to unplug the
+    /// disk.
     fn require_complete_takeover(&self, view: &View, dir: &Path) -> Result<()> {
         if transfers::summarize(view, self.status.clock.wall())?.buckets_in_files > 0 {
             return Err(conflict(format_args!(

@@ -56,7 +56,7 @@ impl TrafficCounter for Counters {
         self.add(Count::ReceivedBytes, request.received_bytes);
         // The response to a HEAD request declares the size of the object, but has no body.
         self.add(Count::SentBytes, if operation == "HeadObject" { 0 } else { request.sent_bytes });
-        // A request for changes waits on purpose.
+        // `GetChanges` waits on purpose, so its latency is not recorded.
         if request.received_bytes <= TIMED_BYTES_MAX && operation != "GetChanges" {
             self.latency[latency_bucket(request.latency)].fetch_add(1, Ordering::Relaxed);
         }

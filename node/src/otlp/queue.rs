@@ -25,7 +25,7 @@ const SPAN_BYTES: usize = 384;
 #[derive(Debug, Clone, Copy)]
 pub struct SpanContext {
     pub trace: u128,
-    /// The ids of the child spans follow it.
+    /// The id of the server span. Child spans get the ids that follow this one.
     pub span: u64,
     pub parent: Option<u64>,
 }

@@ -50,7 +50,7 @@ pub enum PeerState {
     Member(#[n(0)] ClusterId),
     #[n(1)]
     Empty(#[n(0)] EmptyNode),
-    /// Its drives are empty, but it knows that it belonged to a cluster. They may only be unmounted.
+    /// The node belonged to a cluster, but its drives are empty. The disks may only be unmounted.
     #[n(2)]
     Returning,
 }
@@ -63,7 +63,7 @@ pub struct EmptyNode {
     /// The start of that list, for messages.
     #[n(1)]
     list_text: String,
-    /// A hash of the processes that it found under those names, once all of them were empty.
+    /// A hash of the processes that the node found under the names in its peer list, once all of them were empty.
     #[n(2)]
     view: Option<u64>,
     /// The cluster for which its drives were formatted in an interrupted attempt.
@@ -85,7 +85,7 @@ enum Response {
     /// From the process with this temporary or permanent id.
     State(NodeId, PeerState),
     Absent,
-    /// It responded, but cannot take part. The text follows its name.
+    /// The peer responded, but cannot take part. The text is printed after the peer's name.
     Problem(String),
 }
 
@@ -145,7 +145,7 @@ fn evaluate(process: NodeId, own: &EmptyNode, responses: &[(Address, Response)])
         let ids = clusters.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         round.problems.insert(format!("the peers belong to different clusters ({ids}): list only the nodes of one"));
     } else if is_complete {
-        // Equal views exclude that two nodes both take the first name for their own.
+        // All peers must see the same processes. Otherwise two nodes could each believe that they are listed first.
         let is_agreed = empty.iter().all(|(_, peer)| peer.view == round.view);
         let creator = empty.iter().find(|(_, peer)| !peer.storage_only);
         let is_first = creator.is_some_and(|(id, _)| *id == process);

@@ -86,7 +86,7 @@ pub(super) async fn rewrite(
     task: &RewriteTask,
 ) -> Result<RewriteReport, WorkerError> {
     let body = minicbor::to_vec(task).expect("encoding to memory cannot fail");
-    // Sending that much inline data costs nearly as much as sending the chunks.
+    // Run a large task locally: sending its inline data costs nearly as much as sending the chunks.
     if body.len() > AUTHENTICATED_BYTES_MAX {
         return Err(WorkerError::RunLocally);
     }

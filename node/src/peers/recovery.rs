@@ -55,7 +55,7 @@ pub enum InactiveLog {
     /// It is not known yet whether it can be read.
     Opening,
     Readable(MetadataNode),
-    /// It has diverged. Only a command on its own node may choose it.
+    /// The log has diverged. Only a recovery command that runs on this node may choose it.
     Withheld,
 }
 
@@ -174,7 +174,7 @@ impl RecoveryService {
             is_without_log: false.into(),
             inactive_log: watch::Sender::new(InactiveLog::Absent),
             exports: Default::default(),
-            // Numbers from an earlier start are not valid.
+            // Begin at the start counter, so that export numbers from an earlier start are not valid.
             exports_opened: (record.starts << 32).into(),
             recorded: watch::Sender::new(None),
         })
@@ -235,8 +235,8 @@ impl RecoveryService {
         }
     }
 
-    /// Call it when the node's own generation has a quorum. The node may then accept writes that the recovery, whose plan was the
-    /// basis of the consent, does not have.
+    /// Withdraws the consent to a recovery. Call it when the node's own generation has a quorum, because the node may then accept
+    /// writes that the planned recovery lacks.
     pub async fn withdraw_consent(&self) {
         let mut consent = self.consent.lock().await;
         if consent.is_some() {
@@ -285,7 +285,7 @@ impl RecoveryService {
         let (log, addresses) = match self.raft.node() {
             Ok(node) => match addresses(&node.local_rows()) {
                 Ok(addresses) => (LogState::of(&node).await, addresses),
-                // The log still counts toward a quorum.
+                // Report the log even without the addresses, because it still counts toward a quorum.
                 Err(error) => {
                     tracing::warn!(%error, "cannot read the addresses of the nodes for a recovery");
                     (LogState::of(&node).await, Vec::new())

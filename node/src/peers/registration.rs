@@ -85,7 +85,7 @@ pub async fn request(
     for &address in addresses {
         if is_new {
             match node_info::request(pool, address).await {
-                // Such a cluster would register this node, and then send it entries that it cannot apply.
+                // An outdated cluster would register this node, and then send entries that the node cannot apply.
                 Ok(info) if info.version_max < STATE_MACHINE_VERSION_MIN => {
                     return Err(RegistrationError::Rejected(format!("{address} {OUTDATED_PEER}")));
                 }

@@ -53,10 +53,10 @@ pub fn print_if_slow() -> AbortOnDropHandle<()> {
 pub(super) struct Banner {
     /// Follows the number of drives.
     pub drives: String,
-    /// Whether it has a link that logs in to the console as root. A production server must not write one to its log.
+    /// Whether the banner has a link that logs in to the console as root. A production server must not log such a link.
     pub login_link: bool,
     pub warnings: Vec<String>,
-    /// Whether one line of JSON replaces it.
+    /// Whether to print one line of JSON instead of the banner.
     pub json: bool,
 }
 

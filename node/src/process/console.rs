@@ -89,7 +89,7 @@ impl ConsoleListener {
     fn url(&self, tls: bool) -> String {
         let mut address = self.address;
         if address.ip().is_unspecified() {
-            // Such a socket accepts IPv4 too, and a container's ports are often published only for that.
+            // Use the IPv4 loopback: a wildcard socket accepts IPv4 too, and containers often publish ports only for IPv4.
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         self.config.url.as_ref().map_or_else(|| format!("{}/", tls::endpoint(address, tls)), ToString::to_string)

@@ -25,7 +25,7 @@ use crate::terminal;
 #[derive(Debug)]
 pub struct FoundCluster {
     pub file: ClusterFile,
-    /// If not, the file is written once the node has started, so that a wrong secret is never recorded.
+    /// Whether the cluster file exists. If not, it is written after the start, so that a wrong secret is never saved.
     pub is_saved: bool,
     /// The nodes that are joining together with this one, or are members already.
     pub expected_nodes: usize,
@@ -104,7 +104,7 @@ pub async fn run(
         Decision::Join(cluster) => cluster,
         Decision::Create(interrupted) => {
             let cluster = interrupted.unwrap_or_else(|| ClusterId(env.entropy.next_u128()));
-            // Durable before any peer learns the id, so that a crash cannot leave the others waiting for this node.
+            // Make the cluster id durable before any peer learns it, so that a crash cannot leave the peers waiting.
             let locked = LockedDrives::open_node(env, &config.drives, cluster, &secret)?;
             RaftIdentity::load(env, &locked)?.bootstrap(&locked)?;
             terminal::notice(format_args!("all peers are present and empty: creating cluster {cluster}"));

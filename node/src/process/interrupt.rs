@@ -14,7 +14,7 @@ use crate::process::temporary::Parent;
 pub(super) struct Interrupt {
     sigint: Signal,
     sigterm: Signal,
-    /// Standard input must then be a pipe, because a blocking read on a thread would delay the exit.
+    /// Whether to stop when standard input closes. It must be a pipe: a blocking read on a thread would delay the exit.
     pub on_stdin_close: bool,
     /// Its exit counts as a signal.
     pub parent: Option<Parent>,

@@ -24,7 +24,7 @@ const START_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// What differs between `cairn dev`, a standalone server, a cluster node and a storage-only node.
 pub(super) trait Mode {
-    /// `added` lists the drives that were added since the last start.
+    /// Whether this mode restarts after the failure. `added` lists the drives that were added since the last start.
     fn restarts_after(&self, _cause: &NodeFailure, _added: &[PathBuf]) -> bool {
         true
     }

@@ -62,7 +62,7 @@ impl Plan {
             counted(self.buckets.len(), "bucket")
         ));
         let digests = UsageDigests(self.drives.usage_digests()?);
-        // The store is new, so any identity in it is from an interrupted takeover. One of release 0.2.0 has not marked it.
+        // The store is new, so adopt any identity in it: an interrupted takeover has left it, unmarked in release 0.2.0.
         self.identities.setup.adopt_identities();
         let report = self.identities.setup.apply(runtime, false).await.context("cannot import the identities")?;
         print(format!("  identities   {}", report.summary()));
@@ -102,7 +102,8 @@ impl Plan {
     }
 }
 
-/// Completes the takeover, unless that was done. Then compares it with the drives, which the server can do without by now.
+/// Completes the takeover if necessary, and prints what was not copied from MinIO's drives. After the takeover, the server can
+/// start without those drives.
 pub(super) async fn complete(runtime: &NodeRuntime) -> anyhow::Result<()> {
     let status = runtime.admin.status();
     let imports = &status.imports;

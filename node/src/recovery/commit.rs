@@ -89,7 +89,7 @@ impl Prepared {
             node.delete_attempt();
             return Err(error);
         }
-        // Before the commit: after it the command cannot be repeated, and this step would be lost with an interruption.
+        // Request consent before the commit. Afterwards an interrupted command could not be repeated to request it.
         let (pool, generation) = (attempt.surveyor.pool(&attempt.survey), attempt.generation);
         let consents = attempt.survey.answers.iter().map(async |(peer, answer)| {
             let error = request_consent(&pool, *peer, generation).await.err()?;

@@ -21,13 +21,13 @@ use crate::drives::names::registered_nodes;
 pub struct Dropped {
     /// The first entry that is dropped.
     pub index: u64,
-    /// Why it may have been acknowledged. Empty if no member has applied it.
+    /// Why that entry may have been acknowledged. Empty if no member has applied it.
     pub doubts: Vec<String>,
     pub files: Vec<PathBuf>,
 }
 
-/// A change is acknowledged only after a member has applied it. `rows` are those before the entry; a member that they lack can
-/// have joined only after another has applied the entry.
+/// The reasons why a member may have applied, and so acknowledged, the entry at `index`. `rows` are from before that entry. A
+/// member that is not in them can have joined only after another member applied the entry.
 pub(super) fn doubts(
     own: &StoppedNode,
     attempt: &Attempt,
@@ -41,7 +41,8 @@ pub(super) fn doubts(
         }
     }
     let nodes = registered_nodes(rows)?;
-    // An admission that failed leaves a row whose id was never used. Ids are log indexes, so these nodes had theirs before the entry.
+    // Match members by node too, because a failed admission leaves a row whose id was never used. Count only nodes that had their
+    // member id, which is a log index, before the entry.
     let local = attempt.local.log.copy().map(|copy| (own.locked.node(), copy));
     let copies = attempt.survey.copies().map(|(node, _, copy)| (node, copy)).chain(local);
     let earlier_ids = own.record.generation..index.0;

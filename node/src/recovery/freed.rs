@@ -19,7 +19,7 @@ pub(super) struct Freed {
     /// The newest point of the external backup, unless its hold was released.
     held: Option<LogIndex>,
     finished_recovery: Option<RecoveryRow>,
-    /// If another copy of the cluster has taken the location, the last point of this one there.
+    /// This cluster's last point in the external backup, if another copy of the cluster has taken over the location.
     pub displaced_at: Option<LogIndex>,
 }
 

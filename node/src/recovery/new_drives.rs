@@ -40,7 +40,7 @@ pub struct NewNode {
     /// Otherwise it is a standalone server.
     pub is_cluster_node: bool,
     pub zone: String,
-    /// For STANDARD, and for the profiles that do not fit. It is the operator's consent to less redundancy.
+    /// The geometry for STANDARD and for profiles that do not fit. By setting it, the operator accepts less redundancy.
     pub geometry: Option<Geometry>,
     pub master_keys: MasterKeys,
     /// Read a locked backup as it was at this time.
@@ -58,7 +58,7 @@ impl NewNode {
             return Ok(None);
         }
         let state = &config.state;
-        // Its witness and its list of drives belong to that server, which may be production.
+        // Refuse a state directory that a server has used: its witness and drive list may belong to a production server.
         if [nodes_path(state), spare_nodes_path(state), state.join("metrics-history")].iter().any(|path| path.exists())
         {
             return Err(Refusal::StateInUse(state.clone()).into());
@@ -74,7 +74,7 @@ impl NewNode {
         }))
     }
 
-    /// Makes the restored rows describe this node, and the backup as it reaches it.
+    /// Changes the restored rows to describe this node, and the settings with which this node reaches the backup.
     pub(super) fn amend(
         &self,
         node: &StoppedNode,
@@ -83,7 +83,7 @@ impl NewNode {
         findings: &mut Findings,
     ) -> anyhow::Result<()> {
         let rows = restored.rows();
-        // First, because new drives change a STANDARD that is still adaptive.
+        // Fit the profiles first, because registering new drives changes a STANDARD that is still adaptive.
         let mut operations = self.fit_profiles(&rows, node, findings)?;
         operations.extend(replace_drives(&rows, node)?);
         operations.extend(findings.is_drill.then_some(Operation::Backup(BackupChange::SetDrives(false))));

@@ -17,11 +17,11 @@ use crate::drives::locked::LockedDrives;
 use crate::environment::Environment;
 use crate::metadata_store::{self, MIN_PARITY};
 
-/// Two recoveries that know the same indexes, on machines whose clocks are wrong, must still choose different generations. This
-/// equals half a second of the clock, so that of two recoveries on machines with correct clocks, the later one wins.
+/// The range of a random offset that keeps two recoveries from choosing the same generation when their clocks are wrong. It
+/// equals only half a second of the clock, so with correct clocks the later recovery still wins.
 const GENERATION_SPREAD: u64 = 1 << 14;
 
-/// Unless it is committed, the next start deletes its files.
+/// A generation that is being built. Unless it is committed, the next start deletes its files.
 #[derive(Debug, Clone, Copy)]
 pub struct NewGeneration<'a> {
     pub env: &'a Environment,
@@ -88,7 +88,8 @@ impl<'a> NewGeneration<'a> {
         Ok(closed?)
     }
 
-    /// Makes it the node's generation, with the other fields of `record`. After an error, a record may have been written.
+    /// Switches the node to this generation, with the other fields from `record`. Even after an error, a record may have been
+    /// written.
     pub fn commit(&self, record: MemberRecord) -> anyhow::Result<()> {
         let record = MemberRecord { generation: self.number, ..record };
         generation::switch(self.locked, record).context("cannot record the new generation; repeat the command")?;

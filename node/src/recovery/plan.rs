@@ -335,7 +335,7 @@ fn losses(plan: &Plan, has_target: bool, recovery: Option<&RecoveryRow>) -> Vec<
     }
     for node in &plan.nodes {
         let Some(Position { index, time, .. }) = &node.position else { continue };
-        // Indexes compare only within one history. A later generation has higher ones, and so may a clone.
+        // Indexes are comparable only within one history. A later generation has higher indexes, and a clone may too.
         let left_at =
             recovery.filter(|it| node.generation < it.generation.0).map_or(plan.index, |it| it.recovered.index.0);
         if *index > left_at || (plan.timeline.is_some() && *time > plan.time) {

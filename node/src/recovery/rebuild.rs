@@ -38,7 +38,7 @@ use crate::metadata_store::MetadataStore;
 use crate::peers::recovery::{self as rpc, LogState, PAGE_BYTES, RemoteExport};
 use crate::recovery::new_generation::NewGeneration;
 
-/// If the log goes on for longer after the newest point, the upload was behind or `--data` was turned off.
+/// If the log extends more than this beyond the newest point, the upload was behind or `--data` was turned off.
 const USUAL_POINT_AGE_MS: u64 = 5 * 60_000;
 
 type Report<'a> = &'a (dyn Fn(RecoveryProgress) + Sync);
@@ -197,7 +197,7 @@ async fn before_entry(
     let (local, store) = node.open_copy().await;
     let rebuilt = async {
         let attempt = begin(node, options, local, progress).await?;
-        // Without a quorum, no survivor may have learned that the entry is committed.
+        // There may be no halted copy: without a quorum, the survivors may not know that the entry is committed.
         if let Some(halted) = attempt.copies().find_map(|(_, copy)| copy.halted_at) {
             anyhow::ensure!(halted == index, Refusal::OtherEntry(halted.0));
         }
@@ -224,7 +224,7 @@ async fn before_entry(
     rebuilt
 }
 
-/// Rebuilds the rows up to the end of the best log, or up to the entry `before` this one.
+/// Rebuilds the rows from the most advanced log: up to its end, or up to but excluding the entry `before`.
 async fn from_best_copy(
     node: &StoppedNode,
     mut attempt: Attempt,
@@ -234,7 +234,8 @@ async fn from_best_copy(
     progress: Report<'_>,
 ) -> anyhow::Result<(Attempt, Restored)> {
     let local = attempt.local.log.copy().map(|copy| rank(node.record.generation, copy));
-    // A halted copy has all earlier entries, while the checkpoint of a more advanced one may be too late.
+    // Prefer a local copy that halted at the entry: it has all earlier entries, while a more advanced copy may have checkpointed
+    // past that entry.
     let is_local_enough = before.is_some() && attempt.local.log.copy().is_some_and(|copy| copy.halted_at == before);
     let remote = attempt.survey.best().filter(|(_, rank)| Some(*rank) > local && !is_local_enough);
     let (source, best): (Box<dyn MetadataSource>, _) = match (remote, local.zip(store), &attempt.local.log) {
@@ -402,7 +403,8 @@ async fn from_backup(
     let (attempt, restored) = rebuild(node, attempt, (&point, choice.target), highest, progress).await?;
     let is_unknown = NodeRow::get(&restored.rows(), &node.locked.node())?.is_none();
     anyhow::ensure!(node.record.is_cluster_node() || !is_unknown, Refusal::UnknownDrives);
-    // This copy of the cluster was refused by the location, and may have stopped before it could leave a mark there.
+    // Another copy of the cluster took over the backup location. Check the local rows for that, because this copy may have
+    // stopped before it could leave a mark in the backup.
     if let Some(last) = attempt.local.freed.displaced_at
         && choice.timeline.is_none()
         && last < restored.point().index

@@ -20,7 +20,8 @@ pub struct RejoinPlan {
     pub node: NodeReport,
     /// The generation that it joins.
     pub generation: u64,
-    /// Its member id, if it has diverged or halted within that generation. Its metadata is then deleted instead of set aside.
+    /// The node's member id, if the node has diverged or halted within `generation`. Its metadata is then deleted instead of set
+    /// aside.
     pub diverged_member: Option<u64>,
 }
 
@@ -63,7 +64,7 @@ async fn diverged_member(
     let member = node.record.membership.ok_or(Refusal::NothingToRejoin)?.member;
     let halted_at = local.log.copy().and_then(|copy| copy.halted_at);
     if halted_at.is_none() && LogMarker::Diverged.read(&node.locked, member)?.is_none() {
-        // The leader also knows members that have not stopped by themselves.
+        // The node has not recorded a divergence itself, but the leader may have detected one.
         let pool = surveyor.pool(survey);
         let infos =
             try_join_all(survey.answers.values().map(|answer| node_info::request(&pool, answer.address))).await?;

@@ -74,7 +74,7 @@ impl StoppedNode {
         let DriveIdentity { cluster, .. } = own.iter().find_map(|path| formed(path)).ok_or(Refusal::NoDrives)?;
         let cluster_file = cluster_file(options, cluster);
         let cluster = cluster_file.as_ref().map_or(cluster, |file| file.cluster);
-        // `open_node` formats empty directories unless a drive of the node that it chooses is formed.
+        // Require a formed drive of the node that `open_node` will choose. Otherwise it would format empty directories.
         let nodes: Vec<_> = own.iter().filter_map(|path| Some(identity(path)?.node)).collect();
         let is_own = |path: &PathBuf| formed(path).is_some_and(|it| Some(it.node) == majority_node(&nodes));
         anyhow::ensure!(own.iter().any(is_own), Refusal::NoDrives);
@@ -190,7 +190,7 @@ impl StoppedNode {
 
     pub fn delete_attempt(&self) {
         for dir in self.locked.dirs() {
-            // `generation::enter` has not examined a drive whose record cannot be read.
+            // Delete nothing on a drive whose record is unreadable, because `generation::enter` has not examined that drive.
             if dir.member_record().is_ok_and(|record| record.generation <= self.record.generation)
                 && let Err(error) = dir.generations().delete(|generation| generation > self.record.generation)
             {

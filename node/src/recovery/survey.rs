@@ -55,7 +55,7 @@ impl Surveyor {
         let (cluster, entropy) = (node.locked.cluster(), node.env.entropy.clone());
         let unknown = || ClusterFile::new(cluster, ClusterSecret::generate(&*entropy));
         let mut keys = node.cluster_file.clone().unwrap_or_else(unknown).peer_secrets.keys(cluster);
-        // A node with empty drives accepts only these.
+        // A node with empty drives accepts only the discovery keys.
         keys.accepted.append(&mut keys.discovery);
         Self { cluster, node: node.locked.node(), keys: Keyring::new(keys), network, entropy }
     }

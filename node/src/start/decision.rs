@@ -175,8 +175,8 @@ fn standalone_without_log(evidence: &Evidence, error: &StoreError) -> Rule<Decis
     }
     Continue(match error {
         _ if !evidence.may_fail_over => Decision::Fail,
-        // If the new epoch could not be written, the other drives may still suffice. But a failing disk can often still be read,
-        // so it is not excluded from a copy.
+        // If the new epoch could not be written, try without the failed drives. `--accept-loss` keeps them for its copy, because
+        // a failing disk can often still be read.
         StoreError::Log(OpLogError::NotStarted { failed, .. }) if !accepts_loss => {
             let failed: BTreeSet<DriveId> = failed.iter().map(|failure| failure.drive).collect();
             let can_exclude = !failed.is_disjoint(&evidence.dirs.for_log) && !evidence.dirs.present.is_subset(&failed);

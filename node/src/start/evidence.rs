@@ -58,14 +58,14 @@ impl StartPolicy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MissingDrivePolicy {
     DeclareLost,
-    /// Run without them until they return, or repair or an operator declares them lost.
+    /// Run without the missing drives until they return, or until repair or an operator declares them lost.
     Skip,
 }
 
 /// What the process knows from before an in-process restart.
 #[derive(Debug, Clone, Default)]
 pub struct PreviousRun {
-    /// The last epoch of the log in which it wrote. Drives that have it are current.
+    /// The last log epoch in which this process wrote. Drives that have this epoch are current.
     pub epoch: Option<EpochId>,
     /// The missing drives, if an operator is replacing one of them.
     pub given_up: BTreeSet<DriveId>,
@@ -192,7 +192,7 @@ pub(super) struct OpenLog {
     pub is_halted: bool,
     pub is_torn: bool,
     pub is_witnessed: bool,
-    /// Whether the witness cannot have disappeared and returned with some of the drives. Read only for a read-only log.
+    /// False if the witness could have disappeared and returned together with only some drives. Set only for a read-only log.
     pub is_witness_independent: bool,
 }
 

@@ -93,7 +93,7 @@ impl StartFailure {
         }
     }
 
-    /// Whether the drives of a member now record something that the beginning of a start acts on.
+    /// Whether a member must begin its start again, to act on what this failure has recorded on its drives.
     pub(super) fn starts_over(&self) -> bool {
         matches!(self, Self::Superseded(_) | Self::ForgottenStarts | Self::Stopped(NodeFailure::Diverged { .. }))
             || self.panic().is_some()

@@ -122,7 +122,7 @@ async fn replace(
     key: Credentials,
     known: Vec<Credentials>,
 ) -> anyhow::Result<Credentials> {
-    // The removals below would take effect even if the new key were rejected.
+    // Check the new key first, because the old keys would be removed below even if the new key were rejected.
     if AccessKeyRow::get(&client.read_stale(), &key.access_key)?.is_some_and(|row| !row.is_root()) {
         anyhow::bail!("{} is the access key of a user: configure another one as the root key", key.access_key);
     }
@@ -268,7 +268,7 @@ async fn update_saved(client: &Client, secret_cipher: &SecretCipher, dir: &Path)
     if keys_for_clients(&client.read_stale(), secret_cipher)?.contains(&saved) {
         return Ok(());
     }
-    // The saved key may be newer than the local rows.
+    // Check again with a linearizable read, because the saved key may be newer than the local rows.
     let known = keys_for_clients(&client.read().await?, secret_cipher)?;
     if let Some(newest) = known.first().filter(|_| !known.contains(&saved)).cloned() {
         spawn_blocking(move || state_dir::save_root_key(&writing, &newest)).await??;

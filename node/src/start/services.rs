@@ -50,7 +50,7 @@ impl NodeRuntime {
         let mut notices = std::mem::take(&mut core.notices);
         // Background work cannot run while the metadata is read-only.
         let writable = core.store.node.read_only().is_none();
-        // The steps that fail with the log come first, while no task holds on to the drives.
+        // Run the steps that a log failure can abort first, while no task holds the drives open.
         let (repair_client, standard_geometry) = match core.prepare_services(writable && repair.is_some()).await {
             Ok(prepared) => prepared,
             Err(error) => {

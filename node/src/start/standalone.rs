@@ -52,7 +52,7 @@ impl NodeRuntime {
         gateway: GatewayConfig,
     ) -> Result<Self, StartFailure> {
         let mut locked = locked.with_witness(&env, None);
-        // Without auto-heal a dropped drive is not declared lost, and the writes of a mirror would wait for it.
+        // Drop failing drives only with auto-heal. Otherwise they are not declared lost, and a mirror's writes would wait.
         locked.load_faults(&env, repair.auto_heal);
         let mut evidence = Box::new(Evidence {
             may_fail_over: policy.bootstrapped && locked.witness().is_some(),

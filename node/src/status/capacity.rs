@@ -46,7 +46,7 @@ pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &S
     let is_blocked = |kind: RepairJobKind| match kind {
         RepairJobKind::Collect | RepairJobKind::Transition => false,
         RepairJobKind::Rebuild | RepairJobKind::Drain | RepairJobKind::Rebalance => data_refused && with_space == 0,
-        // It needs less space than clients do, and the scan reports if it lacks that.
+        // Re-encoding needs less space than client writes do. If even that space is lacking, the scan reports it.
         RepairJobKind::Recode => data_refused && has_failed,
         RepairJobKind::Profile | RepairJobKind::Compact | RepairJobKind::Pack => data_refused,
     };

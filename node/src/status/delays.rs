@@ -23,7 +23,7 @@ pub(super) struct Sample {
     pub latest: u64,
     /// How far the changes are protected. `None` if the protection is failing, or has nothing.
     pub protected: Option<u64>,
-    /// During a first upload, a number that grows with it.
+    /// During the first upload, a number that grows as the upload progresses.
     pub first_upload: Option<u64>,
 }
 
@@ -70,7 +70,7 @@ impl Delays {
                 *position = sample.latest
             }
             _ => {
-                // The second mark is far beyond the threshold by now, as is the third, which takes its changes.
+                // Make room by merging the second mark into the third. Both are far older than the threshold by now.
                 if is_full {
                     marks.remove(1);
                 }

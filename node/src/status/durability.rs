@@ -141,8 +141,9 @@ pub(super) fn drives_per_shared_disk(status: &ClusterStatus, disks: &BTreeMap<Dr
     counts
 }
 
-/// Restates a chain of drives as one of disks. It assumes that the disks with the most drives fail first, and that each of their
-/// drives holds a chunk of the same stripe, except that the verdict may have proven that any one disk can fail.
+/// Converts a model of drive failures into a model of disk failures. Assumes that the disks with the most drives fail first, and
+/// that each of their drives holds a chunk of the same stripe. With `survives_a_disk`, the verdict has proven that any one disk
+/// can fail.
 fn on_disks(chain: Chain, disks: usize, shared_disks: &[usize], survives_a_disk: bool) -> Chain {
     let Some(&largest) = shared_disks.first() else { return chain };
     let margin = chain.tolerance - chain.missing;

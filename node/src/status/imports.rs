@@ -131,7 +131,7 @@ impl StatusService {
                 "nothing is pruned during a recovery, or while the cluster may not write to its external backup",
             ));
         }
-        // Release 0.2.0 accepted a backup beside MinIO's files.
+        // A backup beside MinIO's files, which release 0.2.0 accepted, does not count as a second copy of the keys.
         let is_on_drive = |url: &str| url.starts_with('/') && takeover::require_outside_data(url.as_ref()).is_err();
         if self.imports.has_keys_only_on_drive()
             && (external.progress.last.is_none() || external.destination.is_some_and(|to| is_on_drive(&to.url)))
@@ -144,9 +144,10 @@ impl StatusService {
         Ok(())
     }
 
-    /// The verdict knows of a missing chunk only after the next scan, and of damaged parity only after the next scrub.
+    /// Reads back every chunk of the stripe. The verdict is not enough: it shows a missing chunk only after the next scan, and
+    /// damaged parity only after the next scrub.
     async fn require_chunks(&self, stripe: StripeId) -> Result<()> {
-        // Without a row, its data was deleted or has just been rewritten.
+        // If the stripe has no row, its data was deleted or has just been rewritten.
         let Some(row) = StripeRow::get(&self.client.read_stale(), &stripe)? else { return Ok(()) };
         let verify = |drive: DriveId, chunk: ChunkName| async move {
             let read = self.drives.get(drive)?.read_back(chunk).await;

@@ -129,7 +129,7 @@ impl StatusService {
         conditions.damage = self.remember(damage, status.data.as_of_index.is_some());
         conditions.disks = verdict::shared_disks(&reports);
         let mut margins = self.margins.margins(&conditions).await?;
-        // The margins count a damaged chunk as missing. Whether that makes anything unreadable is for the scan to say.
+        // The margins count a damaged chunk as wholly missing. Clamp them at zero: the scan decides what is unreadable.
         if has_scanned_blocks && !status.drives.iter().any(|drive| drive.has_failed()) {
             margins.iter_mut().flatten().for_each(|(_, margin)| margin.drives = margin.drives.max(0));
         }
@@ -208,7 +208,7 @@ impl StatusService {
                     Some(self.local_drives.report(Some(&self.node)))
                 }
                 Some(Ok(response)) => response.storage.clone(),
-                // The repair leader has its heartbeats, but this node has not.
+                // The repair leader receives that node's heartbeats, but the local node does not.
                 None if node.is_alive() => {
                     node.liveness = Liveness::Suspect;
                     None
@@ -223,7 +223,7 @@ impl StatusService {
     async fn broken_links(&self) -> Vec<[String; 2]> {
         let Some(cluster) = &self.cluster_view else { return Vec::new() };
         let members = cluster.members.borrow().clone();
-        // A node whose heartbeats are only relayed may count as suspect.
+        // Include suspect nodes, because a running node may be suspect if its heartbeats are only relayed.
         let states = [cairn_cluster::Liveness::Alive, cairn_cluster::Liveness::Suspect];
         let others = states.into_iter().flat_map(|state| members.with_liveness(state)).map(|member| member.node);
         let nodes = others.chain([cluster.local.node]).collect();

@@ -23,7 +23,8 @@ use crate::drives::report::StorageReport;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Twice the time that a scrub is paced for. Automatic renewal replaces a certificate with more time left.
+/// The threshold for scrubs and certificates. A scrub is paced for one week, and automatic renewal replaces a certificate more
+/// than two weeks before it expires.
 const TWO_WEEKS: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// A restore point takes about eight intervals of the backup.
@@ -61,7 +62,7 @@ impl StatusService {
         let threshold = self.threshold(&settings, Protection::Backup);
         for backup in backups {
             let mut sample = backup_sample(backup, latest);
-            // The upload of new writes does not bring a blocked first sweep closer to its end.
+            // While the first sweep is blocked, uploads of new writes must not count as its progress.
             if sample.first_upload.is_some() && backup.data.is_some() && cairn_offsite::is_excluded_bucket_forked(rows)?
             {
                 sample.first_upload = None;
@@ -79,7 +80,7 @@ impl StatusService {
             let sample = replica_sample(replica, latest);
             let mut delay = delays.observe(Protection::Replication, target, sample, threshold);
             if sample.protected.is_some() {
-                // A cursor stays behind while only other buckets change.
+                // Cap the delay at the replica's own lag, because its cursor does not advance while only other buckets change.
                 delay = delay.min(Duration::from_secs(replica.lag_seconds));
             }
             lapses.extend((delay > threshold).then(|| Lapse {

@@ -140,11 +140,11 @@ fn blockers(recovery: &Recovery, status: &ClusterStatus, has_lost_packs: bool) -
         blockers
             .push(format!("{} failed and will be retried: {failure}", counted(recovery.adoption.failures, "adoption")));
     }
-    // Otherwise the unreadable objects may be intact.
+    // Until the search is complete, objects that are unreadable now may still be intact.
     let is_search_complete = blockers.is_empty() && status.degraded.total.unreachable.versions == 0;
     blockers.extend(match recovery.unreadable_versions {
         None => Some("the unreadable objects have not been counted yet: run `cairn recover status --wait`".to_owned()),
-        // The count of objects is a lower bound then.
+        // A truncated count of objects is only a lower bound, so report the lost stripes instead.
         Some(0) if status.degraded.truncated && status.data.stripes_lost > 0 => {
             Some(format!("{} cannot be read", counted(status.data.stripes_lost, "stripe")))
         }

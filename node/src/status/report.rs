@@ -108,7 +108,7 @@ pub fn drive_state(state: topology::DriveState) -> DriveState {
 }
 
 fn is_replaced(row: &DriveRow, all: &BTreeMap<DriveId, DriveRow>) -> bool {
-    // A successor has taken its path, or was added by the log entry that declared it lost.
+    // A successor has the lost drive's path, or was added by the log entry that declared that drive lost.
     let is_successor = |other: &DriveRow| {
         let has_same_path = !row.label.is_empty() && other.label == row.label;
         other.state == topology::DriveState::Active
@@ -118,7 +118,8 @@ fn is_replaced(row: &DriveRow, all: &BTreeMap<DriveId, DriveRow>) -> bool {
     row.state == topology::DriveState::Lost && all.values().any(is_successor)
 }
 
-/// Omits the drives that are removed or from before a restore, and those that are replaced and rebuilt. Only a standalone server removes the latter.
+/// The drives to show: not those that are removed, from before a restore, or replaced and rebuilt. The last check is needed
+/// because only a standalone server removes replaced drives.
 pub(super) fn listed_drives(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
     let all = cairn_repair::scan::drive_states(rows)?;
     let mut listed = BTreeMap::new();

@@ -113,7 +113,7 @@ pub fn summarize(rows: &impl RowSource, now: WallTime) -> Result<Transfers, RowE
             transfers.migrations_failing += u64::from(progress.error.is_some());
             transfers.migrated_versions += progress.done.versions;
             transfers.migrated_bytes = transfers.migrated_bytes.saturating_add(progress.done.bytes);
-            // The verification counts a key that could not be copied again.
+            // Take the maximum, not the sum: a key that could not be copied also counts as a difference in the verification.
             transfers.migration_findings += progress.failed.max(progress.verification.differences());
         }
     }

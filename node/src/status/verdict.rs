@@ -88,7 +88,8 @@ impl Findings {
         self.0.push(SafetyFinding { subject: Some(id.to_owned()), ..SafetyFinding::new(kind, Degraded, message) });
     }
 
-    /// Adds what normally follows from such a failure. Unreadable data is never omitted from a summary.
+    /// Adds a finding that normally results from a failed node or drive. Unreadable data is not marked as an effect, so that a
+    /// summary never omits it.
     fn add_effect(&mut self, kind: FindingKind, level: SafetyLevel, message: String) {
         self.0.push(SafetyFinding { is_effect: level <= AtRisk, ..SafetyFinding::new(kind, level, message) });
     }
@@ -133,7 +134,7 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     let level = findings.level();
     let Findings(mut findings) = findings;
     findings.sort_by_key(|finding| Reverse((finding.level, finding.kind == FindingKind::NoVolume)));
-    // The reason for being read-only lists drives by id, as `--without` takes them.
+    // Replace ids with names, except in the reason for being read-only, because `--without` needs the ids.
     let read_only = seen.read_only.as_ref().map(ToString::to_string);
     for finding in findings.iter_mut().filter(|finding| read_only.as_ref() != Some(&finding.message)) {
         finding.message = seen.names.replace_ids(&finding.message);

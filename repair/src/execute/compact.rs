@@ -186,7 +186,7 @@ fn take_fitting(waiting: &mut Vec<Reshape>, space: u64) -> Vec<Reshape> {
 pub(crate) struct Compaction {
     context: RewriteContext,
     queue: Arc<CompactionQueue>,
-    /// Only a daemon that has been the leader follows the changes.
+    /// Whether the queue observes row changes. That begins when this daemon first becomes the leader.
     is_observing: bool,
     /// `None` if a regular pass is due at once.
     last_regular: Option<MonotonicTime>,
@@ -491,7 +491,7 @@ impl Compaction {
                     break 'plan;
                 }
                 let started = clock.elapsed();
-                // The free space does not reflect the batches in flight.
+                // Wait for the batches in flight if space is tight, because the free space does not reflect them yet.
                 if !is_behind || space < rewriter.window()? as u64 * EXTENT_BYTES_MAX {
                     pipeline.drain().await;
                 }

@@ -45,7 +45,8 @@ pub(super) struct Dispatcher {
     queues: Mutex<BTreeMap<NodeId, NodeQueue>>,
 }
 
-/// The size of the next batch of one of `calls`, such that they have their share of the `usual` tasks in flight. Zero ends the call.
+/// The size of a call's next batch, chosen so that all `calls` together keep their share of the `usual` tasks in flight. Zero
+/// ends the call.
 pub fn batch_tasks(usual: usize, share_divisor: u32, calls: usize) -> usize {
     match usual.div_ceil(share_divisor as usize) {
         _ if share_divisor == 1 => BATCH_TASKS_MAX,
@@ -79,7 +80,7 @@ impl Dispatcher {
         queue.waiting.push_back((task, reply, urgency));
         if queue.calls < CALLS_MAX {
             queue.calls += 1;
-            // A panic fails the batch. The next run takes over the call, which would otherwise be counted forever.
+            // A panic fails the batch. Restart the task then, or `queue.calls` would count it forever.
             let dispatcher = self.clone();
             let start = move || dispatcher.clone().send_batches(node);
             tokio::spawn(restarting("chunk moves", std::future::pending::<()>(), start));
@@ -98,7 +99,7 @@ impl Dispatcher {
             let results =
                 results.unwrap_or_else(|_| Err(format!("node {node} did not respond within {BATCH_TIMEOUT:?}")));
             let results = results.unwrap_or_else(|reason| {
-                // The queued tasks would wait for the same failure, one batch after another.
+                // Fail the queued tasks too. Otherwise each of their batches would wait for the same failure.
                 replies
                     .extend(self.queues.lock().entry(node).or_default().waiting.drain(..).map(|(_, reply, _)| reply));
                 vec![Err(TaskError::Write(reason)); replies.len()]
@@ -133,7 +134,7 @@ impl Dispatcher {
             Err(WorkerError::Failed(reason)) => return Err(reason),
         };
         self.status.update(|progress| progress.chunks_by_peers += results.iter().flatten().count() as u64);
-        // The worker may be cut off from sources that this node reaches.
+        // Retry undecodable tasks locally: the remote worker may be cut off from sources that this node can reach.
         let both = tasks.iter().zip(&mut results);
         let (again, slots): (Vec<MoveTask>, Vec<_>) = both
             .filter(|(_, result)| matches!(result, Err(TaskError::Undecodable(_))))

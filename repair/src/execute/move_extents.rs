@@ -37,7 +37,7 @@ const LOOKUPS_MAX: usize = 4096;
 /// Number of extents of a large object located at a time.
 const LOCATE_BATCH_MAX: usize = 64;
 
-/// Why a job waits that has no [`Target`].
+/// The wait reason of a job that has no [`Target`].
 pub const NO_TARGET: &str =
     "too few drives, nodes or zones are available for the full redundancy of the new profile; see `cairn status`";
 
@@ -54,7 +54,8 @@ pub struct Target {
 pub struct OutdatedExtent {
     /// `None` if it is inline.
     stripe: Option<StripeId>,
-    /// It has an origin if the extent is the whole object. Otherwise only its stripe's table of contents has the full entry.
+    /// The entry has an origin only if the extent is the whole object. Otherwise the full entry must come from the stripe's table
+    /// of contents.
     pub entry: TocEntry,
     is_large: bool,
 }
@@ -86,7 +87,7 @@ impl Batch {
         self.due.first().is_none_or(|first| fits && !is_large && !first.is_large)
     }
 
-    /// Decoding is expensive, but better than a class that refuses writes.
+    /// Degraded stripes are expensive to decode, so they are read only to relieve a drive class that is nearly full.
     fn may_read(&self, stripe: StripeId, row: &StripeRow, profile: ProfileId) -> bool {
         let health = self.unavailable.health(stripe, row);
         health == Health::Intact || (self.urgent.contains(&profile) && health.is_readable())
@@ -104,7 +105,7 @@ impl Batch {
     ) -> Result<Option<u64>, RowError> {
         self.lookups += 1;
         let Some((attributes, content)) = version.object() else { return Ok(None) };
-        // Copies of a large object share its manifest, and its extents have only one reference.
+        // Check the manifest's references: copies of a large object share it, while each extent still has one reference.
         let is_copied = match content {
             Content::Manifest(id) => ManifestRow::require(rows, id)?.state != ManifestState::Referenced(1),
             Content::Ranges(_) => false,

@@ -254,7 +254,7 @@ impl Mover {
         [in_zone.count() as u32, on_node.count() as u32, zones, nodes]
     }
 
-    /// No node has the id 0, which stands for that of a drive that is newer than the snapshot.
+    /// The drive's node, or the unused id 0 if the drive is newer than the topology snapshot.
     fn node(&self, drive: DriveId) -> NodeId {
         self.places.get(&drive).map_or(NodeId(0), |(_, node)| *node)
     }

@@ -108,9 +108,9 @@ struct Change {
     pending: PendingChange,
     /// The older writes that were in flight at the last check.
     in_flight: InFlightWrites,
-    /// Those at the start of the current walk, for as long as it has found nothing and has not been interrupted.
+    /// `in_flight` at the start of the current walk. `None` once the walk has found something or was interrupted.
     at_clean_start: Option<InFlightWrites>,
-    /// Those at the start of the last full walk that found nothing.
+    /// `in_flight` at the start of the last full walk that found nothing.
     at_last_clean_walk: Option<InFlightWrites>,
 }
 
@@ -191,7 +191,7 @@ impl ProfileChanges {
         let context = &self.context;
         let change = self.changes.get_mut(&bucket).expect("each due bucket has a change");
         let profile = change.profile;
-        // It is put back only after a step that found nothing.
+        // `at_clean_start` is restored only if this step finds nothing to move.
         let mut at_clean_start = change.at_clean_start.take();
         if from == Cursor::default() {
             at_clean_start = Some(change.in_flight.clone());

@@ -194,7 +194,7 @@ impl Rewriter {
             // writes of a worker that was given up are never committed.
             let ticket = self.stripes.client.begin_write();
             let task = self.plan_task(rewrite, StripeId(ticket.id()), sources, &failed)?;
-            // Only this node retries, because another may be cut off from drives that are in order.
+            // Retries run locally, because another node may be cut off from healthy drives.
             let outcome = if attempt == 0 { self.delegate(&task).await? } else { Some(self.run_locally(&task).await) };
             if let Some(RewriteOutcome::Written(shape, offsets)) = &outcome {
                 match self.commit(rewrite, &task, *shape, offsets, done).await {
@@ -262,7 +262,7 @@ impl Rewriter {
         let targets = ring.arrange(geometry, chosen);
         let read = sources.iter().filter_map(Source::row).flat_map(|row| &row.positions).map(|placed| &placed.drive);
         let nodes = read.chain(&targets).filter_map(|drive| Some((*drive, *nodes.get(drive)?))).collect();
-        // A recovery compares the time of a chunk with the end of the metadata backup, so it is the log's.
+        // Use the log's time, because a recovery compares a chunk's time with the end of the metadata backup.
         Ok(RewriteTask { stripe, geometry, written: client.applied_time(), sources, targets, nodes })
     }
 

@@ -22,8 +22,8 @@ pub async fn condemn(client: &Client, orphans: &[Orphan]) -> Result<u64, RepairE
     Ok(condemned)
 }
 
-/// Condemns orphans while a scan finds them, so that their number is not limited by memory. Only a complete scan can rule out a
-/// rollback of the metadata, so one must have just done that.
+/// Condemns orphans while a scan finds them, so that memory does not limit their number. Use it only right after a complete scan
+/// has ruled out a rollback of the metadata.
 #[derive(Debug)]
 pub(crate) struct OrphanSink {
     client: Client,

@@ -46,7 +46,7 @@ pub(crate) struct GcWorker {
 }
 
 impl GcWorker {
-    /// Runs until the daemon stops. Every step can be repeated, so none is waited for.
+    /// Runs until the daemon stops, which cancels the running step. That is safe, because every step can be repeated.
     pub(crate) async fn run(self) {
         self.stop.run_until_cancelled(futures::future::join(self.collect(), self.clean_up_regularly())).await;
     }
@@ -90,7 +90,8 @@ impl GcWorker {
     /// Deletes chunks for about one drive timeout at most, and then their rows. Removes them from `batch`, and returns
     /// whether the drive can continue.
     async fn collect_batch(&self, drive: DriveId, batch: &mut Batch) -> Result<bool, RepairError> {
-        // The batch is from stale rows. A recovery or a backup may have begun to hold it (invariants 20 and 21).
+        // The batch comes from stale rows, so check that no recovery or backup has begun to hold this garbage (invariants 20 and
+        // 21).
         let view = self.deps.client.read().await?;
         let until = cairn_state_machine::due_until(&view)?;
         let is_gone = DriveRow::get(&view, &drive)?.is_none_or(|row| is_gone(&row));
@@ -139,7 +140,7 @@ impl GcWorker {
         let candidates = later.iter().take(DELETE_CANDIDATES_MAX).map(|(key, _)| key.chunk).collect();
         let store = self.deps.drives.get(drive)?;
         let deleted = timeout(self.config.drive_timeout, store.delete_with_neighbors(chunk, candidates)).await;
-        // A drive has one request in flight, so the share of garbage collection is a share of the time.
+        // Each drive has only one deletion in flight, so limit garbage collection to its share by pausing.
         if deleted.is_ok() && !self.deps.client.is_reclaim_urgent() {
             let pause = started.elapsed() * (self.deps.limiter.share_divisor(Urgency::Normal) - 1);
             if !pause.is_zero() {

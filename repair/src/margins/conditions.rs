@@ -91,7 +91,7 @@ impl Conditions {
         }
         for (drive, row) in drive_states(rows)? {
             conditions.nodes.insert(drive, row.node);
-            // The end of a rebuild thus changes the conditions, which starts a walk.
+            // A lost drive counts only while it has chunks, so the end of its rebuild changes the conditions and starts a walk.
             if matches!(row.state, DriveState::Lost | DriveState::Removed)
                 && DriveLedgerRow::get(rows, &drive)?.is_some_and(|it| it.chunks > 0)
             {

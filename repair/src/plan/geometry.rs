@@ -51,7 +51,7 @@ struct ClassDrives {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StripeAction {
-    /// None is needed, or none is possible until a drive responds.
+    /// No action is needed, or none is possible until a drive responds.
     Keep,
     /// Every missing position has a target drive.
     Rebuild,
@@ -199,7 +199,8 @@ impl GeometryPolicy {
             return StripeAction::Rebuild;
         }
         let delay = if margin == 0 { self.critical_delay } else { self.normal_delay };
-        // The operation log can leave that many detached drives only once they are empty, and a restart fails until it has.
+        // Re-encode at once if more drives are detached than STANDARD tolerates. The operation log can drop them only when they
+        // are empty, and until then a restart fails.
         let is_urgent = margin < 0 || (self.detached.len() > self.standard.tolerance() && self.has_detached(row));
         // A degraded stripe may use the drives of any class.
         match self.profile_geometry(row).fit(self.usable.len()).filter(is_as_strong) {

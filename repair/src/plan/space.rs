@@ -21,7 +21,7 @@ use crate::throttle::headroom::margin_bytes;
 pub struct DriveHeadroom {
     pub drive: DriveId,
     pub available_bytes: u64,
-    /// How much of that is left to clients.
+    /// The part of `available_bytes` that is reserved for clients.
     pub margin_bytes: u64,
     pub garbage_bytes: u64,
 }
@@ -39,7 +39,7 @@ impl DriveHeadroom {
         self.available_bytes.saturating_sub(self.garbage_bytes)
     }
 
-    /// How much of the free space re-encoding may keep.
+    /// The most free space that re-encoding may use up permanently.
     fn growth_bytes_max(&self, is_urgent: bool) -> u64 {
         if is_urgent { self.lendable_bytes() } else { self.spare_bytes() }
     }
@@ -67,7 +67,7 @@ pub fn limit(plan: &mut Plan, drives: &[DriveHeadroom]) -> Vec<Reshape> {
     let budgets = drives
         .iter()
         .map(|drive| if drive.spare_bytes() > 0 { drive.spare_bytes() } else { drive.lendable_bytes() / 2 });
-    // One stripe may exceed the budget. Garbage collection is not urgent until a drive has reached its margin.
+    // Let the first stripe exceed the budget, because garbage collection becomes urgent only at a drive's margin.
     let has_space = |reshape: &&Reshape| drives.iter().all(|drive| drive.can_start(chunk_bytes(reshape)));
     let first = plan.reshapes.first().filter(has_space).map_or(0, Reshape::peak_bytes);
     left.extend(plan.truncate_reshapes(budgets.min().map_or(0, |budget| budget.max(first))));
@@ -153,7 +153,8 @@ pub(crate) fn wait_reason(left: &[Reshape], drives: &[DriveHeadroom]) -> String 
     };
     let drive = fullest.drive;
     let remedy = if left.iter().all(|reshape| frees_as_much(reshape, drive)) {
-        // The free space is divided between the open segment and the filesystem, and a chunk must fit into one of them.
+        // Ask for twice the chunk size: the free space is split between the open segment and the filesystem, and a chunk must fit
+        // into one of the two.
         let mebibytes = 2 * left.iter().map(chunk_bytes).max().unwrap_or(0).div_ceil(MIB);
         format!(
             "delete objects until `cairn drive ls` shows at least {mebibytes} MiB free on it (more makes it faster)"
@@ -161,7 +162,8 @@ pub(crate) fn wait_reason(left: &[Reshape], drives: &[DriveHeadroom]) -> String 
     } else {
         "delete objects or add a drive".to_owned()
     };
-    // Only a wider stripe takes less of each drive. Other data would have to return to the drive that a rebalance has relieved.
+    // Suggest a rebalance only if the new stripes are wider, and so take less of each drive. Otherwise the data would have to
+    // return to the drive that the rebalance has relieved.
     let rebalance = match left.iter().any(|reshape| reshape.to.k() > reshape.row.shape.geometry.k()) {
         true => ". If another drive is much emptier, `cairn rebalance apply` also helps",
         false => "",

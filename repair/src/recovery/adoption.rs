@@ -53,7 +53,7 @@ pub(crate) struct Adopter {
 }
 
 struct LastPass {
-    /// The drives in use that responded when it began.
+    /// The drives in use that responded when the pass began.
     responding: BTreeSet<DriveId>,
     retry_at: Option<Instant>,
     /// The operator's last request for a scan, which also repeats the pass.
@@ -75,7 +75,7 @@ struct PageContext {
 struct Finding {
     /// Its unknown chunks on drives in use.
     chunks: Vec<ChunkStat>,
-    /// The most valuable of its extents. `None` if they cannot be determined.
+    /// The kind of the stripe's most valuable extent. `None` if its extents cannot be determined.
     kind: Option<ExtentKind>,
     new_extents: Vec<TocEntry>,
     adopted: Adopted,
@@ -168,7 +168,7 @@ impl Adopter {
                 let has_copied = finding.adopted != Adopted::default();
                 record(&mut report, &mut objects, &context.view, finding)?;
                 *adopted = report.adopted;
-                // A page of stripes that must all be copied takes minutes.
+                // Publish the progress after each copy, because a whole page of copies can take minutes.
                 if has_copied {
                     self.deps.status.publish_adoption(Some(report.clone()));
                 }

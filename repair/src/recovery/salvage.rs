@@ -85,7 +85,7 @@ impl Salvager {
         let (mut listing, started, mut deadline) = (Listing::default(), Instant::now(), None);
         loop {
             let page = walk.next_page(&self.drives).await;
-            // Slow drives must not use up the time of every page.
+            // Start the deadline after the first listing, so that slow drives cannot use up the whole time of every page.
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + PAGE_TIME.max(started.elapsed()));
             let (view, is_end) = (self.client.read().await?.for_background_job(), page.is_empty());
             let last = self.fill(&mut listing, &view, page, deadline).await?;
@@ -134,7 +134,7 @@ impl Salvager {
         let mut written = WallTime(0);
         for (drive, chunk) in &found.chunks {
             let Ok(store) = self.drives.get(*drive) else { continue };
-            // A chunk that was moved has the time of the move, and the others follow it.
+            // Prefer the time of an original chunk, because a chunk that was moved has the time of the move.
             if let Ok(Ok(header)) = tokio::time::timeout(HEADER_TIMEOUT, store.header(chunk.name)).await {
                 written = header.written_at();
                 if chunk.name.write == found.id.0 {

@@ -66,7 +66,8 @@ impl BrokenStripes {
     }
 }
 
-/// Whether the chunks that are gone entirely leave no room for a readable extent. That settles most stripes of a large loss.
+/// Whether so many chunks are entirely gone that no extent can be readable. After a large loss, this quick check decides most
+/// stripes.
 fn is_plainly_stranded(unavailable: &Unavailable, id: StripeId, row: &StripeRow, live: StripeLiveRow) -> bool {
     let (mut gone, _) = unavailable.positions(id, row);
     let supplied = unavailable.supplied_by_lost_drives(id, row, &gone);

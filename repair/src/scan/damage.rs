@@ -66,7 +66,7 @@ impl State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DamageRecord {
     pub write: WriteId,
-    /// A log index at which the stripe referenced it.
+    /// A log index at which the stripe referenced the damaged chunk.
     pub index: LogIndex,
 }
 
@@ -76,7 +76,7 @@ impl DamageSet {
         let state = &mut *self.state.lock();
         let is_full = state.entries.len() >= ENTRIES_MAX;
         match state.entries.get_mut(&position) {
-            // A report with a later index may be about another block of the chunk.
+            // A report with a later index may concern another block, so survey the chunk again.
             Some(entry) if entry.record.write == record.write => {
                 entry.needs_survey |= record.index > entry.record.index;
                 entry.record.index = entry.record.index.max(record.index);

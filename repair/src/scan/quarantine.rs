@@ -58,8 +58,8 @@ impl Quarantine {
         }
     }
 
-    /// Drops the sessions that `newer` rows, read after the scan, do not quarantine. A session that was registered during
-    /// the scan looked unknown to it.
+    /// Drops the sessions that are not quarantined in `newer`, which was read after the scan. The scan mistakes a session that
+    /// was registered while it ran for an unknown one.
     pub fn recheck(&mut self, newer: &impl RowSource) -> Result<(), RowError> {
         for (session, found) in std::mem::take(&mut self.sessions) {
             if quarantine_reason(newer, WriteId { session, counter: found.last_counter })?.is_some() {

@@ -160,7 +160,8 @@ impl Unavailable {
         self.health_without(id, row, &missing, &unresponsive, |losses| losses.is_readable(range.clone()))
     }
 
-    /// The margin counts whole chunks, because repair replaces whole chunks. Only the blocks decide what is unreadable.
+    /// A stripe's health without these positions. The margin counts whole chunks, as repair does, but readability is decided
+    /// block by block.
     pub(crate) fn health_without(
         &self,
         id: StripeId,

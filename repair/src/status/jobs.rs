@@ -87,7 +87,7 @@ pub struct Tally {
 /// Why a job does not progress.
 #[derive(Debug)]
 enum Wait {
-    /// It lasts until the job's next step, which may be a while after repair was resumed.
+    /// Repair was paused at the job's last step. This remains until the next step, even if repair has been resumed.
     Paused,
     Other(String),
 }

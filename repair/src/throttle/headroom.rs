@@ -17,7 +17,7 @@ const MARGIN_DIVISOR: u64 = 16;
 
 const MARGIN_BYTES_MIN: u64 = 48 * MIB;
 
-/// More than clients fill while garbage becomes due.
+/// More than clients can write in the time that garbage takes to become due.
 const MARGIN_BYTES_MAX: u64 = 3 * GIB;
 
 pub(crate) fn margin_bytes(health: &DriveHealth) -> u64 {

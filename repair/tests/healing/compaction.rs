@@ -153,7 +153,7 @@ fn small_stripes_stay_bounded_under_steady_writes() {
     });
 }
 
-/// A drive that reports this capacity. It takes more, and fails the test if a write finds it already overfull.
+/// A drive that reports this capacity. A write may exceed the capacity, but a write to a full drive fails the test.
 #[derive(Debug)]
 pub struct LimitedDrive(pub Arc<MemoryDrive>, pub Arc<AtomicU64>);
 

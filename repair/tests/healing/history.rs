@@ -122,7 +122,7 @@ pub async fn until(cluster: &TestCluster, what: &str, holds: impl Fn() -> bool) 
     assert!(timeout(Duration::from_secs(3 * 3600), wait).await.is_ok(), "{what}: {:?}", history(cluster));
 }
 
-/// Runs a job with a new daemon for each step, and each is stopped during its next one.
+/// Runs a job to its end, and replaces the daemon after each completed step, so that the next step is interrupted.
 async fn finish_with_many_daemons(cluster: &TestCluster, bucket: BucketId) -> JobCounts {
     let mut daemons = 0;
     while let before @ JobRow { state: JobState::Running, .. } = job(cluster, bucket) {

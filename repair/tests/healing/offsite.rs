@@ -310,7 +310,7 @@ fn no_pack_remains_after_the_window() {
     }
 }
 
-/// Its deletion frees no chunk, so only the pack can cause the checkpoint that it waits for.
+/// Deleting a remote object frees no chunk, so the dead pack itself must trigger the checkpoint that its deletion needs.
 #[test]
 fn no_pack_remains_of_a_remote_object_on_a_quiet_cluster() {
     run(async |cluster| {

@@ -222,7 +222,7 @@ fn extents_of_compacted_stripes_are_adopted() {
 
 /// Writes some of the three extents of an object, each in its own stripe. Returns the whole object.
 async fn stream(cluster: &TestCluster, key: &str, extents: &[usize], is_encrypted: bool) -> Bytes {
-    // More than one read of the salvage covers.
+    // Each extent of a complete, unencrypted object is too large for a single salvage read.
     let length = if extents.len() == 3 && !is_encrypted { 4 * MIB as usize + 7 } else { 1000 };
     let (body, write) = (seeded_bytes(77, 3 * length), Some(cluster.client.begin_write().id()));
     for &nth in extents {

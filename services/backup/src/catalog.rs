@@ -127,7 +127,8 @@ impl Catalog {
         Ok(chosen)
     }
 
-    /// Refuses a target that more than one history has. That includes the history of a rival, of which only the beginning is here.
+    /// Refuses a target that exists in more than one history. A rival's history counts too, although this backup has only its
+    /// beginning.
     pub(crate) fn require_one_history(&self, target: RestoreTarget) -> Result<(), BackupError> {
         let (ranges, ownership) = (self.ranges(), self.ownership());
         let may_have_target = |range: &&RestorableRange| match target {
@@ -268,7 +269,7 @@ impl Catalog {
         spared: Timeline,
         pinned: &[BaseName],
     ) -> Vec<FileName> {
-        // A base can be much older than its timeline, but a segment cannot.
+        // Use the segments to tell when a timeline began, because a base can be much older than its timeline.
         let has_begun = |base: &&BaseName| self.segments(base.timeline).any(|segment| segment.time <= start);
         let first_timeline = self.bases.keys().rfind(has_begun).map(|base| base.timeline);
         let is_replaced = |base: &BaseName| {

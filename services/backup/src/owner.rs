@@ -69,7 +69,7 @@ impl Ownership {
         ClaimName { timeline, sequence, token, hold: hold.max(self.hold(timeline).unwrap_or_default()) }
     }
 
-    /// The claims that this one makes obsolete. Its predecessor stays, because a concurrent listing could otherwise miss both.
+    /// The claims that `claim` makes obsolete. The claim just before it stays, or a concurrent listing could miss both.
     pub(crate) fn replaced_by(&self, claim: ClaimName) -> Vec<FileName> {
         let replaced = self.claims_of(claim.timeline).filter(|old| old.sequence + 1 < claim.sequence);
         replaced.copied().map(FileName::Claim).collect()

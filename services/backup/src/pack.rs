@@ -35,7 +35,7 @@ const KEY_ID_BYTES: usize = 4;
 const VERSION: u8 = 1;
 const TRAILER_BYTES: usize = 5;
 
-/// More than the most extents take with the longest keys.
+/// Enough for a pack with the maximum number of extents, all with the longest keys.
 const TOC_BYTES_MAX: u64 = 8 * MIB;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

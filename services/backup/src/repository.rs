@@ -234,8 +234,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Fails unless the stored file is at fault, rather than the way to it: it must be wrong in the same way before and after a new
-    /// file of its size was read correctly.
+    /// Fails unless the stored file itself is damaged, as opposed to the connection. The file must read wrong in the same way
+    /// before and after a control file of its size reads correctly.
     pub(crate) async fn confirm_damage(
         &self,
         name: FileName,
@@ -245,14 +245,14 @@ impl Repository {
         let text = name.to_string();
         let read = async || match within(CALL_TIMEOUT, self.store.get(&text)).await {
             Err(StoreError::NotFound(_)) => Ok(None),
-            // An I/O error may pass, and the new file may be read from a cache.
+            // An I/O error does not confirm damage: it may be transient, and the control file may be read from a cache.
             Err(StoreError::Unreadable(reason)) => Err(StoreError::Unavailable(format!(
                 "{reason}. If that is permanent, delete the file, so that it is replaced"
             ))),
             file => file.map(Some),
         };
         let before = read().await?;
-        // No base has this run, so the file is obsolete if a crash leaves it.
+        // Name the control file after a run that no base has, so that it counts as obsolete if a crash leaves it behind.
         let control = FileName::Piece(PieceName { run: RunName(entropy.next_u64().into()), block: 0, next: None });
         let written = self.write(control, &vec![0; bytes.min(FILE_BYTES_MAX / 2) as usize], entropy).await;
         self.delete(&[control]).await?;
@@ -271,7 +271,7 @@ impl Repository {
         let text = name.to_string();
         let contents = self.envelope.decode(&text, within(CALL_TIMEOUT, self.store.get(&text)).await?);
         match (contents, name) {
-            // The label and the bases have already shown that the cluster and the key are right.
+            // The label and the bases have confirmed the cluster and the key, so a mismatch in any other file is damage.
             (Err(BackupError::Foreign { .. } | BackupError::WrongKey), name)
                 if !matches!(name, FileName::Label | FileName::Base(_)) =>
             {

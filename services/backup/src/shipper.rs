@@ -169,7 +169,8 @@ struct Assignment {
     row: BackupRow,
     copies: CopyLedgerRow,
     timeline: Timeline,
-    /// The operator may still want another point of the old timeline, so no file is deleted, and nothing external is written.
+    /// During a recovery no file is deleted and nothing external is written, because the operator may still want another point of
+    /// the old timeline.
     is_recovering: bool,
     /// The generation of the latest recovery, or 0.
     generation: LogIndex,
@@ -314,7 +315,7 @@ impl Shipper {
         }
         self.report(&mut assignment.row, progress).await?;
         if assignment.row.progress.is_displaced() {
-            // The other copy may need this file now.
+            // Forget the unverified file instead of deleting it later: the cluster that now owns the location may need it.
             self.unverified = None;
             // If the disks were reverted, this keeps the chunks of the lost history in the quarantine.
             self.propose(Operation::SuspectRollback).await?;
@@ -323,7 +324,7 @@ impl Shipper {
         Ok(())
     }
 
-    /// Reports whether a location responds that is only read. Objects may depend on it.
+    /// Records whether a location that this cluster only reads is reachable, because objects may depend on it.
     async fn probe(
         &self,
         assignment: &mut Assignment,
@@ -338,7 +339,8 @@ impl Shipper {
         self.report(&mut assignment.row, progress).await
     }
 
-    /// If the cluster that wrote the backup still runs, it would delete the packs of the restored point when that leaves its window.
+    /// Detects during a recovery that the cluster that wrote the backup still runs. That cluster would delete the restored
+    /// point's packs once the point leaves its restore window.
     async fn notice_old_cluster(&mut self, Assignment { row, .. }: &Assignment) -> Result<(), BackupError> {
         let rows = self.client().read_stale().into_rows_only();
         let may_write =
@@ -363,7 +365,8 @@ impl Shipper {
         Ok(names.iter().filter_map(|name| FileName::parse(name)).collect())
     }
 
-    /// Records in the location that this cluster was refused, so that the owner keeps their common history and a restore asks.
+    /// Records in the location that this cluster was refused. The owner then keeps their common history, and a restore makes the
+    /// operator choose a history.
     async fn mark_rival(&self, Assignment { row, .. }: &Assignment) -> Result<(), BackupError> {
         let Some(destination) = row.destination.as_ref() else { return Ok(()) };
         let repository = (self.deps.open_external)(destination)?;

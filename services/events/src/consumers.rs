@@ -27,7 +27,7 @@ impl Transfer for Consumers {
     }
 
     fn find_work(&self, rows: &View) -> Result<Work, RowError> {
-        // This may be a clone, which would overwrite the replicas of production.
+        // A cluster that was displaced from its backup may be a clone, and must not overwrite production's replicas.
         let is_displaced = BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced();
         let mut work = Work::default();
         for ((bucket, target), row) in ConsumerRow::all(rows)? {

@@ -63,7 +63,7 @@ struct Worker<'a> {
     target: &'a Target,
     share: Share,
     id: (BucketId, String),
-    /// Tells the consumer from a later one with the same id.
+    /// Distinguishes this consumer from a later one with the same id.
     created: VersionId,
     /// What has not been reported yet. Its `to` is the position.
     progress: watch::Sender<ConsumerProgress>,

@@ -56,7 +56,8 @@ const AHEAD_KEYS_MAX: usize = 1024;
 /// How often the worker looks for a comparison or a retry to start.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often it looks whether the daily comparison is due. If the dates of the log are wrong, no more comparisons than that start.
+/// How often the worker checks whether the daily comparison is due. This also limits how often comparisons start if the log's
+/// dates are wrong.
 const DAILY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 struct Worker<'a> {
@@ -149,7 +150,7 @@ enum Step {
 impl Worker<'_> {
     /// The consumer's row, or `Conflict` if this worker is obsolete.
     fn row(&self, rows: &impl RowSource) -> Result<ConsumerRow, WorkerError> {
-        // If the target was replaced, this worker may be connected to the wrong bucket, and must not take the comparison of the new one.
+        // A replaced target makes this worker obsolete: it may use the old bucket, so it must not run the new comparison.
         let is_replaced = TargetRow::get(rows, &self.id.1)?.is_some_and(|row| row.changed > self.target.row.changed);
         let row = ConsumerRow::get(rows, &self.id)?.filter(|row| row.configured == self.configured && !is_replaced);
         Ok(row.ok_or(Rejection::Conflict)?)
@@ -203,7 +204,7 @@ impl Worker<'_> {
                     _ if change.replica.is_some() => false,
                     // Removing a delete marker that hid nothing must not delete what the target has received since.
                     Event::Delete if change.subject.size.is_none() => change.current().is_some(),
-                    // Nor must a change of a version beneath a delete marker.
+                    // A change to a version beneath a delete marker must not delete the target's object either.
                     Event::Delete | Event::Tags | Event::TagsRemoved | Event::Retention | Event::LegalHold => {
                         query::newest(&view, self.id.0, &change.key)?
                             .is_none_or(|row| row.object().is_some() || row.revision() >= position)
@@ -287,8 +288,8 @@ fn steps_of(changes: Vec<(VersionId, ChangeRow)>, next: VersionId) -> Vec<Step> 
     kept.map(step).chain([Step::Skip(next)]).collect()
 }
 
-/// Whether the replica probably has the key's state already. The target of an import may be the source of the migration. An ACL is
-/// not replicated, but its change can make a rule select an existing object.
+/// Whether the replica probably has the key's state already. An imported key may have come from the target itself. An ACL change
+/// is not replicated, and matters only because it can make a rule select an existing object.
 fn only_fills(change: &ChangeRow) -> bool {
     change.imported.is_some() || change.event == Event::Acl
 }

@@ -145,7 +145,7 @@ impl Targets {
         Ok(serde_json::to_vec(&self.decrypt(name, row)?).expect("the settings are strings and numbers"))
     }
 
-    /// Validates and encrypts the settings of a row that has them in that form.
+    /// Validates and encrypts the settings of a row that holds them in plaintext, as `export` returns them.
     pub fn import(&self, name: &str, row: &TargetRow) -> Result<Vec<u8>, TargetError> {
         let encrypted = serde_json::from_slice(&row.encrypted_settings)
             .ok()

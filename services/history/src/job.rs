@@ -17,7 +17,8 @@ use cairn_state_machine::rows::job::{JobKind, JobRow, JobState};
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::{Row, RowError};
 
-/// Other requests wait while a step is applied. With the longest keys it is half of the largest proposal.
+/// Limited, because other requests wait while a step is applied. With the longest keys, a step is half the size of the largest
+/// proposal.
 const KEYS_PER_STEP: usize = 500;
 
 /// The operations for a page, and the cursor after it unless it is the last.

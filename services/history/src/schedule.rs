@@ -13,8 +13,8 @@ use cairn_state_machine::rows::history::{HistoryRow, SCHEDULED_PREFIX, SnapshotS
 use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::{Row, RowError};
 
-/// For each bucket that had nothing to do: its schedule, period and number of snapshots. Only a step lists the snapshots,
-/// so that this cost falls in the turn of their account.
+/// For each bucket that had nothing to do: its schedule, period and number of snapshots. The scan leaves listing the snapshots to
+/// a step, so that the cost counts toward the turn of the bucket's account.
 #[derive(Debug, Default)]
 pub(super) struct Schedules(BTreeMap<BucketId, (SnapshotSchedule, u64, u64)>);
 
@@ -84,7 +84,7 @@ fn plan(
         period(schedule, clock.corrected(newest.created, *index)) < period(schedule, now)
     });
     snapshots.truncate(snapshots.len().saturating_sub(schedule.keep as usize));
-    // Those of an earlier, protected schedule are left to an administrator.
+    // Protected snapshots from an earlier schedule are left for an administrator to delete.
     snapshots.retain(|(.., row)| schedule.protected || !row.protected);
     let administrator = schedule.protected;
     let mut changes: Vec<_> =

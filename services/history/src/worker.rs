@@ -144,7 +144,7 @@ impl Job for HistoryWorker {
         if !self.postponed.is_empty() || !self.queue.is_empty() {
             return;
         }
-        // A snapshot that waited for the next write to an idle server would include that write.
+        // Wake an idle server when a snapshot is due. Otherwise the snapshot would wait for the next write and include it.
         if self.client().idle().is_enabled()
             && let Some(delay) = self.schedules.until_next_period(self.client().estimated_time())
             && timeout(delay, self.applied.clone().changed()).await.is_err()

@@ -76,7 +76,7 @@ fn aborts_uploads(rule: &LifecycleRule) -> bool {
 pub struct ExpirationPage {
     pub operations: Vec<Operation>,
     examined: Volume,
-    /// Includes those of `operations`, so that a deletion that is rejected is tried again on the next day.
+    /// Also has the expiry times of what `operations` deletes, so that a rejected deletion is retried the next day.
     expiries: Vec<WallTime>,
 }
 
@@ -150,7 +150,7 @@ fn deletion(rows: &impl RowSource, policy: &Policy, expired: Version) -> Result<
         Some(_) if is_current && policy.versioning != Versioning::Off => VersionChoice::Newest,
         _ => VersionChoice::Exactly(row.version),
     };
-    // A delete marker would fail the condition.
+    // Require the revision only for an object, because a delete marker would always fail that condition.
     let conditions = Conditions { revision: row.object().map(|_| row.revision()), ..Conditions::default() };
     Ok(Some(Operation::DeleteObject { bucket: policy.bucket, key, version, conditions, bypass: None }))
 }

@@ -38,7 +38,7 @@ pub(crate) fn due(context: &RewriteContext, applies: RuleFilter) -> Result<BTree
             found.remove(&bucket);
         }
     }
-    // A shortened day cannot wait for the hourly entry of an idle server.
+    // With a shortened day, keep the server active, because an idle server writes only one log entry per hour.
     if !found.is_empty() && context.config.lifecycle_day != Day::default() {
         client.idle().record_activity();
     }

@@ -142,7 +142,7 @@ struct DueVersions {
 fn due_versions(rows: &impl RowSource, policy: &Policy, versions: &[Version]) -> Result<DueVersions, RowError> {
     let profiles = query::storage_classes(rows)?;
     let by_id = |wanted: ProfileId| profiles.iter().find(|(id, _)| *id == wanted).map(|(_, profile)| profile);
-    // Object Lock may have been enabled, or a geometry changed, since the rules were accepted.
+    // Check the targets again: Object Lock or a geometry may have changed since the rules were accepted.
     let mut targets = BTreeMap::new();
     let bucket = BucketRow::get(rows, &policy.bucket)?;
     let forbids_remote = bucket.as_ref().is_some_and(|row| row.allows_remote == Some(false));

@@ -110,7 +110,7 @@ impl VersionCursor {
                     self.current = Some(row.version);
                     row.period_start(&policy.clock)
                 }
-                // Its successor has been deleted since it was visited. The next walk decides.
+                // The next newer version has been deleted since it was visited. Leave this version to the next walk.
                 None => continue,
             };
             page.versions.push(Version { key, row, since, newer });
@@ -131,7 +131,8 @@ impl VersionCursor {
         key: &ObjectKey,
         next: VersionId,
     ) -> Result<(), RowError> {
-        // The remembered count is an upper bound, so a rule that keeps a page more than that deletes nothing from this page.
+        // The remembered count is an upper bound. Ignore rules that keep more versions than that count plus a page, because they
+        // delete nothing from this page.
         let reachable = self.previous.as_ref().map_or(0, |previous| previous.older).saturating_add(PAGE as u32);
         let kept = policy.rules.iter().flat_map(kept_versions);
         let kept_max = kept.filter(|kept| *kept <= reachable).max().unwrap_or(0);
@@ -152,14 +153,14 @@ impl VersionCursor {
                 }
                 remaining += u32::from(Some(row.version) <= self.current);
             }
-            // Each rule decides the same with the remembered count as with the exact one.
+            // More versions remain than any relevant rule keeps, so the remembered count gives the same decisions.
             if remaining > kept_max {
                 return Ok(());
             }
             let Some(start) = page.next else { break };
             request.start_after = Some(start);
         }
-        // If none of the visited versions remains, `next` may have been current since.
+        // If none of the visited versions remains, forget them, because `next` may have become current meanwhile.
         self.previous = self
             .previous
             .take()

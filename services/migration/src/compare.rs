@@ -165,7 +165,7 @@ struct Matches {
     matched: Vec<usize>,
     /// The first source version after the last match.
     rest: usize,
-    /// The rank that it would have got.
+    /// The rank that the version at `rest` would have received.
     rest_rank: usize,
 }
 

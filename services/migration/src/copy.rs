@@ -124,7 +124,7 @@ impl Importer {
         };
         let is_takeover = self.migration.settings.files.as_ref().is_some_and(|files| files.is_takeover);
         let mode = match encryption {
-            // It is older than the bucket's default, and must not come to depend on a key.
+            // A taken-over object predates the bucket's default encryption, and must not start to depend on a key.
             None if is_takeover => None,
             Some(EncryptionMode::Customer(_)) => encryption.clone(),
             Some(EncryptionMode::Named(Some(name))) if self.objects.keys().master_keys().named(name).is_some() => {

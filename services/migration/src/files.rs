@@ -93,7 +93,7 @@ pub struct FileBucket {
     address: Arc<str>,
     pub(crate) name: Arc<str>,
     bandwidth: Bandwidth,
-    /// The bucket whose pending keys of a [`PruneRow`] count as absent.
+    /// The destination bucket. The keys that are pending in its [`PruneRow`] count as absent from the source.
     pub(crate) destination: Option<(Client, BucketId)>,
 }
 

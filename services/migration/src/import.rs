@@ -109,7 +109,7 @@ impl Importer {
             let (name, is_latest, is_delete_marker) = (key.as_str().to_owned(), true, false);
             let mut listed =
                 Listed { key: name, version, is_latest, is_delete_marker, size, etag, modified, class: None };
-            // If the source lists milliseconds, the comparison can distinguish it from a successor in the same second.
+            // Record milliseconds if the source lists them, to tell this version from a newer one in the same second.
             listed.modified = self.source.exact_time(&listed).await?.unwrap_or(modified);
             match self.import(key, &listed, ImportPlace::Rank(0)).await {
                 Err(ImportError::Changed) => {}
@@ -139,7 +139,7 @@ impl Importer {
             self.require_one_writer(source, &local).await?;
             let difference = compare(&self.migration, source, &local);
             let extra = if deletes { &difference.extra[..] } else { &[] };
-            // Read-through may have imported a version that is newer than the listing.
+            // List again before adding or removing versions: read-through may have imported one that is newer than the listing.
             if is_stale && (!difference.above.is_empty() || !extra.is_empty()) {
                 continue;
             }
@@ -176,7 +176,7 @@ impl Importer {
         Err(ImportError::Changed)
     }
 
-    /// If MinIO has run again and written a key that a client has changed here, it is not known which change should take precedence.
+    /// Fails if both a restarted MinIO and a client here have changed the key, because neither change clearly wins.
     pub(crate) async fn require_one_writer(&self, source: &[Listed], local: &LocalKey) -> Result<(), ImportError> {
         if let (Source::Files(bucket), Some(files)) = (&self.source, &self.migration.settings.files)
             && local.state.changed

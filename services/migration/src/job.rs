@@ -166,7 +166,8 @@ impl Pass {
         let Some(clock_lag) = self.measure_clock_lag(deps).await? else { return Ok(()) };
         let start = async {
             let turn = importer.target.migrations.acquire(importer.share, 1).await;
-            // The verification aborts those that were not resumed, or whose proposal committed after the next pass had begun.
+            // Keep interrupted uploads only while copying. The verification aborts the uploads that were not resumed, or whose
+            // proposal committed after the next pass had begun.
             let keep = if importer.migration.state == MigrationState::Copying { FIXED_PLACES } else { 0 };
             let kept = importer.retry(|| copy::abort_uploads(&importer.client, importer.bucket, keep)).await?;
             *importer.interrupted.lock() = kept;
@@ -231,7 +232,7 @@ impl Pass {
                 return Ok(None);
             }
         };
-        // The clock may be corrected before the last verification.
+        // Store the lag, because the clock may be corrected before the last verification.
         self.row.progress.clock_lag = lag;
         Ok(Some(lag.unwrap_or(0)))
     }
@@ -262,13 +263,14 @@ impl Pass {
             (_, Some(Finding::Different | Finding::Failed(_) | Finding::Conflict(_))) => counts.different += 1,
         }
         if finding == Some(Finding::AssumedOlder) {
-            // The report has room for only a few, and the next verification replaces it.
+            // Log each such key, because the report has room for only a few, and the next verification replaces the report.
             let source = format!("{}/{}", self.row.settings.target, self.row.settings.source_bucket);
             tracing::warn!(?source, ?key, "the source's object is assumed to be older than a client's change");
             finding.take_if(|_| findings.len() >= FINDINGS_MAX / 4);
         }
         let key = truncate(key, OBJECT_KEY_BYTES_MAX);
-        // A key that failed may have gone since. Otherwise its reason says more than the difference that results.
+        // Drop the findings of keys that no longer exist. For other keys an earlier failure is kept below, because its reason
+        // says more than the resulting difference.
         findings.retain(|(other, _)| *other <= self.last_key || *other >= key);
         self.last_key.clone_from(&key);
         let finding = finding.map(|finding| finding.stored_in(self.importer.client.machine_version()));
@@ -359,7 +361,7 @@ async fn reserve(
             None => {}
             reservation => return Ok(reservation),
         }
-        // Versions may be here already, or have been replaced by a client.
+        // Count only the missing versions: some may be here already, or may have been replaced by a client.
         let Ok(name) = ObjectKey::new(key.name.as_str()) else { return Ok(None) };
         let difference = compare::compare(migration, &key.versions, &importer.local(&name, false).await?);
         let missing = difference.beneath.iter().map(|(_, version)| version).chain(&difference.above);

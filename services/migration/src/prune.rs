@@ -92,7 +92,7 @@ struct Round<'a> {
     deps: &'a Deps,
     storage: &'a dyn Storage,
     bucket: BucketId,
-    /// It shows the pending keys as they are.
+    /// The source's files, without hiding the keys whose pruning is pending.
     source: FileBucket,
     /// As it was when the round began.
     migration: MigrationRow,
@@ -132,7 +132,7 @@ impl Round<'_> {
         self.save(self.row.progress.clone(), !is_copying).await
     }
 
-    /// After a recovery from a backup that lacks a copy, the source would have to supply it again.
+    /// Waits until the metadata backups reach `index`. A recovery from an older backup would need the source files again.
     async fn wait_for_backups(&self, index: LogIndex) -> Result<(), WorkerError> {
         for target in [BackupTarget::Drives, BackupTarget::External] {
             loop {

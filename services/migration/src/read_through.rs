@@ -219,7 +219,8 @@ impl MigrationSource for ReadThrough {
             let Importer { source, migration, .. } = self.open(bucket)?;
             let object = object_ref(&source, wanted);
             let Some(SourceObject { head, encryption, .. }) = head(&source, object).await? else { return Ok(None) };
-            // Only a read of the copy checks the client's key. The caller finds that the key is no longer pending.
+            // Import an SSE-C object first, because only a read of the local copy checks the client's key. The caller then finds
+            // that the object is no longer pending.
             if matches!(encryption, Some(EncryptionMode::Customer(_))) {
                 return self.import(bucket, wanted.key.clone(), ImportScope::Newest).await.map(|()| None);
             }

@@ -58,7 +58,7 @@ pub(crate) async fn extend(
         && key.strip_prefix(request.prefix).is_some_and(|rest| request.delimiter.is_none_or(|it| !rest.contains(it)))
     {
         match source.versions(key, settings.all_versions).await {
-            // The previous page has listed it, as one version.
+            // The key is unreadable, so the previous page has already listed it as a single version.
             Err(error) if error.kind == ErrorKind::Permanent => {}
             versions => added = uncopied(importer, view, &versions?).await?,
         }
@@ -72,7 +72,7 @@ pub(crate) async fn extend(
             None => break,
             Some(Entry::CommonPrefix(prefix)) if start.is_some_and(|(name, _)| *prefix <= *name) => continue,
             Some(Entry::CommonPrefix(prefix)) => {
-                // It is shown until the copy has passed it, even if clients have deleted all its versions.
+                // Show the prefix until the copy has passed it, even if clients have deleted all versions below it.
                 let is_settled = importer.migration.progress.settled.covers(&format!("{prefix}{}", char::MAX));
                 added.extend((!is_settled).then(|| VersionEntry::CommonPrefix(prefix.clone())));
                 VersionStart::CommonPrefix(prefix)

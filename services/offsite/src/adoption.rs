@@ -19,9 +19,9 @@ pub struct PointData {
     /// To be applied when the recovery begins.
     pub proposals: Vec<Vec<Operation>>,
     pub bytes: u64,
-    /// The part of that which the location lacks.
+    /// The part of `bytes` that the backup location lacks.
     pub missing_bytes: u64,
-    /// The part that stays there, because it is in a remote storage class.
+    /// The part of `bytes` that stays in the backup, because it is in a remote storage class.
     pub remote_bytes: u64,
     pub missing_files: Vec<String>,
     /// The buckets whose data was not backed up.
@@ -50,7 +50,7 @@ impl PointData {
             data.proposals.push(operations(&backup, vec![PackChange::SetLost(pack.file.id, true)]));
         }
         let mut found = BTreeSet::new();
-        // Without its file, the queued data counts as missing.
+        // If the point's file is missing or damaged, the queued data counts as missing.
         let files = unless_damaged(repository.read_point(point).await)?;
         let has_list = files.is_some();
         let mut tables = read_tables(repository, files.unwrap_or_default());

@@ -42,7 +42,8 @@ fn was_lost_with_the_site(rows: &impl RowSource, extent: &ExtentRow) -> Result<b
     Ok(true)
 }
 
-/// A fork that began before the exclusion of its source will share more of that data, so no sweep can end before it does.
+/// Whether an excluded bucket is still being forked into one that is backed up. The fork will share more of the excluded data, so
+/// no sweep can end before the fork does.
 pub fn is_excluded_bucket_forked(rows: &impl RowSource) -> Result<bool, RowError> {
     let mut forks = JobRow::all(rows)?;
     forks.retain(|(id, job)| job.ended.is_none() && job.source(*id) != *id);
@@ -69,10 +70,10 @@ impl Offsite {
                 let read =
                     tokio::time::timeout(READ_TIMEOUT, Box::pin(self.context.stripes.reader.read_toc(&placement)))
                         .await;
-                // The upload reports a stripe that cannot be read.
+                // Ignore a stripe that cannot be read here, because the upload will report it.
                 for entry in read.into_iter().flatten().flatten().filter(|entry| buckets.contains_key(&entry.bucket)) {
-                    // A lost copy is replaced, or its loss would be reported indefinitely. A small extent may have been inline
-                    // when the sweep examined the versions that share it.
+                    // Never skip an extent whose copy was lost, or that loss would be reported indefinitely. Never skip a small
+                    // extent either: it may have been inline when the sweep examined the versions that share it.
                     let is_skipped = |row: &ExtentRow| row.packed().is_none() && row.length > INLINE_BYTES_MAX;
                     excluded.extend(ExtentRow::get(&view, &entry.extent)?.filter(is_skipped).map(|_| entry.extent));
                 }

@@ -84,7 +84,8 @@ pub async fn missing_packs(
 }
 
 impl Copies {
-    /// Records which packs are lost, and which have returned. With `adds_unknown`, the others get rows, so that they are deleted.
+    /// Records which packs are lost, and which have returned. With `adds_unknown`, listed packs without a row get one, so that
+    /// they are deleted later.
     pub(crate) async fn compare_listing(&self, adds_unknown: bool) -> Result<(), BackupError> {
         self.compare_after(None, adds_unknown).await
     }

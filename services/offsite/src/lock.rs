@@ -48,7 +48,7 @@ impl Job for LockRenewal {
     }
 }
 
-/// A file that cannot be renewed does not keep the others from it.
+/// Renews the locks on all files. If one fails, the others are still renewed.
 async fn renew_all(copies: &Copies, until: WallTime) -> Result<(), BackupError> {
     let mut result = renew(copies, copies.repository.lockable_files().await?, until).await;
     let mut packs = copies.next_packs(&[]).await?;

@@ -23,10 +23,10 @@ use crate::transfer::{Offsite, ROWS_PER_PAGE, lacks_copy, row_in_pack, while_all
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A pack that was found without a row may belong to a history that an operator still wants.
+/// How long a pack that was found without a row is kept. It may belong to a history that an operator still wants.
 const UNKNOWN_DAYS: u32 = 7;
 
-/// Many providers charge for at least this long.
+/// The minimum age of a pack before it is rewritten. Many providers charge for at least this many days of storage.
 const REWRITE_DAYS: u32 = 30;
 
 const SMALL_PACK_BYTES: u32 = MIB as u32;
@@ -37,7 +37,7 @@ const DAILY_SAMPLE: u64 = 1000;
 /// How often lost packs are looked for: every ten minutes by default.
 const INTERVALS_PER_SEARCH: u32 = 60;
 
-/// A collection reads all rows of packs, so it waits one more interval for this many.
+/// A collection reads every pack row, so the next collection is delayed by one interval per this many packs.
 const PACKS_PER_INTERVAL: u64 = 10_000;
 
 const DELETE_BATCH: usize = 64;
@@ -161,7 +161,7 @@ impl Maintenance {
         Ok(())
     }
 
-    /// The date up to which rows are certain to be this old.
+    /// The latest stored time at which a row is certain to be at least `days` old.
     fn older_than(&self, days: u32) -> Result<WallTime, RowError> {
         let client = self.offsite.client();
         let confirmed = client.confirmed_time();
@@ -193,7 +193,7 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Moves the live extents of old packs that are small or mostly dead into new ones. The old ones die with that.
+    /// Moves the live extents of old packs that are small or mostly dead into new packs, which leaves the old packs dead.
     async fn rewrite(&self, copies: &Copies) -> Result<(), BackupError> {
         let written_before = self.older_than(REWRITE_DAYS)?;
         let is_sparse = |pack: &PackRow| pack.live_bytes < u64::from(pack.file.bytes) / 2;

@@ -18,7 +18,8 @@ const ROWS_PER_PAGE: usize = 4096;
 /// A step starts no read after this time, so that it ends within the timeout of its request.
 const STEP_TIME: Duration = Duration::from_secs(10);
 
-/// A check that is not continued within this time starts again. It allows for steps that a load balancer sends to other nodes.
+/// A check starts over if its next step does not arrive within this time. The limit leaves room for steps that a load balancer
+/// sends to other nodes.
 const PAUSE_MAX: Duration = Duration::from_secs(120);
 
 /// The packs that were found intact at a location.

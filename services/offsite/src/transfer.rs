@@ -42,7 +42,7 @@ const GAP_BYTES_MAX: u64 = 4 * KIB;
 pub struct OffsiteConfig {
     /// The time between two rounds of the metadata backup. The other intervals are multiples of it.
     pub interval: Duration,
-    /// For packs in transit. One of 16 MiB is always allowed.
+    /// The memory budget for packs in transit. One pack of 16 MiB is always allowed.
     pub memory_bytes: u64,
 }
 
@@ -53,7 +53,7 @@ pub struct Offsite {
     pack_bytes_max: u64,
     /// A permit for each pack in memory.
     transfers: Semaphore,
-    /// With the rate for which it was made.
+    /// The rate limit, and the limiter that was created for that rate.
     bandwidth: Mutex<(Option<u64>, Bandwidth)>,
 }
 
@@ -111,7 +111,8 @@ impl Offsite {
     }
 }
 
-/// Runs long work of a job, and drops it when the job must stop. That leaves at most orphans. Each call in it has its own timeout.
+/// Runs a job's long `work`, and cancels it when the job must stop, which at worst leaves orphans. There is no overall timeout:
+/// each call within `work` has its own.
 pub(crate) async fn while_allowed<T>(
     cx: &Context,
     work: impl Future<Output = Result<T, BackupError>>,
@@ -128,7 +129,7 @@ pub(crate) async fn while_allowed<T>(
     }
 }
 
-/// Whether an extent that the backup of the metadata does not contain is in no intact pack either.
+/// Whether an extent is in no intact pack. An inline extent needs no pack, because the metadata backup contains it.
 pub(crate) fn lacks_copy(rows: &impl RowSource, extent: &ExtentRow) -> Result<bool, RowError> {
     match extent.packed() {
         Some(position) => Ok(position.row(rows)?.is_lost),
@@ -136,7 +137,7 @@ pub(crate) fn lacks_copy(rows: &impl RowSource, extent: &ExtentRow) -> Result<bo
     }
 }
 
-/// Groups those of the extents that have a copy.
+/// Groups extents by the pack that has their copy. Extents without a copy are omitted.
 fn by_pack(rows: &impl RowSource, extents: &[ExtentId]) -> Result<BTreeMap<PackFile, BTreeSet<ExtentId>>, RowError> {
     let mut packs = BTreeMap::<PackFile, BTreeSet<_>>::new();
     for id in extents {
@@ -192,8 +193,8 @@ async fn read_packed(copies: &Copies, file: &PackFile, entries: &[TocEntry]) -> 
     Ok(extents)
 }
 
-/// The table of contents, or if it is damaged, what the rows say about these extents. They do not name the objects, which only a
-/// salvage without metadata needs.
+/// Reads a pack's table of contents. If the table is damaged, rebuilds the entries of `extents` from their rows. Rebuilt entries
+/// lack the object names, which only a salvage without metadata needs.
 async fn read_entries(
     copies: &Copies,
     file: &PackFile,

@@ -42,9 +42,9 @@ pub(crate) struct Uploader {
     /// The packs after this one are compared before the next cut.
     recent_after: Option<WriteId>,
     next_cut: Instant,
-    /// When they are compared even without a cut.
+    /// When the recent packs are next compared, even if no cut is due.
     next_comparison: Instant,
-    /// Nothing is queued up to here. It saves stepping over the deleted rows.
+    /// The queue is empty up to this key. Scans start here, so that they need not step over deleted rows.
     uploaded: Option<QueueKey>,
     drained: Option<QueueKey>,
     sweep: Option<Sweep>,
@@ -170,8 +170,8 @@ impl Uploader {
         Ok(Step::More)
     }
 
-    /// Compares the packs since the last live one of the previous call, which a rollback removes first, and the oldest, which an
-    /// expiration rule does.
+    /// Compares the newest and the oldest packs with the rows: a rollback of the location removes the newest first, and an
+    /// expiration rule the oldest. The newest are those since the last live pack of the previous call.
     async fn compare_recent(&mut self, copies: &Copies) -> Result<(), BackupError> {
         // Nothing may be uploaded to a location that was emptied, even before the shipper has noticed that.
         copies.repository.probe().await?;
@@ -197,8 +197,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// A cut is itself the last change until something else happens. The packs of a round do count, so one more point follows, whose rows
-    /// know all packs.
+    /// A cut is due only if something has changed after the previous cut. Recording the uploaded packs counts as a change, so one
+    /// more restore point follows, whose rows list all packs.
     fn is_cut_due(&self, copies: &Copies, ledger: &CopyLedgerRow) -> bool {
         let newest = if ledger.sweep.is_some() {
             ledger.cut.map(|cut| cut.point)

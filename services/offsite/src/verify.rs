@@ -50,7 +50,8 @@ impl Copies {
         seed: u64,
         progress: &(dyn Fn(&PackVerification) + Sync),
     ) -> Result<PackVerification, BackupError> {
-        // The repair of what this finds may be complete before it ends, so it compares with these rows.
+        // A lost pack may be replaced before the verification ends. Keep the rows from the start, so that the loss is still
+        // reported.
         let before = self.view().await?.into_rows_only();
         self.compare_listing(false).await?;
         let mut result = self.read_sample(sample, seed, progress).await?;

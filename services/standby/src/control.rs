@@ -69,7 +69,8 @@ pub struct FollowPlan {
     pub unsent: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// Refuses the features that cannot be combined with a standby. Afterwards the state machine does.
+/// Refuses to pair a site whose features cannot be combined with a standby. After pairing, the state machine refuses those
+/// features.
 fn check_pairable(view: &View) -> Result<()> {
     let obstacles = [
         (
@@ -264,7 +265,8 @@ impl Standby {
         match site.state.role {
             SiteRole::Primary => return Ok(()),
             _ if is_forced => {
-                // An intruder at the other site may have added lifecycle rules, which would now delete the only copy.
+                // Pause expiration: an intruder at the other site may have added lifecycle rules that would now delete the only
+                // copy.
                 let pause = Operation::PauseJob(catalog::EXPIRATION.name.to_owned(), true);
                 let force = Operation::Standby(Box::new(StandbyChange::Role(None, RoleEvent::Force)));
                 return self.commit([pause, force]).await;

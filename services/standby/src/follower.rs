@@ -74,7 +74,8 @@ impl Follower {
         self.pending.extend(heads);
         self.apply().await?;
         self.synced = self.since;
-        // Equal rows are not a complete copy. The lag must grow, so that the primary reports a lapse too.
+        // If data is unreadable, the copy is incomplete although the rows are equal. Fail the pass, so that the lag grows and the
+        // primary reports a lapse too.
         if self.standby.deps.is_unreadable.load(Ordering::Relaxed) {
             return Err(unavailable("it cannot read all of its data; see `cairn status` at the standby"));
         }
@@ -239,7 +240,8 @@ impl Follower {
 }
 
 impl Standby {
-    /// After a forced promotion, returns each bucket to the state that it shows. One without such a state keeps what it has.
+    /// After a forced promotion, rolls back each unfinished round to the state that the bucket's clients see. A bucket whose
+    /// first copy is incomplete keeps what it has received.
     pub(crate) async fn undo_rounds(self: &Arc<Self>) -> Result<()> {
         let view = self.view().await?;
         let (site, now, buckets) = (paired_site(&view)?, view.index(), BucketRow::all(&view)?);

@@ -63,7 +63,7 @@ impl Job for StandbyJob {
         }
         if LeaseRow::get(&view, &Lease::Events)?.is_none() {
             self.workers = None;
-            // The gate shows the winner before the next step.
+            // Another node may win the lease. The job's gate checks who holds it before the next step.
             let session = standby.deps.client.session();
             standby.deps.client.propose(vec![Operation::TakeLease { lease: Lease::Events, session }]).await?;
             return Ok(Step::Idle);

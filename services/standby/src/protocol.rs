@@ -35,7 +35,7 @@ pub const RESPONSE_BYTES_MAX: usize = (EXTENT_BYTES_MAX + MIB) as usize;
 
 pub type Salt = [u8; 32];
 
-/// Takes the place of the request's salt in a request.
+/// Passed as the request's salt when the message is itself a request, not a response.
 pub const NO_REQUEST: Salt = [0; 32];
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -153,7 +153,7 @@ pub struct Update {
     /// `None` if it has not changed.
     #[n(3)]
     pub catalog: Option<Catalog>,
-    /// The buckets that have changed, or with a catalog all.
+    /// The heads of the buckets that have changed, or of all buckets if `catalog` is set.
     #[n(4)]
     pub heads: BTreeMap<BucketId, Head>,
     #[n(5)]
@@ -164,7 +164,7 @@ pub struct Update {
 pub struct Head {
     #[n(0)]
     pub changed: LogIndex,
-    /// From an earlier base, all keys must be compared.
+    /// The last change that has no change row. If the standby's base is older, all keys must be compared.
     #[n(1)]
     pub rewritten: LogIndex,
 }
@@ -224,7 +224,7 @@ cairn_core::opaque_debug!(SentKey);
 /// Which keys of a bucket to read.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Selection {
-    /// Those with a change after this position, each down to the first version that is unchanged since this base.
+    /// The keys with a change after this position, each with its versions down to the first that is unchanged since this base.
     #[n(0)]
     Changed(#[n(0)] VersionId, #[n(1)] LogIndex),
     /// Those after this one.

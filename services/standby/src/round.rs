@@ -49,7 +49,8 @@ pub(crate) fn newest_base(site: &Site, tracking: &Tracking, of_peer: Option<&Bas
 }
 
 impl Round {
-    /// Ends with `last`. After an error, the bucket keeps showing its earlier state, and the next attempt continues.
+    /// Runs a round that ends with `last`. After an error, the bucket keeps showing its earlier state, and the next attempt
+    /// continues.
     pub(crate) async fn run(
         standby: &Arc<Standby>,
         site: Site,
@@ -82,7 +83,7 @@ impl Round {
             (Source::Peer(id, head), Some(base))
                 if base.peer_bucket == id && head.rewritten <= base.peer && tracking.rewrapped <= base.local =>
             {
-                // The primary's changes leave out old versions, which must be equal by then.
+                // Compare this site's changes first: the primary's changes omit old versions, so those must already be equal.
                 Ok(self.compare_own_changes(base.local, tracking.changed).await?
                     && (head.changed <= base.peer
                         || self.compare(Selection::Changed(end_of(base.peer), base.peer)).await?))

@@ -163,7 +163,7 @@ impl Standby {
         let mut changes = Vec::from_iter(
             synced.filter(|synced| *synced > site.hold).map(|synced| StandbyChange::Hold(fence, synced)),
         );
-        // A rollback could reuse an index that no token follows, so the standby must not learn of one.
+        // Commit a new token before reporting a new index. Otherwise a rollback could reuse that index unnoticed.
         let unchanged = since.filter(|_| catalog.is_none() && heads.is_empty());
         let mut token = fence.token;
         if unchanged.is_none() {

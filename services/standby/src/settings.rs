@@ -69,7 +69,8 @@ fn setting(operation: impl Into<Operation>) -> Received {
 }
 
 impl Standby {
-    /// The keys that are copied. One that this site cannot decrypt does not work here either, and the status reports it.
+    /// The access keys to copy. A key that this site cannot decrypt is omitted: it does not work here either, and the status
+    /// reports it.
     pub(crate) fn keys(&self, view: &View) -> Result<BTreeMap<String, SentKey>> {
         let cipher = SecretCipher::new(&self.deps.cluster_secret);
         let copied = AccessKeyRow::all(view)?.into_iter().filter(|(_, row)| !row.retired && row.is_site_key.is_none());
@@ -162,7 +163,8 @@ impl Standby {
         Ok(changes)
     }
 
-    /// Such a key is not copied. A site key whose secret the primary has too becomes an ordinary root key instead.
+    /// Whether a key of the primary has the id of a local site key, but another owner or secret. Such a key is not copied. If
+    /// both match, the site key becomes an ordinary root key.
     pub(crate) fn conflicts_with_site_key(&self, view: &View, id: &String, key: &SentKey) -> Result<bool> {
         let own = AccessKeyRow::get(view, id)?.filter(|row| row.is_site_key.is_some() && !row.retired);
         Ok(own.is_some_and(|row| {

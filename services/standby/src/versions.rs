@@ -33,7 +33,8 @@ pub(crate) fn expired() -> StandbyError {
     unavailable("the state that the standby was copying has expired, so it continues with a newer one")
 }
 
-/// The last change without a change row. A correction of the clock can extend retention periods.
+/// The index of the last change that has no change row: a rewrap or, with Object Lock, a clock correction, which can extend
+/// retention periods.
 pub(crate) fn rewritten(clock: &ClockRow, bucket: &BucketRow, tracking: &Tracking) -> LogIndex {
     let correction = clock.corrections.last().filter(|_| bucket.lock.is_some());
     correction.map_or(tracking.rewrapped, |correction| correction.index.max(tracking.rewrapped))
@@ -43,7 +44,8 @@ pub(crate) struct Reader {
     view: View,
     bucket: BucketId,
     has_older: bool,
-    /// Only what is sent has a limit, so that a site can always remove or restore its own versions.
+    /// The size limit for one key's versions. It applies only when they are sent, so that a site can always remove or restore its
+    /// own versions.
     key_bytes_max: usize,
     clock: ClockRow,
     classes: BTreeMap<ProfileId, String>,

@@ -155,7 +155,7 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
         }
     };
     drop(progress);
-    // After any other error, the server may be using the key.
+    // Remove a new key only if the request was refused. After any other error, the server may be using the key.
     let is_refused = matches!(&enabled, Err(ClientError::Api(error)) if matches!(error.code, ErrorCode::Conflict | ErrorCode::InvalidRequest));
     if has_new_key && is_refused && is_unused(&client, &new).await {
         std::fs::remove_file(key_path).with_context(|| format!("cannot remove {}", key_path.display()))?;
@@ -169,7 +169,7 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
     output::print(connection.json, &enabled, describe(&enabled).into())
 }
 
-/// A request that was refused may have been the repetition of one that succeeded.
+/// Whether no backup uses `location`. A refusal does not prove that: the request may have been a retry of one that succeeded.
 async fn is_unused(client: &Client, location: &str) -> bool {
     let status = client.call(endpoints::GET_BACKUPS, &Empty {}).await;
     status.is_ok_and(|status| status.backups.iter().all(|it| it.location.as_deref() != Some(location)))
@@ -233,7 +233,8 @@ pub async fn take_over(yes: bool, connection: &ConnectionArgs) -> anyhow::Result
     output::notice("no other copy of this cluster will be backed up to the location, so do this only on production");
     output::confirm(yes, "Make this cluster the owner of the external backup?")?;
     let taken = client.call(endpoints::TAKE_OVER_BACKUP, &Empty {}).await?;
-    // If the timeline stays the same, wait for the next round, which ends the warning about a rival unless that still runs.
+    // If the timeline stays the same, wait for the next round. It clears the warning about a rival cluster, unless the rival is
+    // still running.
     let started = Instant::now();
     while taken.timeline.is_none() && started.elapsed() < DISMISSAL_TIMEOUT {
         let status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;

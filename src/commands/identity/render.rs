@@ -70,7 +70,7 @@ pub fn identity(identity: &Identity) -> String {
 
 /// Everything but the exports is a comment, so that the whole text can be pasted into a shell.
 pub fn new_key(heading: &str, key: &NewKey, server: anyhow::Result<BTreeMap<&str, String>>) -> String {
-    // A failure must not cost the only copy of the secret.
+    // Print the key even if the endpoint cannot be determined, because the secret is shown only once.
     let mut variables = server.unwrap_or_else(|error| {
         output::notice(format_args!("cannot determine the endpoint: {error}"));
         BTreeMap::new()

@@ -102,7 +102,7 @@ pub async fn offer(client: &Client, args: &OfferArgs, json: bool) -> anyhow::Res
     let may_proceed = args.yes || (!json && std::io::stdout().is_terminal());
     let prompt = format!("Change to {geometry}? Answer no if you are about to add or drain another drive.");
     if !may_proceed || output::confirm(args.yes, &prompt).is_err() {
-        // Without a terminal, that command cannot ask either.
+        // Without a terminal, the suggested command cannot prompt either, so it needs `--yes`.
         let yes = if may_proceed { "" } else { " --yes" };
         print(&format!(
             "The profile was not changed. To change it, run `cairn profile set-default {geometry} --wait{yes}`."

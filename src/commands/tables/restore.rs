@@ -142,7 +142,8 @@ async fn overwritten_keys(
     }
 }
 
-/// Returns its name. It is protected only for an administrator, because other callers could not delete it afterward.
+/// Takes a snapshot and returns its name. Only an administrator's snapshot is protected, because other callers could not delete a
+/// protected one.
 async fn take_snapshot(transport: &HttpTransport, bucket: &str) -> anyhow::Result<String> {
     let history = transport.admin(endpoints::GET_HISTORY, &BucketRequest { bucket: bucket.to_owned() }).await?;
     let request = CreateSnapshotRequest {

@@ -23,7 +23,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// A PUT is a copy, which may have to rewrite a file of several gigabytes.
 const PUT_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// A page of a diff has 1,000 keys, and JSON can take six bytes for each of theirs.
+/// A page of a diff has 1,000 keys, and JSON escaping can turn each byte of a key into six.
 const ADMIN_BYTES_MAX: u64 = 8 * MIB;
 
 /// How long one request waits for rate limits, in total.

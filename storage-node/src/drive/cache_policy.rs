@@ -16,8 +16,8 @@ use std::time::Duration;
 use cairn_core::ChunkName;
 use cairn_core::chunk::CHUNK_BYTES_MAX;
 
-/// Shorter reads always use the page cache. Chunks are tracked in regions of this size, and a read counts for those that begin within it.
-/// Consecutive reads therefore share none.
+/// Shorter reads always use the page cache. Chunks are also tracked in regions of this size. A read counts for the regions that
+/// begin within its range, so consecutive reads share no region.
 pub(super) const LONG_READ_BYTES_MIN: u32 = 256 * 1024;
 
 /// Faster than a hard disk, and slower than filling the page cache.
@@ -41,7 +41,7 @@ pub(super) enum CacheUse {
 #[derive(Debug)]
 pub(super) struct CachePolicy {
     read: RecentRegions,
-    /// Separate from `read`, so that a scan of cold data does not displace them.
+    /// The cached regions. They are tracked apart from `read`, so that a scan of cold data does not displace them.
     cached: RecentRegions,
     slow_reads: u32,
     is_filling: bool,

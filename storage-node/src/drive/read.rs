@@ -54,7 +54,7 @@ enum ReadMode {
 /// Why a read returned no data.
 enum ReadMiss {
     NotCached,
-    /// This says nothing about the data: the header of a direct read never enters the page cache.
+    /// The header is not cached, but the data may be: the header of a direct read never enters the page cache.
     HeaderNotCached,
     Failed(ChunkError),
 }
@@ -106,7 +106,8 @@ impl DriveInner {
         };
         let (slice, in_calls) = self.run_blocking(read).await?;
         if mode == ReadMode::Uncached {
-            // The wait for a thread says nothing about the device. A simulated disk, however, takes its time outside the calls.
+            // Count only the time in the read calls, not the wait for a thread. A simulated disk's delay occurs outside the
+            // calls, so in simulation count the total time.
             let time =
                 if self.writer_mode == WriterMode::Task { self.clock.elapsed().since(started) } else { in_calls };
             self.cache_policy.lock().record_device_read(bytes, time);
@@ -250,15 +251,16 @@ impl DriveInner {
             };
             read.map_err(|error| self.read_error(name, location, &error))?
         };
-        // Where chunks move, any cached location may be stale. The index changes before the old record is deleted.
+        // Without hole punching, segment rewrites move chunks, so any cached location may be stale. Checking the index detects
+        // that, because the index changes before the old record is deleted.
         if !self.filesystem.punches || self.deletes.load(Ordering::SeqCst) != deletes {
             self.ensure_not_deleted(name, location)?;
         }
         Ok(ChunkSlice::new(head, range.clone(), blocks))
     }
 
-    /// Finds a chunk and its header. If that has to be read for a direct read from the start of the chunk, the same read also returns
-    /// the data of `range`. Otherwise the returned data is empty.
+    /// Finds a chunk and its header. If the header is not cached and this is a direct read from the start of the chunk, one read
+    /// fetches both the header and the data of `range`. Otherwise the returned data is empty.
     fn locate(&self, name: ChunkName, range: &Range<u32>, mode: ReadMode) -> Result<(CachedHead, Bytes), ReadMiss> {
         if let Some(entry) = self.heads.get(&name) {
             return Ok((entry, Bytes::new()));
@@ -278,7 +280,8 @@ impl DriveInner {
             ReadMode::Uncached => reader.read_front_uncached(location, &expected, header_bytes),
             ReadMode::Blocking => reader.read_header_within(location, &expected, header_bytes).map(without_data),
         };
-        // Those reads extend into the data, where one bad block must not make the whole chunk unreadable.
+        // The reads above extend into the data. After a media error, read the header alone, so that one bad data block does not
+        // make the whole chunk unreadable.
         let read = match read {
             Err(error) if error.is_media_error() => reader.read_header_within(location, &expected, 0).map(without_data),
             read => read,
@@ -324,7 +327,8 @@ impl DriveInner {
         let record = with_retry(|| self.read_on_device(name, location)).map_err(|error| {
             let chunk_error = self.read_error(name, location, &error);
             if !matches!(chunk_error, ChunkError::NotFound(..)) {
-                // Otherwise the next start would list the chunk again, from the journal's index file.
+                // Have the next start inspect the segment. Otherwise it would list the unreadable chunk again, from the journal's
+                // index file.
                 self.journal.inspect_at_next_start(location.segment);
             }
             chunk_error
@@ -419,7 +423,8 @@ fn with_retry<T>(read: impl Fn() -> Result<T, JournalError>) -> Result<T, Journa
     read().or_else(|error| if error.is_media_error() { read() } else { Err(error) })
 }
 
-/// The length of a record's headers depends on its block size, which only they record. This is enough for nearly all chunks.
+/// A length that covers the headers of nearly all chunks. The exact length depends on the block size, which is recorded only in
+/// those headers.
 fn likely_header_bytes(location: RecordLocation) -> u64 {
     let small_blocks = location.length.min(SHARED_CHUNK_BYTES).div_ceil(SMALL_BLOCK_BYTES.into());
     let blocks = small_blocks.max(location.length.div_ceil(LARGE_BLOCK_BYTES.into()));

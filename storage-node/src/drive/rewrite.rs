@@ -31,16 +31,16 @@ const SETTLE_SECONDS: u32 = 40;
 
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// Bounds the bytes that are copied for each one that is freed.
+/// Bounds the number of bytes that a rewrite copies per byte freed.
 const THRESHOLD_PERCENT_MIN: u64 = 5;
 
 /// Bounds the space that is lost if a snapshot has just been taken.
 const ROUND_SEGMENTS_MAX: usize = 16;
 
-/// Other writes wait for a batch. It is exceeded by at most one chunk.
+/// The size limit of a batch of moved chunks, for which other writes must wait. A batch exceeds it by at most one chunk.
 const BATCH_BYTES: u64 = 4 * MIB;
 
-/// The share of a segment, in percent, from which its deleted records are worth a rewrite. It follows the free share of the disk.
+/// The percentage of a segment that must be deleted before a rewrite is worthwhile. It falls as the disk fills up.
 fn threshold_percent(space: Space, headroom_bytes: u64) -> u64 {
     (space.available_bytes.saturating_sub(headroom_bytes) / (space.total_bytes / 100).max(1))
         .clamp(THRESHOLD_PERCENT_MIN, 50)
@@ -83,13 +83,14 @@ impl Job for SegmentRewriter {
             return Ok(Step::Idle);
         }
         cx.report(&Step::More);
-        // The emptiest need the least space to copy. Among similar ones the oldest go first: release 0.2.0 preallocated on btrfs.
+        // Rewrite the emptiest segments first, because their copies need the least space. Among similar segments the oldest go
+        // first, because release 0.2.0 preallocated them on btrfs.
         segments.sort_by_key(|it| it.live_bytes * 4 / it.length);
         let before = space.available_bytes + self.drive.appended_bytes();
         let mut expected_bytes = 0;
         for segment in segments.iter().take(self.round_segments) {
             match self.rewrite(segment.ordinal).await {
-                // The space of the previous segments may still be on its way.
+                // Not an error: the filesystem may not yet have freed the space of the segments just rewritten.
                 Err(ChunkError::Full(_)) => break,
                 result => result?,
             }
@@ -132,8 +133,8 @@ impl SegmentRewriter {
         }
     }
 
-    /// A pause ends early if the free space has changed by a quarter, as it does when a snapshot is deleted. The longest one lasts
-    /// while the drive is unchanged and not full, so that it can spin down.
+    /// A pause ends early if the free space has changed by a quarter, as when a snapshot is deleted. A pause of `PAUSE_MAX` is
+    /// extended while the drive is unchanged and not full, so that the disk can spin down.
     fn is_paused(&self, space: Space, threshold: u64) -> bool {
         self.paused.as_ref().is_some_and(|paused| {
             let is_idle = self.pause == PAUSE_MAX
@@ -175,13 +176,14 @@ impl DriveInner {
         .await
     }
 
-    /// Grows with the space that new chunks and preallocation take, which says nothing about a round.
+    /// The space taken by new chunks and preallocation. A round adds it to the free space, so that concurrent writes do not hide
+    /// what the round has freed.
     fn appended_bytes(&self) -> u64 {
         let unused_bytes = if self.filesystem.preallocates { self.journal.usage().unused_bytes } else { 0 };
         self.totals.lock().added_bytes + unused_bytes
     }
 
-    /// Moves the first of these records that still exist, and returns the rest.
+    /// Moves one batch from the front of `records`, skipping records that no longer exist. Returns the rest.
     async fn move_batch(
         self: Arc<Self>,
         mut records: VecDeque<RecordInfo>,
@@ -220,7 +222,7 @@ impl DriveInner {
         result
     }
 
-    /// Deletes the original if the device returns the copy, and otherwise the copy.
+    /// Deletes the original if the copy reads back intact from the device. Otherwise deletes the copy.
     async fn keep_one(
         self: &Arc<Self>,
         name: ChunkName,
@@ -239,7 +241,7 @@ impl DriveInner {
         let obsolete = if is_intact { original.location } else { copy };
         self.journal.punch(obsolete, original.name).await.map_err(|error| self.punch_error(name, &error))?;
         if !is_intact {
-            // The next start would prefer the copy.
+            // Make the deletion of the bad copy durable. Otherwise the next start would prefer the copy to the original.
             self.journal.sync().await.map_err(|error| self.write_error(&error))?;
         }
         Ok(())

@@ -99,7 +99,8 @@ impl DriveInner {
         self.hung_for().map(hung).map_or(Ok(()), Err)
     }
 
-    /// Only an allocation shows whether such a quota has room again. Until then, what is left of it is kept for the metadata.
+    /// After a write has hit a quota that the free space does not show, refuses chunks until a test allocation succeeds. The rest
+    /// of the quota is thus kept for the metadata.
     pub(super) fn ensure_within_quota(&self) -> Result<(), ChunkError> {
         let _probing = self.quota_probe.lock();
         if self.is_over_quota.load(Ordering::Relaxed) {

@@ -11,7 +11,7 @@ use cairn_journal::RecordLocation;
 use super::leaf::{Entry, Leaf};
 use super::{ChunkIndex, IndexError};
 
-/// A put of a new name usually decodes a whole leaf twice.
+/// Leaves are kept small, because a put of a new name usually decodes a whole leaf twice.
 const LEAF_ENTRIES_MAX: usize = 24;
 
 /// Each leaf costs about 120 bytes in the tree and the allocator, so a smaller one is merged with its predecessor.

@@ -63,7 +63,7 @@ impl Position {
         }
         let number = |at: usize| bytes[at..at + 8].try_into().ok().map(u64::from_be_bytes);
         if flags & 2 != 0 {
-            // Release 0.2.0 went by name, so its unfinished pass starts again.
+            // Release 0.2.0 scrubbed in name order and saved a name as its position, so its unfinished pass starts over.
             return Some(Self { pass: number(48)?, ..Self::default() });
         }
         Some(Self {

@@ -67,7 +67,7 @@ async fn assert_has_only(server: &Server, present: &str, absent: &str) {
     assert_eq!(server.s3().get("films", absent).await.status(), Some(404));
 }
 
-/// Both backups have the same interval, so the external one has had a round after two of the other.
+/// Waits for two rounds of the backup on the drives. The external backup has the same interval, so it has then had a round too.
 async fn put_for_two_rounds(server: &Server, key: &str) {
     for _ in 0..2 {
         put(server, key).await;
@@ -102,7 +102,8 @@ async fn rehearsal_leaves_the_backup_to_production() {
     copy.kill();
     assert!(files(&site.backup()) == before, "the drill has written to the backup");
 
-    // A finished recovery takes the location. Production notices, and its restore does not return the rehearsal unasked.
+    // Once its recovery is finished, the copy takes over the location. Production notices, and a restore does not use the copy's
+    // timeline unless asked to.
     expect(site.restore("copy", "--yes"), 0, "Recovered");
     let (copy, real) = (site.launch("copy").start(), site.launch("real").start());
     put(&real, "later").await;

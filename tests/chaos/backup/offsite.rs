@@ -93,7 +93,7 @@ async fn deleted_and_corrupted_packs_are_reported_and_uploaded_again() {
     assert!(report.contains(packs[1].trim_start_matches("cairn/")), "{report}");
     site.catch_up();
 
-    // A running server would replace this one before the restore misses it.
+    // Stop the server first, or it would replace the deleted pack before the restore finds it missing.
     site.testbed.stop("one");
     target.s3().delete("backups", &packs[0]).await.ok();
     expect(Site::empty(&target, READER, settings(DRILL)).restore("--drill"), 1, "the backup lacks");
@@ -379,7 +379,8 @@ async fn remote_class_is_read_from_the_location_and_deletion_leaves_no_pack() {
 
     s3.delete("photos", "cold").await.ok();
     s3.delete("photos", "warm").await.ok();
-    // Garbage is due after the next checkpoint. An inline object fills the memtable, and needs no pack.
+    // Garbage is deleted only after the next checkpoint. Force one by filling the memtable with inline objects, which create no
+    // packs.
     for _ in 0..200 {
         s3.put("photos", "inline", numbered(0, 60_000)).await.ok();
         s3.delete("photos", "inline").await.ok();
@@ -417,7 +418,7 @@ async fn loss_of_more_drives_than_the_parity_heals_from_the_backup() {
     let mut site = Site::server(&target, "metadata_drives = [\"/srv/flash-{1..3}\"]");
     let mix = ObjectMix::write(&site.s3()).await;
     site.back_up("--data");
-    // The server could still read deleted files that it has open.
+    // Truncate the files first, because the server could still read deleted files that it has open.
     site.testbed.run_ok("one", "truncate --no-create --size 0 /srv/disk-[123]/chunks/*");
     (1..=3).for_each(|number| destroy(site.testbed.path("one", &format!("/srv/disk-{number}"))));
     site.wait_until("the drives have failed", |status| status.drives.iter().filter(|it| it.has_failed()).count() == 3);

@@ -76,7 +76,7 @@ fn shipped(server: &Server) -> u64 {
     index
 }
 
-/// A later round tells the location what the drives no longer keep.
+/// Runs three more backup rounds, so that the location records what the drives no longer keep.
 async fn pass_rounds(server: &Server) {
     for _ in 0..3 {
         server.s3().put("films", "note", "text".into()).await.ok();
@@ -151,7 +151,7 @@ async fn remote_class_needs_consent_and_never_moves_data_below_a_mount_point() {
     fs::create_dir(&dir).unwrap();
     expect(run(&server, &super::enable(&dir, "key")), 1, "mounted");
     wait_for("the backup fails", || external(&server).failure.is_some());
-    // This fails unless the mount point is still empty.
+    // The rename also checks that nothing was written to the mount point: it fails on a non-empty directory.
     fs::rename(&away, &dir).unwrap();
     assert!(server.s3().get("films", "cold").await.ok() == body(1));
 }
@@ -249,7 +249,7 @@ async fn copies_from_an_excluded_bucket_are_restored() {
         assert!(server.s3().get("films", key).await.ok() == body(number), "{key}");
     }
     assert!(server.s3().get("scratch", "after").await.status() >= Some(500));
-    // That object must not keep the other buckets from getting restore points.
+    // The unreadable object `scratch/after` must not keep the other buckets from getting restore points.
     site.testbed.run_until_ok("two", "cairn recover finish --force --yes");
     wait_for("the upload is listed", || {
         server.cli(&["unreadable"]).0.contains(&format!("scratch/unfinished (multipart upload {upload}"))

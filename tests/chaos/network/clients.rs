@@ -20,10 +20,11 @@ use crate::checked_client::{Client, Listed, PART_BYTES, etag};
 use crate::timeline::{Failure, Timeline};
 use crate::workload::BUCKET;
 
-/// The first only reads: while the others wait for a quorum, it would see the stale reads of a deposed leader.
+/// The first client of each node only reads, so that it can catch stale reads from a deposed leader while the other clients wait
+/// for a quorum.
 pub const CLIENTS_PER_NODE: usize = 3;
 
-/// Longer than a node waits for a quorum, so that its verdict is checked too.
+/// Longer than a node waits for a quorum, so that the response it sends after that wait is checked too.
 const TIMEOUT: Duration = Duration::from_secs(12);
 const ROUND_LENGTH: Duration = Duration::from_secs(10);
 
@@ -100,7 +101,7 @@ impl Workload {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
                 check(&round);
-                // An object that a fault keeps from being deleted only takes space.
+                // Ignore failed deletes: a leftover object only takes space.
                 join_all(round.keys.iter().map(|key| session.client().delete(key))).await;
             }
         }

@@ -137,7 +137,7 @@ impl Injector<'_> {
             Fault::Corruption => {
                 let (files, mut places) = (crate::scrubbing::files(self.bad_drive), Vec::new());
                 for _ in 0..8 {
-                    // Rarely a file at the top: a damaged identity takes the drive out of the rest of the run.
+                    // Rarely choose a top-level file, because a damaged identity file disables the drive for the rest of the run.
                     let weight = |path: &PathBuf| if path.parent() == Some(self.bad_drive) { 1 } else { 100 };
                     let path = files.choose_weighted(generator, weight).unwrap();
                     match corrupt(path, generator) {

@@ -164,7 +164,7 @@ impl Writer<'_> {
         ]);
     }
 
-    /// Only snapshots are read, because the window passes.
+    /// The expected reads of past states use only snapshots, because other history expires with the window.
     async fn history(&mut self) {
         self.send("PUT", "/past", &[], Bytes::new()).await;
         cli(self.server, "bucket history past --window 7d").await;

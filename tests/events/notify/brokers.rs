@@ -125,7 +125,7 @@ async fn nats_stores_each_event_once() {
     put_all(&s3, "photos", &["1"]).await;
     consumer_until(&s3, "nats", |it| it["sent"] == 1).await;
     nats.kill();
-    // The stream refuses the long key, and has stored the next ones when they are sent again.
+    // The stream refuses the event with the long key but stores the later ones, so resending them must add no duplicates.
     put_all(&s3, "photos", &["2", &"x".repeat(1024), "3", "4"]).await;
     consumer_until(&s3, "nats", |it| it["last_error"].is_string()).await;
     nats.restart(&[]).await;

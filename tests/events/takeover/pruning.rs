@@ -130,7 +130,7 @@ fn full_filesystem_is_taken_over_despite_kills_during_pruning() {
     if long_or_selected() {
         in_mount_namespace("takeover::pruning::full_filesystem_is_taken_over_despite_kills_during_pruning", |home| {
             let runtime = tokio::runtime::Runtime::new().unwrap();
-            // Each drive's metadata reserve takes a part of the free fifth.
+            // A fifth of the disk is left free, and each drive's metadata reserve takes a part of that.
             runtime.block_on(take_over_full(&home.join("one"), 2 << 30, 1));
             runtime.block_on(take_over_full(&home.join("four"), 4 << 30, 4));
         });

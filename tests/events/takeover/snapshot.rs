@@ -41,7 +41,8 @@ impl Snapshot {
         }
     }
 
-    /// If a kill leaves a version on exactly half of the drives, MinIO may list it but not serve it. Cairn does both.
+    /// If a kill leaves a version on exactly half of the drives, MinIO may list it but not serve it. Cairn lists and serves it,
+    /// so reads of such keys are not compared.
     pub fn exempt_unserved_keys(&mut self) {
         for (request, value) in &self.objects {
             if let Some((start, _)) = request.split_once("versionId=").filter(|_| value == "404 Not Found") {

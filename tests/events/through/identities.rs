@@ -241,7 +241,7 @@ async fn id_of_a_service_account_gives_it_no_access() {
     let policy = json!({"Version": "2012-10-17", "Statement": grants}).to_string();
     send(&root, "PUT /plain policy=", &[], policy).await.ok();
 
-    // Nor does the service account take the key of a user that has its id as a name.
+    // An imported service account must not take the key of a user whose name is the service account's id.
     add_administrator(&server, "app", &[import_key("app", "another-secret")]).await;
     for flags in ["", " --adopt"] {
         assert_refused(&server, &format!("{import}{flags}"), "access key app belongs to user app");

@@ -48,7 +48,7 @@ fn kind_of(failure: &str) -> String {
 }
 
 fn start() {
-    // The hook of libfuzzer-sys aborts the process.
+    // Remove the panic hook of libfuzzer-sys, which would abort the process.
     drop(std::panic::take_hook());
     for input in SAMPLES.iter().chain(&TARGET.corpus()) {
         file_in("FUZZ_SEEDS", input).inspect(|path| std::fs::write(path, input).unwrap());

@@ -262,7 +262,8 @@ pub fn operations(input: &[u8]) -> bool {
     true
 }
 
-/// The batches of the fixture, and each golden operation with the fixture's ids in place of its last request.
+/// The fixture's batches, and one batch per golden operation. Each such operation gets the fixture's ids, and replaces the
+/// fixture's last request.
 pub fn operations_samples() -> Vec<Vec<u8>> {
     let mut batches: Vec<_> = (0..=u8::MAX).zip(FIXTURE.batches.iter().map(|(_, batch)| batch.clone())).collect();
     let (step, last) = batches.iter().rfind(|(_, batch)| batch.proposals[0].authors.is_some()).unwrap().clone();

@@ -173,7 +173,7 @@ pub fn call(input: &[u8]) -> bool {
         let (pool, target) = (pool(&server.network), cairn_cluster::Target::Address(ADDRESS));
         let is_accepted = pool.call(target, Class::Bulk, call, Duration::from_secs(60)).await.is_ok();
         if is_accepted {
-            // The status uses most of what peers report.
+            // Request the status, because it uses most of the data that peers report.
             Session { server, variables: Default::default() }.send(b"GET /.cairn/v1/status").await;
         }
         is_accepted

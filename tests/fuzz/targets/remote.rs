@@ -22,7 +22,8 @@ use super::script::cut;
 use super::{parts, replace, sample_file, simulate, split};
 
 thread_local! {
-    /// Its parts are the responses to a listing, a listing of versions, a request for tags, a POST and any other request.
+    /// The current input. Its parts are the responses to a listing, a listing of versions, a request for tags, a POST and any
+    /// other request.
     static RESPONSES: RefCell<Option<Vec<u8>>> = const { RefCell::new(None) };
 }
 

@@ -36,7 +36,7 @@ fn send_all(input: &[u8]) -> Option<Vec<Response>> {
     }
     with_server(async |server| {
         let (mut session, mut responses) = (Session { server, variables: FIXTURE.variables.clone() }, Vec::new());
-        // A limit on the bandwidth delays a response for any time.
+        // A bandwidth limit can delay a response indefinitely, so allow timeouts if the input may set one.
         let may_wait = memchr::memmem::find(input, b"bandwidth").is_some();
         for request in split(input, SEPARATOR).into_iter().take(8) {
             responses.extend(send(&mut session, request, may_wait).await);

@@ -2,7 +2,8 @@
 
 use super::{NEXT_INPUT, Target, server};
 
-/// How many inputs a node serves from its first change on. With more, too many would miss what the fixture has created.
+/// How many inputs share a node after its first change. With a higher limit, too many inputs would no longer find what the
+/// fixture has created.
 const SHARING_INPUTS_MAX: usize = 64;
 
 #[derive(Debug)]

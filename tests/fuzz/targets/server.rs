@@ -94,14 +94,14 @@ pub struct Server {
     pub clock: Arc<dyn Clock>,
     /// The term and the last change at the start.
     initial: (u64, LogIndex),
-    /// The same, after the last input whose changes were kept.
+    /// The term and the last change after the latest input whose changes were kept.
     kept: Cell<Option<(u64, LogIndex)>>,
 }
 
 type Started = (Runtime, Box<Server>);
 
 thread_local! {
-    /// The server for the next input. A runtime cannot be dropped while its thread exits.
+    /// The server for the next input. It is `ManuallyDrop`, because a runtime cannot be dropped while its thread exits.
     static IDLE: RefCell<Option<ManuallyDrop<Started>>> = const { RefCell::new(None) };
 }
 

@@ -44,7 +44,7 @@ pub fn route(input: &[u8]) -> bool {
     let [method, path, query] = parts(input).map(String::from_utf8_lossy);
     let Ok(method) = method.parse() else { return false };
     let Ok(route) = Route::parse(&method, &path, &query) else { return false };
-    // Of the decoded variables, only the warehouse is public, so it also serves as the input for names.
+    // The warehouse is the only decoded variable that `Route` exposes, so use it to test namespaces and identifiers too.
     let name = route.warehouse();
     let is_valid = Namespace::parse(name, '.').and_then(|namespace| Identifier::new(namespace, name)).is_ok();
     assert!(!is_valid || !name.contains(['/', '%', '@']), "{name} would escape from its key");

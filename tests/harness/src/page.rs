@@ -130,7 +130,7 @@ fn word_matches(bindings: &mut Bindings, pattern: &str, word: &str) -> bool {
     known == word
 }
 
-/// The pages describe drives on their own disks, and those of a testbed share one.
+/// Rewrites output as if each drive had its own disk, as the pages assume. A testbed's drives share one disk.
 fn as_on_separate_disks(output: &str) -> String {
     let output = output.replace("HEALTHY, but not protected against a disk failure", "SAFE: fully redundant");
     output.split_inclusive('\n').filter(|line| !line.contains(" share one disk, so ")).collect()

@@ -123,7 +123,7 @@ impl Launch {
     /// Runs a server that is expected to fail at startup. Returns its exit status and stderr.
     pub fn start_expecting_failure(&self) -> (ExitStatus, String) {
         let output = self.command().stdin(Stdio::null()).output().expect("the program starts");
-        // Tests count the lines of an error, also when the suite runs with `CAIRN_PORTABLE`.
+        // Drop the notice that `CAIRN_PORTABLE` causes, because tests count the lines of an error.
         let printed = String::from_utf8_lossy(&output.stderr);
         (output.status, printed.split_inclusive('\n').filter(|line| !line.contains("portable mode")).collect())
     }
@@ -257,7 +257,7 @@ impl Server {
 
     fn cli_command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.launch.program);
-        // With the variable, the commands in its output do not repeat the directory.
+        // With `CAIRN_DIR` set, the commands that the output suggests do not repeat `--dir`.
         command.args(args).arg("--dir").arg(self.dir()).env("CAIRN_DIR", self.dir());
         command
     }

@@ -31,7 +31,7 @@ async fn rotated_root_key_survives_a_restart() {
     assert_eq!(server.cli(&["key", "remove", &old.access_key, "--yes"]).1, 0);
     assert_eq!(server.cli(&["key", "remove", &new.access_key, "--yes", "--force"]).1, 1, "the last root key");
 
-    // As on a node where the command did not run.
+    // Put the old key file back, as on a node where the rotation command did not run.
     old.write(server.dir()).unwrap();
     let started = Instant::now();
     while server.credentials() != new {

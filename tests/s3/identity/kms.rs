@@ -37,7 +37,7 @@ fn vault_protects_objects_and_fails_closed() {
         return skip("`vault` is not on PATH; install it from conda-forge, as .ci/run does");
     }
     let home = tempfile::tempdir().unwrap();
-    // The script starts Vault, so Cairn starts without it.
+    // Only choose Vault's address here. The script starts Vault later, so Cairn starts while Vault is down.
     let vault = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let (state, config) = (home.path().join("state"), home.path().join("server.toml"));
     let settings = format!("address = 'http://{vault}'\ndefault_key = 'cairn'\ntoken_file = 'token'\n");

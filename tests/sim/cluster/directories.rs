@@ -41,7 +41,7 @@ impl World {
     /// Swaps the drive with a directory that has the same file names and is no drive, and later swaps them back.
     pub(super) async fn swap_directories(&self, machines: &[&Machine]) {
         let (drive, aside) = (Path::new(DRIVE), Path::new(ASIDE));
-        // In place of a disk that is not formatted yet, the other directory would be empty and become the drive.
+        // Skip drives that are not formatted yet: the substitute directory would be empty, and would become the drive.
         let is_formatted = |machine: &&Machine| machine.disk().identity(&drive.join("drive.json")).is_ok();
         let machines: &[&Machine] = &machines.iter().copied().filter(is_formatted).collect::<Vec<_>>();
         for machine in machines {

@@ -38,7 +38,7 @@ impl Machine {
 }
 
 impl World {
-    /// A random machine whose failure the cluster still tolerates. A lost disk counts apart from the one that replaces it.
+    /// A random machine whose failure the cluster still tolerates. A lost disk and its replacement count as two disks.
     pub(super) fn machine_to_risk(&self) -> &Rc<Machine> {
         let mut faults = self.faults.borrow_mut();
         let number = match faults.at_risk.len() + usize::from(faults.has_lost_a_disk) {
@@ -64,7 +64,8 @@ impl World {
         if is_all { (0..self.machines.len()).collect() } else { vec![self.random_machine().number] }
     }
 
-    /// Errors at its start make a node give up its log and its vote. That needs a quorum, so it is safe unless other faults destroy logs.
+    /// Disk errors during a start make a node discard its log and its vote. Doing so needs a quorum, so any machine may be chosen
+    /// unless other faults destroy logs.
     pub(super) fn disk_errors(&self) {
         let may_destroy_logs = self.faults.borrow().may_destroy_logs;
         let machine = if may_destroy_logs { self.machine_to_risk() } else { self.random_machine() };
@@ -134,7 +135,8 @@ impl World {
         });
     }
 
-    /// Spares the files that identify the drive, without which only an operator can bring it back, unless they are in the reserve.
+    /// Flips bits in the chunks, the log, the runs or the reserve. The drive's identity files are spared unless they are in the
+    /// reserve, because only an operator can recover from their loss.
     pub(super) fn bit_rot(&self) {
         let name = *self.draw(|rng| ["chunks", "chunks", "log", "runs", RESERVE_FILE].choose(rng)).unwrap();
         self.rot(self.machine_to_damage(), name);
@@ -145,7 +147,7 @@ impl World {
         let flipped = machine.disk().rot(&Path::new(DRIVE).join(name), chance);
         self.note(&format!("{flipped} bits flip in {name} of machine {}", machine.number));
         if name != "chunks" {
-            // Otherwise a cache could hide the damage until the final checks.
+            // Require a restart, or a cache could hide the damage until the final checks.
             self.faults.borrow_mut().needs_restart.insert(machine.number);
         }
         if name == RESERVE_FILE && flipped > 0 {

@@ -91,7 +91,7 @@ pub struct FaultMix {
     pub kinds: Vec<FaultKind>,
     faults: usize,
     pause: Duration,
-    /// How long the faults last after the last one has begun. Some timeouts are longer than all pauses together.
+    /// How long the faults stay active after the last one has begun. The pauses alone are too short for some timeouts to expire.
     hold: Duration,
 }
 

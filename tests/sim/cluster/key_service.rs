@@ -83,7 +83,8 @@ impl KeyService for KeyServiceLink {
     }
 }
 
-/// One pass of a rewrap. The admin API's own would read the rows on another thread. Returns `None` after a fault.
+/// One pass of a rewrap. The admin API's rewrap is not used, because it reads the rows on another thread. Returns `None` after a
+/// fault.
 pub async fn rewrap(log: cairn_metadata::Client, keys: MasterKeys, seed: u64) -> Option<()> {
     let keys = KeyManager::new(keys, SeededEntropy::new(seed));
     let stored = KeyScan::default().step(&log.read_stale(), usize::MAX).ok()?;

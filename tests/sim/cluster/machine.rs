@@ -99,7 +99,7 @@ pub struct Machine {
     /// From the next start on, a few hundred rows form several levels of many runs, with a manifest.
     pub has_small_runs: Cell<bool>,
     pub key_service: KeyServiceLink,
-    /// A key of that service. Takes effect at the next start.
+    /// The name of the default key in `key_service`. Takes effect at the next start.
     pub default_key: Cell<Option<&'static str>>,
     pub has_key_file: Cell<bool>,
     /// Takes effect at the next start.

@@ -49,7 +49,8 @@ use crate::coverage;
 /// The possible states multiply with each write that may still take effect. After this many, the client goes on in a new bucket.
 const UNDECIDED_MAX: usize = 4;
 
-/// The same for the possible states, which background jobs multiply while no listing succeeds.
+/// Beyond this many possible states, the client also moves to a new bucket. Background jobs multiply the states while no listing
+/// succeeds.
 const POSSIBILITIES_MAX: usize = 32;
 
 /// Rounds that fill the source of a migration.
@@ -200,7 +201,7 @@ impl<'w> ModelClient<'w> {
 
     async fn observe_rows(&mut self) {
         let running = random_node(self.world, &mut self.generator.rng).await;
-        // The disk may have an injected error.
+        // Ignore the result, because the disk may have an injected error.
         drop(self.features.observe_rows(self.world, &running));
     }
 

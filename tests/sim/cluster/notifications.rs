@@ -112,7 +112,7 @@ impl<'w> Subscriber<'w> {
                 Ok(_) | Err(RowError::Storage(_) | RowError::Busy(_)) => continue,
                 Err(error) => panic!("cannot read the consumer: {error:?}"),
             };
-            // The next turn finds the outcome in the rows.
+            // Ignore the proposal's result: the next iteration reads the outcome from the rows.
             tokio::select! {
                 biased;
                 () = running.power.wait_until_off() => {}
@@ -138,7 +138,8 @@ impl<'w> Subscriber<'w> {
             operations
                 .extend(original.map(|it| Operation::Target(TARGET.into(), TargetChange::Replace(it.changed, it))));
         } else {
-            // For one expiry the metadata is full and the feed is off, so that only the short history keeps changes.
+            // Run one expiry with the metadata reported full and the feed off, so that only the changes within the short history
+            // remain.
             let feed = HistoryRow::get(view, &bucket)?.and_then(|history| history.feed);
             let changes = [
                 HistoryChange::SetFeed(None),

@@ -45,7 +45,7 @@ struct RunningPeriod {
     version: VersionId,
     /// By the true time.
     end_ms: i64,
-    /// Whether a majority of the clocks has passed the end.
+    /// Whether the period may end early, because a majority of the clocks has passed its end.
     is_excused: bool,
 }
 
@@ -246,7 +246,7 @@ impl Checker<'_> {
         });
     }
 
-    /// With right clocks, every period must end, so that a time that stands still fails too.
+    /// Corrects the clocks and checks that every period ends, so that the test also fails if time stands still.
     async fn finish(&mut self) {
         assert!(!self.periods.is_empty(), "no write succeeded");
         self.world.machines.iter().for_each(|machine| machine.start());

@@ -30,7 +30,8 @@ impl World {
         sleep(Duration::from_millis(self.draw(|rng| rng.random_range(100..8_000)))).await;
         let Some(last) = machine.running().map(|running| running.metadata.status().last_index) else { return };
         switch_off([machine]).await;
-        // An entry that has a majority only with this machine would be lost, which is the rollback of a majority.
+        // Wait until the other members have all of this machine's entries. Losing an entry whose majority depends on this machine
+        // would amount to rolling back a majority.
         let caught_up = async {
             for other in self.members().filter(|other| other.number != machine.number) {
                 while !other.wait_until_running().await.log.read().await.is_ok_and(|view| view.index() > last) {
@@ -47,7 +48,8 @@ impl World {
     }
 }
 
-/// Otherwise the node must learn its start counter from a peer, which other faults can prevent.
+/// Whether the wall clock is ahead of the start counter. If it is not, a rolled-back node must learn its counter from a peer,
+/// which other faults can prevent.
 fn is_clock_after_last_start(machine: &Machine) -> bool {
     let copy = FaultyFs::from_snapshot(0, FaultPlan::default(), machine.disk().snapshot());
     let record = DriveDir::open(copy.shared(), Path::new(DRIVE)).and_then(|dir| dir.member_record());

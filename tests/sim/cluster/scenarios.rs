@@ -50,7 +50,8 @@ pub fn leader_clock_jump() {
     run_scenario(6, scenario);
 }
 
-/// Objects lose their tags one after the other, while a lifecycle rule for that tag starts. Some do so between its read and its deletes.
+/// Objects lose their tags one by one while a lifecycle rule for that tag starts. Some lose the tag after the lifecycle job has
+/// read them and before it deletes them.
 pub fn untagging_races_with_expiration() {
     const RULES: &str = "<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter><Tag><Key>t</Key><Value>old</Value></Tag>\
         </Filter><Expiration><Date>2020-01-01T00:00:00Z</Date></Expiration></Rule></LifecycleConfiguration>";
@@ -255,7 +256,7 @@ pub fn isolated_leader_plans_a_removal() {
         // The others are off meanwhile, or they would remove the leader, which would never learn of its successor.
         others().for_each(|other| other.cut_power());
         sleep(Duration::from_secs(6)).await;
-        // One starts later. The successor would otherwise demote the extra voter, and reject any other change meanwhile.
+        // Start one machine later. Otherwise the new leader would demote the extra voter, and reject any other change meanwhile.
         let late = others().next_back().unwrap();
         others().filter(|other| other.number != late.number).for_each(|other| other.start());
         others().next().unwrap().wait_until_running().await.log.read().await.unwrap();

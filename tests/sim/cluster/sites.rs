@@ -364,7 +364,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
         spread(world, preferred).await;
         let partitions = async {
             for zone in [preferred, world.draw(|rng| rng.random_range(0..3))] {
-                // If this is the zone itself, it reaches no other.
+                // If `reachable` equals `zone`, the zone is cut off from both others.
                 let reachable = world.draw(|rng| rng.random_range(0..3));
                 world.note(&format!("zone {} reaches only {}", ZONES[zone], ZONES[reachable]));
                 for (from, to) in links_between_zones().filter(|(from, to)| from % 3 == zone && to % 3 != reachable) {

@@ -25,7 +25,7 @@ async fn succeed(world: &World, site: &Site, path: &str, request: Value) {
     world.within(REPAIR_TIMEOUT, path, repeat).await;
 }
 
-/// The cluster's objects have been compared with the model.
+/// Compares the standby with the cluster, whose objects the caller has already compared with the model.
 pub(super) async fn compare(world: &World, site: Option<Site>, switches_first: bool) {
     let mut site = match site {
         Some(site) => site,

@@ -74,7 +74,7 @@ pub fn garbage_collection() {
     run(1, 6, None, scenario);
 }
 
-/// The leader would silently do the work of nodes that cannot, so their share is counted.
+/// Counts the nodes' share of the rebuild, because the leader would silently take over from nodes that cannot rebuild.
 pub fn rebuild_on_every_node() {
     let scenario = async |world: &World| {
         world.machines[5..].iter().for_each(|machine| machine.storage_only.set(true));

@@ -126,7 +126,7 @@ fn table_route(name: &str) -> String {
 
 struct Clients<'a> {
     world: &'a World,
-    /// Each adds the snapshot whose id is its position.
+    /// The commit at position `n` adds the snapshot with id `n`.
     commits: RefCell<Vec<Commit>>,
     /// The indexes to which a restore can return.
     moments: RefCell<Vec<LogIndex>>,

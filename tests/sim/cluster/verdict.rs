@@ -31,7 +31,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 type Margins = [Option<i32>; 4];
 
 struct Sample {
-    /// With the tolerance of each stripe's profile.
+    /// Each stripe's row, and the number of failures that its profile tolerates.
     stripes: BTreeMap<StripeId, (StripeRow, usize)>,
     drives: BTreeMap<DriveId, DriveRow>,
     refusing: BTreeSet<DriveId>,

@@ -309,7 +309,7 @@ fn mutated_responses_destroy_nothing() {
                     *bytes.choose_mut(rng).unwrap() ^= 1 << rng.random_range(0..8);
                     read_cbor(&bytes).ok()
                 };
-                // Another token or index would only end the following.
+                // Keep the real token and index: forged ones would only make the standby stop following.
                 Some(match ((0..rng.random_range(0..3)).find_map(|_| mutate(&mut rng)), response) {
                     (Some(Response::Update(forged)), Response::Update(real)) => {
                         Response::Update(Box::new(Update { token: real.token, index: real.index, ..*forged }))

@@ -149,7 +149,7 @@ impl Site {
         power.cut();
         self.incoming.0.lock().gateway = None;
         self.files.crash();
-        // This only ends its tasks, which can no longer write.
+        // The power is already cut, so stopping the runtime only ends its tasks and writes nothing.
         drop(timeout(Duration::from_secs(60), Box::pin(runtime.stop())).await);
     }
 

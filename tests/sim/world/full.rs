@@ -111,7 +111,7 @@ impl World {
                 node_runtime.metadata().status().log.failed.is_empty(),
                 "a full drive must not be marked as failed"
             );
-            // The other program returns only what the deletes have freed.
+            // Stop the other program. It releases only the space that the deletes have freed.
             world.files.set_plan(plan(CAPACITY, false));
             sleep(Duration::from_secs(1)).await;
             for size in sizes {

@@ -209,7 +209,7 @@ fn run_loads(data_disks: usize, all_disks: u64, read_share_min: f64) {
         machine.rebuild(0, true);
         let shares = [20, 100].map(|rate| machine.rebuild(rate, true) / machine.rebuild(rate, false));
         assert!(shares.iter().all(|share| *share >= 0.4), "{shares:?}");
-        // The heads pass over the parity, so only the data disks count.
+        // The disk heads pass over parity chunks without using them, so compare the read rate with `data_disks` disks, not all.
         assert!(read / data_disks as f64 >= read_share_min && scrub >= 0.7, "reads {read:.2}, scrub {scrub:.2}");
     });
 }

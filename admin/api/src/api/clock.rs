@@ -1,4 +1,4 @@
-//! The time in the log, by which object locks, lifecycle rules and history periods end.
+//! The time recorded in the operation log. It decides when object locks, lifecycle periods and history expire.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ impl ClockStatus {
         })
     }
 
-    /// Why periods end late, and the remedy.
+    /// The warning, with its remedy, if object locks, lifecycle periods and history will expire late.
     pub fn warning(&self) -> Option<String> {
         (self.late_seconds > 0).then(|| {
             format!(

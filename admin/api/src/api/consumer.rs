@@ -80,7 +80,8 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// The differences that the latest comparison has left, if it has finished and was requested or follows a gap or a rollback.
+    /// The number of differences that the latest comparison found and did not repair. It is 0 unless that comparison has
+    /// finished, and was requested or followed a gap or a rollback.
     pub fn differences(&self) -> u64 {
         let verification =
             self.comparison.as_ref().filter(|it| (it.requested || it.after_gap || it.after_rollback) && it.finished);
@@ -131,7 +132,7 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// Whether a repair can name it as its plan.
+    /// Whether this comparison can be the plan of a later repair: it has finished, and was not a repair itself.
     pub fn is_plan(&self) -> bool {
         self.finished && !self.repair
     }

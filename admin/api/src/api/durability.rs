@@ -3,7 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Beyond this, causes that the estimate ignores are far more likely than those that it counts.
+/// The cap on the durability estimate. With more nines, the causes of loss that the estimate ignores are far more likely than the
+/// drive failures that it counts.
 pub const NINES_MAX: u8 = 11;
 
 /// An estimate of the risk from independent drive failures. It ignores correlated failures, such as the loss of a whole

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 const DAY_SECONDS: u64 = 86_400;
 
-/// A shorter history says little about growth.
+/// The shortest metrics history from which the growth of the used space is forecast.
 pub const FORECAST_SECONDS_MIN: u64 = 6 * 3600;
 
 /// A range of time. It is rounded to whole steps.
@@ -126,7 +126,7 @@ impl Traffic {
         [self.reads, self.writes, self.lists, self.deletes, self.others].into_iter().fold(0, u64::saturating_add)
     }
 
-    /// One of the counts per second, if anything was recorded.
+    /// Converts `count` to a rate per second. `None` if no time was recorded.
     pub fn rate(&self, count: u64) -> Option<f64> {
         (self.seconds > 0).then(|| count as f64 / self.seconds as f64)
     }

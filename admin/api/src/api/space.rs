@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// This many of the largest buckets, folders or objects are known exactly.
+/// How many of the largest buckets, folders or objects a ranking keeps. Their sizes are exact.
 pub const RANKED_MAX: usize = 200;
 
 /// Selects a page of a scan.
@@ -93,14 +93,14 @@ pub struct Ranking {
 }
 
 impl Ranking {
-    /// Adds the response to a request, and changes that into the next request. Returns whether there is another page.
+    /// Adds `page` to the ranking, and advances `request` to the next page. Returns whether there is one.
     pub fn add(&mut self, request: &mut SpaceRequest, page: SpacePage) -> bool {
         let unfinished = page.entries.last().map(|entry| entry.name.clone());
         self.total += page.total;
         for SpaceEntry { name, usage } in page.entries {
             *self.entries.entry(name).or_default() += usage;
         }
-        // The data of a user can be on any page, so no user is dropped.
+        // Keep only the largest entries, except when grouping by user: any later page can add to a user's total.
         if !request.by_user && unfinished.is_some() {
             for entry in self.largest(usize::MAX).into_iter().skip(RANKED_MAX) {
                 if Some(&entry.name) != unfinished.as_ref() {

@@ -31,7 +31,7 @@ pub fn notification_arn(target: &str) -> String {
 /// The name of the target in the ARN of a notification or replication rule.
 pub fn target_in_arn(arn: &str) -> Option<&str> {
     let is_account_id = |field: &str| field.len() == 12 && field.bytes().all(|byte| byte.is_ascii_digit());
-    // It takes the place of the account, except in ARNs that have the form of AWS.
+    // The target's name is in the account field. If that field is empty or an AWS account id, use the last field.
     let account =
         arn.split(':').nth(4).filter(|it| !(it.is_empty() || arn.starts_with("arn:aws:") && is_account_id(it)));
     account.or(arn.rsplit(':').next())

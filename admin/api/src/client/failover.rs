@@ -15,7 +15,7 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// How long a command waits for any node to respond.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long it waits for another node after it has tried one.
+/// How long a command waits for another node to respond after it has tried the first.
 const NEXT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The targets that a command has not tried yet.

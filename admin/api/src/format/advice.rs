@@ -21,7 +21,7 @@ pub const RESUME_REPAIR: &str = "Repair is paused: run `cairn repair resume`.";
 pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let verdict = status.verdict();
     let finding = |kind: FindingKind| verdict.findings.iter().find(|it| it.kind == kind);
-    // A broken link makes nodes and drives look failed. The verdict names those that really are.
+    // A broken link makes healthy nodes and drives look failed. In that case, count only those that a finding names.
     let is_at_fault = |id: &String| {
         finding(FindingKind::BrokenLink).is_none() || verdict.findings.iter().any(|it| it.subject.as_ref() == Some(id))
     };
@@ -108,7 +108,7 @@ fn for_node(status: &ClusterStatus, node: &Node) -> String {
             "Node {name} is starting or stopping. If that persists, read its log: it may be in a restart loop."
         );
     }
-    // A node that replaced it may have the same address.
+    // The command names the node by id, because its replacement may have the same address.
     let remove = format!("`cairn node rm {} --gone --wait`", node.id);
     if status.drives.iter().any(|drive| drive.node == node.id && drive.state != DriveState::Lost) {
         format!(
@@ -133,7 +133,8 @@ fn node_option(drive: &Drive) -> String {
     drive.address.as_ref().map_or_else(String::new, |_| format!(" --node {}", drive.node))
 }
 
-/// How to move a working drive's data to a new disk. With a wider geometry, the drain would be refused.
+/// Advice for moving a working drive's data to a new disk. The operator must keep the geometry, because the drain would be
+/// refused with a wider one.
 pub fn for_moving(drive: &Drive) -> String {
     format!("run {}, keep the geometry, and run `cairn drive drain {}`", add_command(drive), drive.id)
 }
@@ -148,7 +149,8 @@ pub fn replace_command(drive: &Drive) -> String {
     format!("`cairn drive replace {} DIR{}` (DIR is an empty directory on a new disk)", drive.id, node_option(drive))
 }
 
-/// The remedy for a drive, if it has a problem or the operation log has excluded it. That of a node that is down covers its drives.
+/// The remedy for a drive that has a problem or is excluded from the operation log. `None` if its node is down, because the
+/// remedy for the node covers the drive.
 fn for_failed_drive(status: &ClusterStatus, drive: &Drive) -> Option<String> {
     let excluded = status.metadata.excluded_drives.get(&drive.id);
     let has_failed = drive.state != DriveState::Lost && (drive.problem.is_some() || excluded.is_some());

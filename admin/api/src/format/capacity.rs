@@ -38,7 +38,7 @@ pub fn usable_bytes(status: &ClusterStatus) -> Option<u64> {
 /// The free space that STANDARD cannot use, unless it is the little that is left even on equal drives.
 pub fn stranded_bytes(status: &ClusterStatus) -> Option<u64> {
     let standard = status.classes.get("STANDARD")?;
-    // While a drive is away, the remedy is to restore it.
+    // Report no stranded space while a drive has failed, because the remedy then is to restore that drive.
     let is_complete = status.drives.iter().all(|drive| !drive.has_failed());
     standard.stranded_bytes.filter(|stranded| is_complete && *stranded > standard.free_bytes / 20)
 }

@@ -57,7 +57,8 @@ pub fn causes(status: &ClusterStatus) -> Vec<Cause<'_>> {
     causes
 }
 
-/// A drive of a node that is down stands for that node. A metadata drive is not in the list of drives.
+/// Finds the node or drive with this id. For a drive whose node is down, returns the node. Returns `None` for a metadata drive,
+/// which `status.drives` does not list.
 fn find_subject<'a>(status: &'a ClusterStatus, id: &str) -> Option<Subject<'a>> {
     let drive = status.drives.iter().find(|drive| drive.id == id);
     let node_id = drive.map_or(id, |drive| &drive.node);

@@ -46,7 +46,7 @@ pub fn pending_loss(status: &ClusterStatus) -> Option<String> {
     {
         return None;
     }
-    // Repair reports a hold only after the grace period.
+    // Repair sets `hold_reason` only after the grace period, so check the verdict as well.
     if failed == 0 || status.repair.hold_reason.is_some() || status.verdict().level == SafetyLevel::MayBeUnreadable {
         return None;
     }

@@ -5,7 +5,7 @@ use crate::api::profile::ClassUsage;
 use crate::api::status::ClusterStatus;
 use crate::format::{counted, counted_phrase};
 
-/// A stripe's row does not name its buckets.
+/// The command that applies the profiles. It covers every bucket, because a stripe's row does not name its buckets.
 pub const APPLY_PROFILES: &str =
     "`cairn profile apply BUCKET CLASS` (BUCKET is each one in `cairn bucket ls`, and CLASS is its storage class)";
 

@@ -18,7 +18,7 @@ use super::{Inline, Origin, WantedIdentity, document_field};
 use crate::document;
 use crate::source::{Fields, Node, Parsed};
 
-/// More than any secret has. The file may be a device that never ends.
+/// The read limit for a secret file, which could be an endless device. No secret is this long.
 const SECRET_FILE_BYTES_MAX: u64 = 4096;
 
 /// The names that the file has defined so far.
@@ -139,7 +139,7 @@ fn parse_key(node: &Node<'_>, defined: &mut Names, directory: &Path) -> Parsed<I
     let fields = node.fields("secret_env secret_file")?;
     let secret_key = match (fields.get("secret_env"), fields.get("secret_file")) {
         (Some(field), None) => {
-            // The variable is not named, in case the secret was written in its place.
+            // The error omits the variable's name, in case `secret_env` holds the secret itself by mistake.
             let secret = std::env::var(field.string()?).ok().filter(|secret| !secret.is_empty());
             secret.ok_or_else(|| field.problem("this environment variable is not set"))?
         }

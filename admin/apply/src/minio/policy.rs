@@ -38,11 +38,12 @@ const ALLOWED_TOGETHER: [(&str, &str); 7] = [
     ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
     ("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging"),
     ("s3:ListBucket", "s3:ListBucketVersions"),
-    // For a bucket as the resource, that shows only this bucket.
+    // If the resource is a bucket, `s3:ListAllMyBuckets` lists only that bucket.
     ("s3:ListBucket", "s3:ListAllMyBuckets"),
 ];
 
-/// These can publish data. In MinIO, that takes `s3:PutBucketPolicy` on the bucket.
+/// The actions that set ACLs, and so can make data public. In MinIO, making data public requires `s3:PutBucketPolicy` on the
+/// bucket.
 const ACL_WRITES: [&str; 3] = ["s3:PutBucketAcl", "s3:PutObjectAcl", "s3:PutObjectVersionAcl"];
 
 /// If a request lacks one of these condition keys, MinIO compares an empty string.
@@ -88,7 +89,8 @@ pub fn is_predefined(name: &str, original: &Value) -> bool {
         && PREDEFINED.iter().any(|(known, expected)| *known == name && actions.iter().eq(expected.iter()))
 }
 
-/// In MinIO, `BUCKET/*` also matches the bucket itself. A wildcard within the name could match keys.
+/// Returns the bucket of a resource `BUCKET/*`, which in MinIO also matches the bucket itself. `None` if the name has a wildcard
+/// other than a final `*`, because the result could then match object keys.
 fn bucket_of(resource: &str) -> Option<&str> {
     resource.strip_suffix("/*").filter(|bucket| !bucket.trim_end_matches('*').contains(['/', '*', '?']))
 }
@@ -114,7 +116,7 @@ fn denial(statement: &Value, actions: &[&str], resources: Option<BTreeSet<String
 /// Returns a valid statement, followed by the Denies without which it would allow more here than in MinIO.
 fn with_denials(mut statement: Value) -> Vec<Value> {
     let (allows, mut denials) = (statement["Effect"] == "Allow", Vec::new());
-    // The resources that a `NotResource` leaves cannot be listed.
+    // `None` for a statement with `NotResource`, because the resources that it matches cannot be enumerated.
     let resources = statement.get("Resource").map(|it| Vec::from_iter(texts(it).map(str::to_owned)));
     let mut acl_resources = BTreeSet::new();
     if allows && ACL_WRITES.iter().any(|action| covers_action(&statement, action)) {
@@ -153,7 +155,7 @@ fn with_denials(mut statement: Value) -> Vec<Value> {
     [statement].into_iter().chain(denials).collect()
 }
 
-/// Whether a condition holds for a request without its key, if the result for an empty string is the opposite.
+/// The result of a condition when its key is absent, or `None` if an empty string gives the same result.
 fn differing_result(operator: &str, values: &Value) -> Option<bool> {
     if operator == "Null" {
         return Some(values.to_string().contains("true"));
@@ -246,8 +248,8 @@ pub fn translate_bucket_policy(original: &Value) -> Result<Value, String> {
     let mut checked = statements(original).to_vec();
     checked.iter_mut().try_for_each(translate_conditions)?;
     let mut translated: Vec<_> = checked.into_iter().flat_map(with_denials).collect();
-    // Such statements give a user nothing that an anonymous request does not get, and `mc anonymous` recognizes them only as
-    // they are.
+    // MinIO applies the policy only to anonymous requests. Omit that condition if every statement is public: users then gain no
+    // extra access, and `mc anonymous` recognizes only unmodified statements.
     let is_public = |statement: &Value| {
         let is_everyone = texts(&statement["Principal"]).chain(texts(&statement["Principal"]["AWS"])).eq(["*"]);
         let tests_caller = statement.to_string().replace(S3_ARN_PREFIX, "").contains("aws:");
@@ -284,7 +286,7 @@ pub fn translate(original: &Value, notes: &mut Vec<String>) -> Result<Vec<Value>
                 let probe = json!({"Effect": "Allow", "Action": action, "Resource": "*"});
                 action.starts_with("s3:") && document(&[probe]).is_ok()
             };
-            // `*` would include the administration of Cairn. The order of MinIO's export is random.
+            // Narrow `*` to `s3:*`, to exclude Cairn's admin actions. Sort the actions, which MinIO exports in random order.
             let actions = texts(&statement["Action"]).map(|it| if it == "*" { "s3:*" } else { it });
             let (known, unknown): (BTreeSet<_>, BTreeSet<_>) = actions.partition(is_known);
             if allows && !unknown.is_empty() {

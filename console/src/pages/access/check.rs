@@ -20,7 +20,7 @@ const UNSUPPORTED: &str = "only a user, a group or a role can be checked. For a 
 pub async fn show(cx: &Context<'_>) -> Result<Reply> {
     let given = ["principal", "action", "resource"].map(|name| cx.optional(name).map(str::trim));
     let result = match given {
-        // Spaces can be part of an object key.
+        // Pass the resource untrimmed, because spaces can be part of an object key.
         [Some(principal), Some(action), Some(_)] => check(cx, principal, action, cx.required("resource")?).await,
         _ => Ok(html! {}),
     };
@@ -86,7 +86,7 @@ async fn check(cx: &Context<'_>, principal: &str, action: &str, resource: &str) 
         context,
     };
     let decision = cx.admin(endpoints::CHECK_ACCESS, &request).await?;
-    // The other pages show only the account of the login.
+    // Omit the details if the principal names an account: the other pages show only the login's own account.
     let details = match (Source::of(&decision.reason), account) {
         (_, Some(_)) => html! {},
         (Some((number, source)), None) => deciding_statement(cx, &decision, number, source).await,

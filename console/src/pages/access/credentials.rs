@@ -76,9 +76,10 @@ fn temporary_card(cx: &Context<'_>) -> Markup {
     )
 }
 
-/// A POST, because the responses to GET are compressed, and other sites can request them.
+/// Shows the login's temporary credentials. The route is a POST to protect the secret: responses to GET are compressed, and other
+/// sites can request them.
 pub async fn reveal_temporary(cx: &Context<'_>) -> Result<Reply> {
-    // The secret of a permanent key is never shown again, or a stolen cookie would outlast its login.
+    // Never show the secret of a permanent key, or a stolen cookie would give access after the login has ended.
     let token = cx.login.session_token().ok_or_else(|| Error::invalid("this login has no temporary credentials"))?;
     let (access_key, secret_key) = cx.login.key();
     Ok(Reply::dialog(

@@ -101,7 +101,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
 
 pub async fn save(cx: &Context<'_>) -> Result<Reply> {
     let (target, document) = (Target::of(cx)?, cx.required("document")?.to_owned());
-    // Without its name, a new inline policy must not replace the trust policy of a role.
+    // Check `new` too: a new inline policy with an empty name would otherwise replace the role's trust policy.
     let change = if cx.flag("new") || cx.optional("inline").is_some() {
         Change::PutInline(InlinePolicy { name: cx.optional("inline").unwrap_or_default().trim().to_owned(), document })
     } else {

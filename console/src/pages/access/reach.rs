@@ -17,7 +17,8 @@ use crate::error::{Error, Result};
 use crate::ui::{self, Tone, text};
 use crate::url::url;
 
-/// What one page may read. It is enough for a list in which each user has a group and a policy that no other has.
+/// The limits on the requests and policy bytes for one page. They suffice for a list in which each user has its own group and its
+/// own policy.
 const REQUESTS_MAX: usize = 150;
 const POLICY_BYTES_MAX: usize = 2 << 20;
 

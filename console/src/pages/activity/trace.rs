@@ -17,7 +17,7 @@ use crate::url::{Url, url};
 /// The number of rows that the browser keeps.
 const ROWS_MAX: usize = 200;
 
-/// The nodes apply `request`. The trace API has no equivalent of the other filters.
+/// The nodes filter by `request`. The console applies the other filters, which the trace API does not have.
 #[derive(Debug)]
 struct Filters<'a> {
     request: TraceRequest,
@@ -41,7 +41,7 @@ impl<'a> Filters<'a> {
     }
 
     fn matches(&self, record: &TraceRecord) -> bool {
-        // Any client can send this user agent, so it hides only reads of the admin API that succeeded or were abandoned.
+        // Any client can claim the console's user agent, so hide only admin API reads that succeeded or were abandoned.
         let is_console_read = record.user_agent.as_deref() == Some("cairn-console")
             && matches!((record.method.as_str(), record.status), ("GET", 200 | 499))
             && record.path.starts_with(endpoints::PREFIX);

@@ -61,7 +61,8 @@ pub async fn create(cx: &Context<'_>) -> Result<Reply> {
     let bucket = cx.required("bucket")?.trim();
     let window = if cx.flag("history") { Some(cx.required("window")?.trim()) } else { None };
     let window_seconds = window.map(duration::parse).transpose().map_err(Error::invalid)?;
-    // CreateBucket succeeds for an existing bucket of the same account, whose versioning would then be changed.
+    // Check first that the bucket does not exist. CreateBucket succeeds for an existing bucket of the same account, and the steps
+    // below would then change its versioning.
     match cx.bucket(Method::HEAD, bucket).send().await {
         Err(error) if error.status == StatusCode::NOT_FOUND => {}
         Err(error) if !error.is_denied() => return Err(error),

@@ -95,7 +95,8 @@ pub async fn save(cx: &Context<'_>) -> Result<Reply> {
             BucketKeyEnabled { (cx.flag("bucket_key")) }
         } }
     };
-    // A rule without a default encryption keeps the earlier one. It is also sent first, so that a refusal changes nothing.
+    // A PUT without a default encryption keeps the old default, so removing the default needs a DELETE. A rule that blocks SSE-C
+    // is also sent before the DELETE, so that nothing has changed if the server refuses the rule.
     if algorithm.is_none() {
         if blocked != "NONE" {
             setting::put(cx, bucket, "encryption", document.clone()).await?;

@@ -8,10 +8,10 @@ use serde_json::{Map, Value};
 
 pub type Object = Map<String, Value>;
 
-/// A tree can take over a hundred times the size of its text.
+/// The most JSON values in one item. Parsed JSON can take over a hundred times the memory of its text.
 const ITEM_VALUES_MAX: usize = 1000;
 
-/// XML repeats the name of an array for each of its elements.
+/// The longest member name. It is limited because XML repeats the name of an array for each element.
 const NAME_BYTES_MAX: usize = 64;
 
 /// Whether an item that a client has sent is small enough to be kept and converted to XML.

@@ -94,7 +94,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
         .field("--objects", "objects");
     for (field, flag, current) in [("size", "--bytes", quota_bytes), ("objects", "--objects", quota_objects)] {
         if current.is_some() {
-            // Not `&&`: if both fields are empty, the first command has nothing to set.
+            // Join the commands with `;` instead of `&&`: if both fields are empty, the first command has nothing to set.
             command = command.when(field, "", |it| it.words("; cairn limit rm").option("--bucket", bucket).words(flag));
         }
     }

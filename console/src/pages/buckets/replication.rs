@@ -144,7 +144,8 @@ fn edit(cx: &Context<'_>, original: &Value) -> Result<Value> {
     json::set(&mut members, "Priority", cx.parse::<i32>("priority")?);
     json::set(&mut members, "Status", Some(status("enabled")));
 
-    // The edited rule is compared, because a new prefix converts the old form, which changes the default for deletes.
+    // Compare the checkboxes with the edited rule, not the original. A new prefix converts a rule in the old form to one with a
+    // `Filter`, which changes the default for deletes.
     let mut rule = Value::from(members);
     if replicates_deletes(&rule) != cx.flag("deletes") {
         rule[DELETES] = json!({ "Status": status("deletes") });

@@ -20,7 +20,7 @@ const ROWS_PER_PAGE: usize = 100;
 pub(super) async fn is_warehouse(cx: &Context<'_>, bucket: &str) -> bool {
     let request = cx.bucket(Method::GET, bucket).query("list-type", "2").query("max-keys", "1").query("prefix", PREFIX);
     let page = request.query("encoding-type", "url").xml().await;
-    // A page is empty but truncated if it has passed over many delete markers.
+    // A truncated page counts even if it is empty, because the listing may have stopped among many delete markers.
     page.is_ok_and(|page| page.all("Contents").next().is_some() || page.text("IsTruncated") == Some("true"))
 }
 

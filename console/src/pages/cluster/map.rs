@@ -45,7 +45,8 @@ impl<'a> Map<'a> {
 
     pub fn read_only(nodes: &'a [Node], all_drives: &'a [Drive]) -> Self {
         let mut nodes: Vec<_> = nodes.iter().collect();
-        // The status is ordered by S3 endpoint, which can become unknown when a node fails. Its card must not move then.
+        // Sort by name, so that a node's card does not move when the node fails. The status is ordered by S3 endpoint, which can
+        // then become unknown.
         nodes.sort_by_key(|node| (&node.zone, node.name().len(), node.name()));
         let mut drives = BTreeMap::<_, Vec<_>>::new();
         for drive in all_drives {

@@ -129,7 +129,7 @@ fn addition_form(node: &Node, old: Option<&Drive>) -> Markup {
 }
 
 pub async fn add(cx: &Context<'_>) -> Result<Reply> {
-    // A load balancer may send the form to another node, on which the same path names another disk.
+    // Name the intended node: a load balancer may send the form to another node, where the path is another disk.
     let node = Some(cx.required("node")?.to_owned());
     let (path, replaces) = (cx.required("path")?.into(), cx.optional("replaces").map(str::to_owned));
     let added = cx.admin(endpoints::ADD_DRIVE, &AddDriveRequest { path, replaces, node }).await?;

@@ -105,7 +105,7 @@ impl Memory {
         let fixed_bytes = BUFFER_BYTES + KEY_BYTES_MIN + selection_bytes;
         let mut memory =
             Self { fixed_bytes, required: Vec::new(), optional: Vec::new(), keys: Some(KeyLog::default()) };
-        // A small archive then needs no further reservation, which could fail after the response has begun.
+        // Reserve one unit now, so that a small archive needs no later reservation, which could fail mid-response.
         memory.cover(cx, UNIT_BYTES)?;
         Ok(memory)
     }
@@ -164,7 +164,8 @@ impl From<ZipError> for Error {
     }
 }
 
-/// Why an object or a folder is left out. Any other error, such as an expired key, would leave out all that follow.
+/// The reason to report if this error only omits one object or folder. `None` for any other error, such as an expired access key,
+/// which would affect all remaining objects too.
 fn omission(error: &Error) -> Option<&'static str> {
     match error.code.as_str() {
         "AccessDenied" => Some("access is denied"),
@@ -191,7 +192,7 @@ async fn write(cx: &Context<'_>, mut memory: Memory, sender: BodySender) -> Resu
         };
         for entry in entries {
             let key = selection.relative(&entry.key);
-            // The empty object that "New folder" creates is the archive itself.
+            // Skip the empty object that "New folder" created for this folder. It corresponds to the root of the archive.
             if key.is_empty() && entry.size == 0 && cx.flag("all") {
                 continue;
             }
@@ -248,7 +249,8 @@ async fn list_again(
         let entries = match walk.next_page(cx).await {
             Ok(Some(entries)) => entries,
             Ok(None) => return Ok(()),
-            // The directory fails if the first listing of this folder was allowed.
+            // Skip a folder that may not be listed. If the first pass could list it, its entries are now missing, and writing the
+            // central directory fails.
             Err(error) if error.is_denied() && walk.skip_item().is_some() => continue,
             Err(error) => return Err(error),
         };

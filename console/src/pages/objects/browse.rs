@@ -180,14 +180,14 @@ fn headings(view: View<'_>, after: &Position) -> Markup {
 }
 
 fn list(view: View<'_>, mut listing: Listing, after: &Position, sizes: Option<&[SpaceEntry]>) -> Markup {
-    // The versions of a key stay together.
+    // Do not sort a list of versions, so that the versions of each key stay together.
     let is_sorted = !view.versions && view.order != Order::default();
     if is_sorted {
         view.order.sort(&mut listing);
     }
     let Listing { folders, mut entries, next } = listing;
     let is_later_page = !after.is_start();
-    // The empty object that "New folder" creates is the folder itself.
+    // Hide the empty object that "New folder" created to represent this folder.
     entries.retain(|entry| view.versions || entry.key != view.folder || entry.size > 0);
     html! {
         @if folders.is_empty() && entries.is_empty() {

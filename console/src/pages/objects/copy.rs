@@ -16,7 +16,8 @@ use crate::url::Url;
 pub const COPY_BYTES_MAX: u64 = 5 << 30;
 const PARTS_MAX: u64 = 10_000;
 
-/// The gateway reads each part to compute its ETag, which must fit into one request of the browser.
+/// The part size of a copy, unless that would need too many parts. The gateway reads each part to compute its ETag, and must
+/// finish within one request of the browser.
 const PART_BYTES_MIN: u64 = 256 << 20;
 
 pub const STORAGE_CLASS: &str = "x-amz-storage-class";
@@ -25,10 +26,10 @@ pub const STORAGE_CLASS: &str = "x-amz-storage-class";
 const CONTENT_HEADERS: [&str; 6] =
     ["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"];
 
-/// What it never takes from its source.
+/// The headers that CopyObject never takes from its source.
 const EXPLICIT_HEADERS: [&str; 2] = [STORAGE_CLASS, "x-amz-website-redirect-location"];
 
-/// Without these, the default encryption of the bucket takes precedence over that of the source.
+/// Unless a copy sends these headers, the bucket's default encryption overrides the encryption of the source.
 const ENCRYPTION_HEADERS: [&str; 2] = ["x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"];
 
 /// The value of `x-amz-copy-source`, with the key as given.
@@ -71,7 +72,7 @@ impl Parts {
 pub struct ObjectCopy<'a> {
     pub source: Target<'a>,
     pub destination: Target<'a>,
-    /// Otherwise the copy fails with status 412 if the destination exists.
+    /// Whether to overwrite an existing destination. If false, such a copy fails with status 412.
     pub replaces: bool,
 }
 
@@ -127,7 +128,8 @@ impl ObjectCopy<'_> {
                 request = request.header(name, value);
             }
         }
-        // The count is also absent if the user may not read the tags, and a move must not lose them.
+        // The tag count is also absent if the user may not read the tags. A move must not lose tags, so only a restore takes a
+        // missing count to mean that there are none.
         if head.get("x-amz-tagging-count").is_some() || !self.is_restore() {
             let tags = tags::read(cx, self.source).await?;
             let encoded = form_urlencoded::Serializer::new(String::new()).extend_pairs(tags).finish();

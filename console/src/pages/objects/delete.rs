@@ -68,7 +68,7 @@ pub async fn object_dialog(cx: &Context<'_>) -> Result<Reply> {
     let is_marker = cx.flag("marker");
     let name = ui::text(target.name());
     let command = target.options(Command::new("aws s3api delete-object"));
-    // The parameter only chooses the wording, so the gateway must confirm that no data is deleted.
+    // The client supplies `marker`. Confirm with HEAD that this is a delete marker before implying that no data is lost.
     if is_marker && target.head(cx).await.is_err_and(|error| error.status == StatusCode::METHOD_NOT_ALLOWED) {
         let form = Form::new(target.url("object-delete").with("marker", true), "Remove marker", command);
         let plan = html! {
@@ -255,7 +255,7 @@ impl<'a> Deletion<'a> {
             delete_batch(cx, self.bucket, &self.objects, &mut tally).await?;
         } else if let Some(folder) = self.folders.get(tally.folder) {
             let mut page = self.query(folder).page(cx, &tally.after).await?;
-            // The previous batch may have made an older marker of its last key the latest version.
+            // Skip the last key of the previous batch: removing its marker may have made an older marker the latest version.
             let is_marker =
                 |it: &Entry| it.is_delete_marker && it.is_latest && Some(&it.key) != tally.after.key.as_ref();
             page.entries.retain(|entry| !self.only_markers || is_marker(entry));
@@ -318,7 +318,7 @@ pub async fn prefix_dialog(cx: &Context<'_>) -> Result<Reply> {
     let deletion = Deletion::of_prefix(cx)?;
     let Deletion { bucket, prefix, versions, .. } = deletion;
     let versioning = Versioning::of(cx, bucket).await?;
-    // Without versioning both are the same, and deleting objects needs fewer permissions.
+    // Without versioning, delete objects instead of versions. The effect is the same, and it needs fewer permissions.
     let deletion = Deletion { versions: versions && versioning != Versioning::Off, ..deletion };
     let (content, total) = deletion.measure(cx).await?;
     let plan = html! {

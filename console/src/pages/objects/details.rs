@@ -90,7 +90,7 @@ fn summary(head: &Head) -> Markup {
 
 async fn list_versions(cx: &Context<'_>, target: Target<'_>, after: &Position) -> Result<Listing> {
     let Target { bucket, key, .. } = target;
-    // A key sorts before all others that begin with it.
+    // List with the key as the prefix. The key's own versions come first, because it sorts before all longer keys.
     let query = Query { bucket, at: None, prefix: key, folders: false, versions: true, limit: VERSIONS_PER_PAGE };
     let mut listing = query.page(cx, after).await?;
     listing.entries.retain(|entry| entry.key == key);

@@ -70,7 +70,7 @@ pub async fn download(cx: &Context<'_>) -> Result<Reply> {
         }
     }
     let (stored, body) = request.forward().await?.into_parts();
-    // Browsers send `Sec-Fetch-Dest` only to HTTPS and loopback addresses.
+    // Accept a missing `Sec-Fetch-Dest`, because browsers send it only to HTTPS and loopback addresses.
     let is_embedded = cx.flag("preview")
         && cx.header("sec-fetch-dest").is_none_or(|destination| ["image", "audio", "video"].contains(&destination));
     let stored_type = stored.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());

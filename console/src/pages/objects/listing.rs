@@ -27,7 +27,7 @@ pub struct Entry {
 pub struct Position {
     pub key: Option<String>,
     pub version: Option<String>,
-    /// Takes the place of the key after an empty page, which a long run of delete markers causes.
+    /// The continuation token, used instead of `key` after an empty page. A long run of delete markers causes such pages.
     pub token: Option<String>,
 }
 

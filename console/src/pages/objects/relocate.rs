@@ -70,7 +70,7 @@ impl Tally {
             .with("failure", self.first_failure.as_deref().unwrap_or_default())
     }
 
-    /// Returns an error that the remaining objects would have too.
+    /// Counts the result for one key. Fails only on an error that would also affect the remaining objects.
     fn record(&mut self, key: &str, result: Result<Outcome>) -> Result<()> {
         self.after = Some(key.to_owned());
         match result {
@@ -162,7 +162,7 @@ pub async fn advance(cx: &Context<'_>) -> Result<Reply> {
     if is_last.is_ok() && tally.existing == 0 && tally.failed == 0 {
         return Ok(Reply::done(message));
     }
-    // An error keeps the form open, so that the user can correct it.
+    // If no object was processed, return an error. That keeps the form open, so that the user can correct the input.
     if tally.done == 0 && tally.failed == 0 {
         let exists = "the destination exists already. Choose another one, or select Replace existing objects";
         return Err(is_last.err().unwrap_or_else(|| Error::new(StatusCode::CONFLICT, exists)));

@@ -36,7 +36,7 @@ pub async fn create(cx: &Context<'_>) -> Result<Reply> {
     let (target, now) = (Target::of(cx)?, cx.now_ms());
     let requested = cx.parse("seconds")?.filter(|seconds| (1..=SECONDS_MAX).contains(seconds));
     let requested = requested.ok_or_else(|| Error::invalid("a link can be valid for 1 second to 7 days"))?;
-    // Signing succeeds without any permission, but the link would not work.
+    // Check that the user can read the object. Signing needs no permission, so it could produce a link that fails.
     target.head(cx).await?;
     let remaining = cx.login.key_expires().map(|time| (time.as_millis().saturating_sub(now) / 1000).max(1));
     let seconds = remaining.map_or(requested, |remaining| remaining.min(requested));

@@ -31,7 +31,7 @@ impl Past {
         let time = time.filter(|time| *time < end && history.is_none_or(|it| *time < it.now.time_ms));
         let (at, time) = match (history::moment(cx, "at")?, time, history.and_then(|it| it.oldest)) {
             (Some(at), ..) => (at, None),
-            // The window has moved on since the slider was rendered.
+            // The chosen time has left the history window since the slider was rendered. Use the oldest moment instead.
             (None, Some(time), Some(oldest)) if time <= oldest.time_ms => (oldest.moment(), Some(oldest.time_ms)),
             (None, Some(time), _) => (moment_at(WallTime(time)), Some(time)),
             (None, None, _) => return Ok(None),
@@ -59,7 +59,7 @@ async fn activity(cx: &Context<'_>, bucket: &str, folder: &str) -> Result<Bucket
     }
     let request = ActivityRequest { bucket: bucket.to_owned(), prefix: Some(folder.to_owned()) };
     match cx.admin(endpoints::GET_BUCKET_ACTIVITY, &request).await {
-        // The list explains that the user may not see this folder.
+        // Ignore a denial here, because the object list already reports that the user may not see this folder.
         Err(error) if error.is_denied() => Ok(BucketActivity::default()),
         result => result,
     }

@@ -71,7 +71,8 @@ pub async fn put_object(cx: &Context<'_>) -> Result<Reply> {
 
 pub async fn start(cx: &Context<'_>) -> Result<Reply> {
     let target = Target::of(cx)?;
-    // This only saves sending the parts. The completion checks again, also for a user who may not read the object.
+    // This early check only avoids sending the parts in vain. Completing the upload checks again whether the key exists, even if
+    // the user may not read the object.
     if !cx.flag("replace") && target.head(cx).await.is_ok() {
         return Err(Error::new(StatusCode::PRECONDITION_FAILED, "an object with this key exists already"));
     }

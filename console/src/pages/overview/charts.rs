@@ -108,7 +108,7 @@ fn charts(history: &MetricsHistory) -> Markup {
 fn chart(history: &MetricsHistory, title: &str, summary: &str, unit: &str, lines: &[Line]) -> Markup {
     // Rounding keeps the page small, and still shows one request in a day.
     let round = |value: f64| if value >= 100.0 { json!(value as u64) } else { json!(significant_digits(value)) };
-    // A history that is shorter than the range would otherwise be a sliver at the edge.
+    // Drop the leading points without data, or a short history would be squeezed against the edge of the chart.
     let unrecorded = history.points.iter().take_while(|point| point.traffic.seconds == 0).count();
     let points = &history.points[unrecorded.min(history.points.len().saturating_sub(POINTS_MIN))..];
     let lines = lines.iter().map(|(label, color, value)| {

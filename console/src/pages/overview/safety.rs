@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use crate::ui::{self, Tone, icon};
 use crate::url::url;
 
-/// A large failure has a reason and a remedy for each drive.
+/// The most problems or remedies that are shown. A large failure would list one of each for every drive.
 const ITEMS_MAX: usize = 8;
 
 const MARKS_MAX: u8 = 8;

@@ -110,7 +110,7 @@ pub(super) fn parse(value: &Value, parser: &Parser<'_>) -> Result<Vec<Condition>
     for (name, keys) in operators {
         let operator = operator(name).ok_or_else(|| malformed("unknown condition operator").at(name))?;
         let Value::Object(keys) = keys else { return Err(malformed("must be an object").at(name)) };
-        // The statement would apply without the condition that its author intended.
+        // Reject an operator without keys, or the statement would apply without the condition that its author intended.
         if keys.is_empty() {
             return Err(malformed("must have a condition key").at(name));
         }
@@ -288,7 +288,7 @@ impl Condition {
 
     /// Whether the condition limits access to a range of source addresses, or to something that no request has, such as a VPC.
     pub fn restricts_callers(&self) -> bool {
-        // The other operators hold for a key that is absent.
+        // Only a plain comparison can restrict callers. The other operators can be true when the key is absent.
         let Operator::Compare {
             comparison,
             negated: false,
@@ -298,7 +298,7 @@ impl Condition {
         else {
             return false;
         };
-        // Any other key is chosen by the client.
+        // Only `aws:SourceIp` counts as an address, because the client chooses the value of any other key.
         let tests_address = comparison == Comparison::Address && self.key.eq_ignore_ascii_case("aws:SourceIp");
         let is_narrow = |value: &Pattern| value.literal().and_then(parse_network).is_some_and(is_restricted);
         (tests_address && self.values.iter().all(is_narrow)) || condition_keys::is_always_absent(&self.key)

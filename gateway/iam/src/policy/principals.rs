@@ -83,7 +83,7 @@ impl Named {
     pub fn grant(&self, caller: Caller<'_>) -> Option<Grant> {
         match (self, caller) {
             (Self::Everyone, Caller::Principal(_)) => Some(Grant::Direct),
-            // Enough for a `Deny` to apply. A service or an identity provider is allowed only by name.
+            // `Grant::Account` lets a `Deny` apply, but not an `Allow`, which must name the service or identity provider.
             (Self::Everyone, Caller::Service(_) | Caller::Federated(_)) => Some(Grant::Account),
             (Self::Provider(arn), Caller::Federated(provider)) if arn == provider => Some(Grant::Direct),
             (Self::Service(name), Caller::Service(service)) if name == service => Some(Grant::Direct),

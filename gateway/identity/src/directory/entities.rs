@@ -126,7 +126,7 @@ impl Access<'_> {
         }
         self.authorize(&action("Create", kind, ""), &entity::arn(&entity), keys)?;
         self.validate(&entity)?;
-        // Commands and MinIO's API refer to a policy by its name alone.
+        // Reject the name of a built-in policy, because commands and MinIO's API identify a policy by name alone.
         if kind == EntityKind::Policy && cairn_iam::builtin::find(name).is_some() {
             return Err(IdentityError::AlreadyExists(format!("built-in policy {name}")));
         }
@@ -168,7 +168,7 @@ impl Access<'_> {
         let linked = !LinkRow::sources(&self.view, (stored.account, stored.id), None, 1)?.is_empty();
         let has_keys = linked && matches!(kind, EntityKind::User | EntityKind::Account);
         let has_versions = matches!(&stored.detail, Detail::Policy(policy) if policy.versions.len() > 1);
-        // Deleting them together must not be easier than deleting them one by one.
+        // A cascading delete requires the same permissions as deleting each of these parts separately.
         let parts = [
             (has_keys, "access keys", "iam:DeleteAccessKey".to_owned()),
             (!stored.inline_policies.is_empty(), "inline policies", action("Delete", kind, "Policy")),

@@ -47,7 +47,8 @@ impl Access<'_> {
             }
             (KeyOwner::Account, kind, _) | (KeyOwner::Caller, kind @ PrincipalKind::Account, _) => {
                 let account = entity::require(&self.view, self.account)?;
-                // No policy limits a root, so no policy may grant its keys. A listing has no secrets.
+                // Root keys bypass policies, so no policy may let a user manage them. Listing them is exempt: it reveals no
+                // secret.
                 if is_own_account && kind != PrincipalKind::Account && action != "iam:ListAccessKeys" {
                     return Err(self.deny(
                         action,
@@ -121,7 +122,7 @@ impl Access<'_> {
         }
         self.delete_key(Some(KeyOwner::User(user)), id)?;
         if is_same_secret {
-            // Another ciphertext would fail the requests that were verified with this one.
+            // Keep the old ciphertext. A new one would look like a changed secret, and fail requests that are already verified.
             let (id, encrypted_secret) = (id.to_owned(), key.encrypted_secret);
             self.changes.push(IdentityChange::AddKey {
                 id,

@@ -32,7 +32,7 @@ impl Access<'_> {
         Ok(policy)
     }
 
-    /// The ARN that a reference stands for, and the policy if it exists. Not authorized.
+    /// Resolves a reference to its ARN, and to the policy if that exists. Does not check authorization.
     pub(crate) fn resolve_policy(&mut self, policy: PolicyRef<'_>) -> Result<(String, Option<Stored>)> {
         let arn = match policy {
             PolicyRef::Arn(text) => Arn::parse(text, self.account).filter(|arn| arn.kind == EntityKind::Policy),

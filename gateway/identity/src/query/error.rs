@@ -56,7 +56,7 @@ impl From<IdentityError> for QueryError {
                 tracing::error!(%error, "an IAM or STS request failed");
                 return Self::new(500, "ServiceFailure", "an internal error occurred; see the server's log");
             }
-            // These name nodes, and the caller may be anonymous.
+            // Hide the text of these errors, because it names nodes and the caller may be anonymous.
             IdentityError::Read(_) | IdentityError::Propose(_) => {
                 tracing::debug!(%error, "an IAM or STS request failed");
                 return Self::new(503, "ServiceUnavailable", "the metadata service is unavailable; try again");

@@ -102,7 +102,7 @@ impl Claims {
             Some(Value::Array(list)) if list.len() == 1 => &list[0],
             Some(claim) => claim,
         };
-        // A tag that was skipped could leave a `Deny` without effect.
+        // Reject values that are not strings instead of skipping them: a missing tag could disable a `Deny`.
         let all_strings = |value: &Value| {
             let found = Vec::from_iter(strings(Some(value)).into_iter().map(str::to_owned));
             if found.len() == value.as_array().map_or(1, Vec::len) { Ok(found) } else { Err(MALFORMED) }

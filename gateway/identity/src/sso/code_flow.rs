@@ -64,7 +64,8 @@ impl CodeFlow {
     }
 }
 
-/// Without a claim a token can only be exchanged for a role, and a provider with a key set is never contacted.
+/// Whether the login page offers this provider. It needs a `grant_claim`, or its tokens can only be exchanged for roles. It must
+/// have no fixed `key_set`, because such a provider is never contacted.
 fn offers_login(settings: &OidcProvider) -> bool {
     settings.grant_claim.is_some() && settings.key_set.is_none() && !settings.client_ids.is_empty()
 }

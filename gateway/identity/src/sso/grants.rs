@@ -56,7 +56,7 @@ pub(super) fn resolve(
     for value in values {
         let before = grants.len();
         for (_, kind, name) in each_rule(rules).filter(|rule| equal(rule.0, value)) {
-            // It may have contained a `Deny`, so it cannot be skipped.
+            // Deny the login if a mapped group or policy was deleted, because it may have contained a `Deny`.
             let missing = SsoError::Denied("the provider maps this user to a group or policy that no longer exists");
             grants.push(find(rows, kind, name)?.ok_or(missing)?.id);
         }

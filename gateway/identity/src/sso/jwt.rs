@@ -57,7 +57,7 @@ pub(super) struct Token<'t> {
     algorithm_name: String,
     key_id: Option<String>,
     issuer: Option<String>,
-    /// Still encoded, because anyone can make a token wait for the keys of its provider.
+    /// Kept encoded to save memory: any client can send tokens that wait while the provider's keys are fetched.
     payload: &'t str,
     signed: &'t str,
     signature: Vec<u8>,

@@ -46,7 +46,7 @@ const BAD_SIGNATURE: SsoError = SsoError::InvalidToken("no key of the provider v
 #[derive(Debug)]
 pub(super) struct KeyCache {
     clock: Arc<dyn Clock>,
-    /// With the time of the last use.
+    /// The entry of each provider, and the time of its last use.
     providers: Mutex<BTreeMap<EntityId, (Arc<Entry>, MonotonicTime)>>,
     fetches: FairSemaphore,
 }

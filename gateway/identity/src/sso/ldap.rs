@@ -162,7 +162,7 @@ impl LdapLogins {
         let dn = user.as_ref().map(|user| user.dn.clone()).filter(|dn| !dn.is_empty());
         let guess = dn.as_ref().and_then(|dn| self.guesses.admit(dn, source, self.clock.elapsed()));
         let Some((user, guess)) = user.zip(guess) else {
-            // Takes about as long as the bind with a wrong password.
+            // Make a dummy bind, so that this rejection takes about as long as that of a wrong password.
             return bind_for_lookup(ldap, settings, login.bind_password).await.map(|()| None);
         };
         let bind = ldap.simple_bind(&user.dn, login.password).await.map_err(failed_to("bind as the user"))?;

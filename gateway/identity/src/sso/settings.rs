@@ -117,7 +117,7 @@ pub(super) fn tls_config(ca_pem: Option<&str>) -> Result<ClientConfig, TrustErro
 
 fn check_ca(ca_pem: Option<&str>) -> Result<()> {
     match ca_pem {
-        // The text is stored unencrypted, and the API returns it.
+        // Reject a private key, because the PEM text is stored unencrypted and the API returns it.
         Some(pem) if pem.contains("PRIVATE KEY") => Err(invalid("the CA certificate file contains a private key")),
         Some(_) => tls_config(ca_pem).map(drop).map_err(|error| invalid(error.to_string())),
         None => Ok(()),
@@ -239,7 +239,7 @@ impl Access<'_> {
             return self.create(name, "/", Vec::new(), Detail::Provider(Box::new(settings)));
         }
         let mut stored = self.open(EntityKind::Provider, name, "iam:UpdateOpenIDConnectProvider")?;
-        // Only the IAM API can read and set thumbprints, so a replacement could not repeat them.
+        // Keep the old thumbprints. Only the IAM API can read and set them, so the new settings cannot include them.
         if let Detail::Provider(old) = &stored.detail
             && let (Provider::Oidc(old), Provider::Oidc(new)) = (&**old, &mut settings)
         {

@@ -80,7 +80,7 @@ impl AdaptiveLinger {
 
     pub fn record_wait(&mut self, filled: bool) {
         if filled {
-            // Writers that were released during the linger are already in this batch.
+            // Expect no further batch: the writers that were released during the linger are already in this one.
             self.batch = None;
             self.backoff = self.backoff.saturating_sub(1);
         } else {

@@ -35,7 +35,7 @@ fn may_evict(usage: &Usage, account_max: u64, demand: &Demand, candidate: &Candi
     if !candidate.slow && !demand.urgent {
         return false;
     }
-    // The memory of others is of no use to a user or an account that is at its limit.
+    // Evicting other users or accounts does not help a waiter whose own user or account is at its limit.
     if waiter.at(None) != holder.at(None) && demand.bytes > usage.entity_allowance(waiter) {
         return false;
     }
@@ -64,7 +64,7 @@ pub fn plan(mut usage: Usage, demands: &[Demand], candidates: &[Candidate]) -> V
     let mut exhausted = Vec::new();
     for demand in demands {
         let entity = demand.client.at(None);
-        // The later demands of a user or role are served after the one that could not be met.
+        // Skip a user or role whose earlier demand could not be met, because its later demands queue behind that one.
         if exhausted.contains(&entity) {
             continue;
         }

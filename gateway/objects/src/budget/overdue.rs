@@ -17,7 +17,8 @@ use cairn_core::share::{Share, ShareAccount};
 
 use crate::budget::usage::{ACCOUNTS_MAX, Usage};
 
-/// The positions in the line for which the deadline holds. Anonymous requests count as an account, but do not join.
+/// How many requests at the front of the line are guaranteed to meet the deadline. It is one less than `ACCOUNTS_MAX`, because
+/// anonymous requests count as an account but never join the line.
 pub const POSITIONS_MAX: usize = ACCOUNTS_MAX as usize - 1;
 
 /// A request in the line.
@@ -68,12 +69,13 @@ pub fn plan(usage: &Usage, line: &[Waiter], holders: &[Holder], timeout: Duratio
     holders.sort_by_cached_key(|it| Reverse((is_ready(it), it.is_slow, usage.held.rank(it.client), it.bytes)));
     let (waiter, needed) =
         line.iter().enumerate().find_map(|(at, waiter)| Some((at, make_room(usage.clone(), waiter, &holders)?)))?;
-    // A holder that is not ready may release enough by itself, so evicting only some could be in vain.
+    // Evict only when all needed holders are ready. One that is not ready may release enough memory by itself, which would make
+    // evicting the others pointless.
     let are_ready = needed.iter().all(|holder| is_ready(holder));
     Some(Turn { waiter, victims: needed.iter().filter(|_| are_ready).map(|holder| holder.id).collect() })
 }
 
-/// The first of `holders` whose release lets the waiter fit, or `None` if the protected ones hold too much.
+/// The holders to evict, in the given order, until the waiter fits. `None` if protected holders have too much memory.
 fn make_room<'h>(mut usage: Usage, waiter: &Waiter, holders: &[&'h Holder]) -> Option<Vec<&'h Holder>> {
     let protected = (usage.capacity() - usage.held.of_account(waiter.client) - waiter.bytes) / ACCOUNTS_MAX;
     let mut needed = Vec::new();

@@ -35,7 +35,8 @@ struct Entry {
     since: Duration,
     status: Status,
     is_evictable: bool,
-    /// As of the last call of [`State::victims`] that found waiters.
+    /// Whether the reservation has been held for a quarter of the timeout and is not being evicted, as of the last call of
+    /// [`State::victims`] that found waiters.
     is_lasting: bool,
 }
 
@@ -85,8 +86,8 @@ pub struct State {
     account_turns: BTreeMap<ShareAccount, u64>,
     /// The accounts whose next request waits for the account's limit. No other request of that account may overtake it.
     blocked_accounts: BTreeSet<ShareAccount>,
-    /// Set if a request is within its share and waits for free memory. Another may overtake it only if its account would then hold
-    /// less than this, which is zero unless the first is stuck.
+    /// Set while a request that is within its share waits for free memory. Another request may overtake the waiter only if its
+    /// own account would then hold less than this. The value is zero unless lasting reservations leave no room for the waiter.
     ceiling: Option<u64>,
     /// The sum of the entries that are marked as lasting.
     lasting_bytes: u64,
@@ -143,7 +144,7 @@ impl State {
         self.small.fits(&self.usage, client, bytes).then_some(Pool::Small)
     }
 
-    /// What the account of a claim would hold with it.
+    /// The bytes that the claim's account would hold if the claim were granted.
     fn level(&self, claim: &Claim) -> u64 {
         self.usage.held.of_account(claim.client) + claim.bytes
     }
@@ -214,7 +215,8 @@ impl State {
     }
 
     fn dispatch_after_release(&mut self, client: Share) {
-        // Clients that wait for their own limit do not slow down the others. Only anonymous requests depend on what is free.
+        // Dispatch only if the release can help a waiter, so that clients at their own limit do not slow down the others.
+        // Anonymous waiters are a special case: they may exceed their limit while half of the budget is free.
         let borrowable = self.usage.free > self.usage.total / 2 && !self.waiting.is_empty();
         if borrowable || self.is_contended(client) {
             self.dispatch();
@@ -346,7 +348,8 @@ impl State {
         victims.iter().filter_map(|id| self.entries[id].claim.transfer.upgrade()).collect()
     }
 
-    /// Victims are not lasting, so that their memory is kept for the request that has evicted them.
+    /// Marks the reservations held for at least a quarter of the timeout as lasting. Victims are excluded, so that their memory
+    /// is kept for the request that evicted them.
     fn mark_lasting(&mut self, holders: &[Holder], victims: &[u64]) {
         let old = holders.iter().filter(|holder| holder.age >= self.timeout / 4).map(|holder| holder.id);
         let lasting = &BTreeSet::from_iter(old) - &BTreeSet::from_iter(victims.iter().copied());
@@ -406,7 +409,7 @@ impl State {
     fn demands(&self, interval: Duration) -> Vec<Demand> {
         let mut heads: Vec<Rank> = self.waiting.keys().flat_map(|entity| self.heads(*entity)).collect();
         heads.sort_unstable();
-        // Most waits end by themselves within one interval.
+        // Ignore requests that have waited for at most one interval, because most such waits end without an eviction.
         let heads = heads.iter().map(|(.., id)| &self.entries[id]).filter(|entry| self.now - entry.since > interval);
         let demand = |Entry { claim, since, .. }: &Entry| Demand {
             client: claim.client,

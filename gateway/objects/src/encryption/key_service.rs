@@ -28,7 +28,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(5);
 
 const CONCURRENT_REQUESTS_MAX: usize = 64;
 
-/// Several pages of a listing in which no two objects share an intermediate key.
+/// The cache size. It covers several pages of a listing, even if no two objects share an intermediate key.
 const CACHED_KEYS_MAX: usize = 4096;
 
 /// The first byte of a data key that is wrapped with an intermediate key.

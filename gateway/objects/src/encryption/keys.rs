@@ -66,7 +66,7 @@ pub struct MasterKey {
 #[derive(Clone, Default)]
 pub struct MasterKeys {
     local: Arc<RwLock<Arc<[MasterKey]>>>,
-    /// The last of the local keys, if it is not from the file.
+    /// A key that was added with `add` instead of read from the key file. It comes last in `local`.
     added: Option<MasterKey>,
     /// The key file, for reloading it.
     pub path: Option<PathBuf>,

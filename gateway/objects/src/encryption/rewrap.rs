@@ -56,7 +56,7 @@ pub struct StoredKey {
 }
 
 impl StoredKey {
-    /// Whether the key file has a key with the name of this one's master key, but with other bytes.
+    /// Whether the key file has a master key of the right name that nevertheless cannot unwrap this data key.
     pub fn has_other_master(&self, keys: &MasterKeys) -> bool {
         let named = keys.named(&self.master.name).filter(|_| self.master.version.is_none());
         named.is_some_and(|key| key.unwrap_key(&self.encryption.wrapped_key).is_none())

@@ -18,7 +18,7 @@ pub const EXTENT_BYTES_MIN: u64 = MIB;
 /// Bytes per second that a sender must reach to keep its memory while others wait.
 const RATE_MIN: u64 = MIB;
 
-/// The same rate once they have waited for long.
+/// Replaces `RATE_MIN` once another request has waited for a quarter of the timeout.
 const URGENT_RATE_MIN: u64 = 4 * MIB;
 
 /// The length of the next extent of a body with `left` bytes. It is `preferred` unless that would leave a short tail, and

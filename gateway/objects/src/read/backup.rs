@@ -17,7 +17,8 @@ use super::ObjectReader;
 use crate::budget::MemoryBudget;
 use crate::error::ObjectError;
 
-/// The location counts as stalled while no read has succeeded for this long. After that it gets another chance.
+/// The backup location counts as stalled while the time without a successful read is within this range. Beyond the range, reads
+/// wait for the location again.
 const STALLED: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(60);
 
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -23,7 +23,7 @@ impl ObjectReader {
         view: &View,
         extents: &[(ExtentId, ExtentRow)],
     ) -> Result<Vec<Vec<Bytes>>, ObjectError> {
-        // The gap before an extent is at most its own length, which bounds the memory.
+        // Read neighboring extents together only if the gap is no longer than the next extent. This bounds the memory.
         let runs = extents.chunk_by(|(_, first), (_, next)| {
             span(first).zip(span(next)).is_some_and(|((stripe, first), (other, span))| {
                 stripe == other && (first.end..=first.end + u64::from(next.length)).contains(&span.start)

@@ -42,12 +42,13 @@ const WINDOW_BYTES_MAX: u64 = 64 * MIB;
 /// A window grows to at most this fraction (1/n) of the free budget.
 const WINDOW_SHARES: u64 = 4;
 
-/// After a shorter wait, as for a nearby node's page cache, a few steps are enough, and they stay in the CPU cache.
+/// A shorter wait, as for the page cache of a nearby node, grows the window only to `SHORT_WAIT_STEPS`. That is enough, and so
+/// few steps stay in the CPU cache.
 const LONG_WAIT_MIN: Duration = Duration::from_millis(1);
 const SHORT_WAIT_STEPS: u64 = 4;
 
-/// A long wait adds about one chunk, and thus one drive. This also bounds what a client that disconnects has wasted, to
-/// this multiple of what it received.
+/// The steps by which the window grows after a long wait: about one chunk, so that one more drive is used. It also bounds the
+/// read-ahead that a disconnecting client wastes, as a multiple of what the client received.
 const GROWTH_STEPS: u64 = 8;
 
 /// A client that needs this long for a step is slow.
@@ -87,7 +88,7 @@ struct Step {
     location: Arc<Location>,
     /// The requested bytes of the object.
     ranges: Vec<Range<u64>>,
-    /// The same bytes in the chunks, and the drives of those. Empty for an inline extent.
+    /// Where `ranges` are in the chunks, and the drives that hold those chunks. Empty for an inline extent.
     runs: Vec<ChunkRange>,
     drives: Vec<DriveId>,
     memory: Option<Arc<Reservation>>,
@@ -107,8 +108,8 @@ struct Ready {
 }
 
 impl Ready {
-    /// Bytes cannot be taken back from a connection, so a client that stalls keeps the whole buffer of a slice. That is allowed,
-    /// and accounted for, only while memory is plentiful.
+    /// Returns the bytes to send. A slice pins its whole buffer while the client stalls, so it is sent with the buffer's
+    /// reservation if memory is plentiful, and is copied otherwise.
     fn into_bytes(self, budget: &MemoryBudget) -> Bytes {
         match self.memory.filter(|_| self.is_slice) {
             None => self.bytes,
@@ -273,7 +274,7 @@ impl Window {
             }
             Some(_) => window.max(SHORT_WAIT_STEPS * step),
             None if self.is_full && self.is_client_slow() => window.saturating_sub(self.delivered - start).max(step),
-            // By half, so that the drives keep working while the window drains.
+            // Shrink by only half of the delivered bytes, so that the drives keep working while the window drains.
             None if self.is_full => window.saturating_sub((self.delivered - start) / 2).max(step),
             None => window,
         };
@@ -310,7 +311,7 @@ impl Window {
         let location = Arc::clone(self.locations.front().expect("a range has at least one location"));
         let rest = self.planned..location.range.object_offset + u64::from(location.range.length);
         if !self.plan_columns(&location, rest.clone()) && !self.plan_long_request(&location, rest.clone()) {
-            // Only the first step may span chunks. A later one would keep its second drive waiting for its first.
+            // Only the first step may span chunks. In a later step, the second drive would have to wait for the first drive.
             let range = location.next_step(rest.clone(), self.step_bytes, ahead == 0);
             let mut memory = None;
             if range.end - self.delivered > self.step_bytes {
@@ -358,7 +359,7 @@ impl Window {
 
     /// Queues all of `rest` by columns if its stripe is degraded and memory allows. Returns whether it did.
     fn plan_columns(&mut self, location: &Arc<Location>, rest: Range<u64>) -> bool {
-        // A client that stalls would have the same columns read and discarded again and again.
+        // Do not use columns after a discard, or they would be read and discarded repeatedly for a stalling client.
         let Some((stripe, _)) = location.stripe.as_ref().filter(|_| !self.was_discarded) else { return false };
         // A column has no whole frames.
         if location.range.frames.is_some() {
@@ -425,7 +426,7 @@ impl Location {
     /// The first 1 to `most` bytes of `rest`.
     fn next_step(&self, rest: Range<u64>, most: u64, spans_chunks: bool) -> Range<u64> {
         if self.range.frames.is_some() {
-            // A step that ends within a frame would leave the next one to decode it again.
+            // End the step at a frame boundary if possible, or the next step would decode the same frame again.
             let beyond_frame = (u64::from(self.range.in_extent(&rest).start) + most) % u64::from(FRAME_BYTES);
             let is_aligned = rest.end - rest.start > most && beyond_frame < most;
             return rest.start..rest.end.min(rest.start + most - if is_aligned { beyond_frame } else { 0 });

@@ -42,7 +42,8 @@ pub struct SigV4Signature<'r> {
     pub day: &'r str,
     pub region: &'r str,
     pub signed: Vec<u8>,
-    /// Whether its time is valid and s3s has nothing else to check. Otherwise it can show only that the secret is right.
+    /// Whether the signature's time is valid and s3s has nothing else to check. If false, a matching signature proves only that
+    /// the secret is right.
     pub is_eligible: bool,
     signature: [u8; 32],
 }

@@ -40,7 +40,7 @@ const UNDECLARED: DocumentLimits = DocumentLimits::new(UNRESERVED_BYTES, 2);
 #[derive(Debug, Clone, Copy)]
 pub struct DocumentLimits {
     pub bytes_max: u64,
-    /// The memory that each of its bytes takes, including what it is parsed into.
+    /// The memory needed for each byte of the document, including its parsed form.
     pub memory_per_byte: u64,
     /// Rejects a document that its parser would misread.
     pub check: fn(&[u8]) -> Result<(), BodyError>,
@@ -59,8 +59,8 @@ pub async fn read(body: s3s::Body) -> Result<Bytes, BodyError> {
     Ok(body.collect().await.map_err(|error| BodyError::classify(&*error))?.to_bytes())
 }
 
-/// Reads the body of a request to a front end. Its memory is held until the response has been sent, and therefore comes from
-/// a budget for which the front end's own requests do not wait.
+/// Reads the body of a request to a front end. The memory is held until the response has been sent, so it comes from
+/// `budgets.request`, for which the front end's subrequests never wait.
 pub async fn read_form(
     body: s3s::Body,
     transfer: &Arc<Transfer>,
@@ -161,7 +161,8 @@ where
     (limits.check)(&document)?;
     let mut reserving =
         pin!(reserve_parse(&body.monitor, &budgets.parse, document.len() as u64 * limits.memory_per_byte));
-    // A client can prolong this wait with its other requests, so the buffer can be evicted like that of a stalled body.
+    // A client can prolong this wait with its other requests. Count it as a wait for the client, so that the buffered document
+    // can be evicted.
     let transfer = &body.transfer;
     let reserved = poll_fn(|cx| match reserving.as_mut().poll(cx) {
         Poll::Pending if memory.is_some() && !transfer.wait_for_body(cx.waker()) => {
@@ -174,7 +175,8 @@ where
     Ok(document)
 }
 
-/// Reserves memory once s3s holds back a large signed chunk. The upload already holds memory of a later budget, so it cannot wait.
+/// Reserves memory once s3s buffers a large signed chunk. Fails instead of waiting, because the upload already holds memory of a
+/// budget that comes later in the reservation order.
 fn reserve_chunk<B>(body: &mut MonitoredBody<B>, budgets: &Budgets) -> Result<(), BodyError> {
     if !body.has_chunk_memory && body.monitor.undecoded_bytes() > UNRESERVED_CHUNK_BYTES {
         body.transfer.hold(budgets.request.try_reserve(SIGNED_CHUNK_BYTES_MAX).ok_or(BodyError::OutOfMemory)?);

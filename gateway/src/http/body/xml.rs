@@ -84,7 +84,7 @@ enum Content {
     Integer,
     /// The integer has been read.
     Complete,
-    /// With the valid names, unless `s3s` checks them.
+    /// Child elements, with the list of their valid names. `None` if `s3s` checks the names itself.
     Elements(Option<&'static [&'static str]>),
 }
 

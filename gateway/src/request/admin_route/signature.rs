@@ -15,20 +15,21 @@ use crate::http::host::Hosts;
 const S3_HEADERS: [&str; 6] =
     ["amz-sdk-", "x-amz-acl", "x-amz-checksum-", "x-amz-meta-", "x-amz-sdk-", "x-amz-storage-class"];
 
-/// Parts of the `User-Agent` of S3 clients that may send none of those.
+/// Substrings of the `User-Agent` of S3 clients that may send none of the `S3_HEADERS`.
 const S3_AGENTS: [&str; 3] = ["aws-sdk-", "Botocore/", "minio-go/"];
 
 /// Refuses a request for an admin API that is presigned, has an unsigned body, or comes from an S3 client. The signature is verified later.
 pub fn check(hosts: &Hosts, head: &request::Parts, bodiless: bool, has_public_key: bool) -> S3Result<()> {
     let path = head.uri.path();
-    // A signature covers the decoded path, so another encoding must not take it to S3.
+    // Match the decoded path, which the signature covers. Otherwise re-encoding the prefix would send a signed admin request to
+    // S3.
     let is_below = |prefix: &&str| percent_decode_str(path).take(prefix.len()).eq(prefix.bytes());
     let prefix = [ADMIN_PREFIX, MINIO_ADMIN_PREFIX].into_iter().find(is_below);
     let Some(prefix) = prefix.filter(|_| hosts.bucket_name(&head.headers, &head.uri).is_none()) else { return Ok(()) };
     if !path.starts_with(prefix) {
         return Err(s3_error!(AccessDenied, "The prefix {prefix} must not be percent-encoded."));
     }
-    // Without the host, the signature could be that of a virtual-hosted request for a key.
+    // Require a signed `Host`. Otherwise the signature of a virtual-hosted S3 request for this path would be accepted.
     if !authorization(&head.headers).is_some_and(|it| it.signed_headers.contains(&"host")) {
         return Err(s3_error!(
             AccessDenied,
@@ -48,9 +49,10 @@ pub fn check(hosts: &Hosts, head: &request::Parts, bodiless: bool, has_public_ke
     Ok(())
 }
 
-/// A browser omits `Origin` from a GET to the page's own origin. A page gets this server's origin in two ways. It can be an object
-/// here, and its requests to loopback then have `Sec-Fetch-Site`. Or its own host name resolves to this server (DNS rebinding), which
-/// only `Host` reveals. With a public root key, the page can create further keys, so the key of the request does not matter.
+/// Refuses requests from web pages. `Origin` is not enough, because a browser omits it from a same-origin GET. A page that is an
+/// object on this server is recognized by `Sec-Fetch-Site`, which browsers send to loopback. A page that uses DNS rebinding is
+/// recognized only by `Host`. If the root key is public, `Host` is checked for every key, because the page could create more
+/// keys.
 fn check_not_from_page(hosts: &Hosts, headers: &HeaderMap, has_public_key: bool) -> S3Result<()> {
     if headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site") {
         return Err(s3_error!(AccessDenied, "An admin API cannot be used from a web page."));
@@ -68,7 +70,8 @@ fn check_not_from_page(hosts: &Hosts, headers: &HeaderMap, has_public_key: bool)
 /// While a bucket named `minio` exists, applications sign requests for its keys. A request for MinIO's admin API must then be one
 /// that no S3 client sends.
 pub fn check_unambiguous(view: &View, headers: &HeaderMap) -> S3Result<()> {
-    // MinIO's admin clients sign without a region, and its S3 clients never do. Other S3 clients may, but have another name.
+    // MinIO's admin clients sign with an empty region, and MinIO's S3 clients never do. Other S3 clients may, but they have a
+    // different `User-Agent`.
     let is_admin_client = authorization(headers).is_some_and(|it| it.credential.aws_region.is_empty())
         && user_agent(headers).starts_with("MinIO (")
         && signs_body(headers);

@@ -160,8 +160,8 @@ async fn digests(context: &Context, body: Bytes) -> (Etag, Checksum) {
     (Etag { md5, parts: None }, Checksum { kind, digest, parts: None })
 }
 
-/// The ETag that a member of an earlier commit created. A token's row has none, because it would identify encrypted content. So
-/// that of a copy is known only while its version exists.
+/// The ETag of the object that a member of an earlier commit created. The token's row stores no ETags, because they would
+/// identify encrypted content. The ETag of a copy is therefore known only while its version exists.
 async fn recorded_etag(
     context: &Context,
     decision: &Decision,

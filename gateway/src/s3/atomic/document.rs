@@ -178,7 +178,7 @@ impl RawMember {
             ("source_bucket", self.source_bucket.is_some(), &[Copy]),
             ("source_version", self.source_version.is_some(), &[Copy]),
             ("source_if_match", self.source_if_match.is_some(), &[Copy]),
-            // The bodies of all puts share a stripe, and so a profile.
+            // A put cannot choose its class, because the bodies of all puts share one stripe, and so one profile.
             ("storage_class", self.storage_class.is_some(), &[Copy]),
             ("version", self.version.is_some(), &[Delete]),
             ("content_type", self.content_type.is_some(), &[Put, Copy]),
@@ -221,7 +221,8 @@ impl RawMember {
         let source = self.source.as_ref();
         let source = source.map(|key| group::copy_source(source_bucket, key, self.source_version.as_deref()));
         let replace = |is_set: bool| (is_set && self.op == Action::Copy).then_some("REPLACE");
-        // A condition on the revision makes authorization require read permission. Only `If-None-Match: *` on a new object works without it.
+        // Every condition except `If-None-Match: *` on a new object reveals something about the existing object. Setting
+        // `x-cairn-if-revision` then makes authorization require read permission.
         let reveals = self.if_match.is_some()
             || self.if_revision.is_some()
             || self.if_none_match.as_ref().is_some_and(|tag| tag != "*" || self.op == Action::Delete);

@@ -132,8 +132,8 @@ impl<'a> Group<'a> {
         &self.decision
     }
 
-    /// The result of an earlier request with the same token. This comes first, because that request may have deleted the sources.
-    /// Tokens are filed by the time in the log, which this node's wall clock may not match.
+    /// The result of an earlier request with the same token. Call this before looking up sources, which that request may have
+    /// deleted. The lookup uses the time in the log, which may differ from this node's wall clock.
     pub fn recorded(&self) -> Result<Option<Committed>, GatewayError> {
         let Some(token) = self.token else { return Ok(None) };
         let client = &self.context.client;
@@ -262,7 +262,7 @@ impl<'a> Group<'a> {
                 let (key, version, requested) = &members[position];
                 context.objects.precondition_error(requested, (bucket, key, *version)).await
             }
-            // A missing object fails a condition. NoSuchKey is left to mean a missing source.
+            // Report a missing target as a failed condition, so that NoSuchKey always means a missing source.
             (_, Rejection::NoSuchKey) => ObjectError::PreconditionFailed,
             (_, rejection) => rejection.into(),
         };

@@ -37,7 +37,7 @@ static SOURCE_HEADERS: [HeaderName; 4] = [
 
 struct Rename {
     source: ObjectKey,
-    /// The other reading of a source that starts with the bucket's name.
+    /// If the source starts with the bucket's name, the key that results from taking that name as part of the key.
     literal_source: Option<ObjectKey>,
     destination: ObjectKey,
     source_conditions: ReadConditions,
@@ -104,7 +104,7 @@ impl Rename {
         imports.extend(authorized.import_for(source(self.source.as_str())).await?);
         if let Some(literal) = &self.literal_source {
             match authorized.import_for(source(literal.as_str())).await {
-                // The caller cannot have meant a key that it may not rename.
+                // Ignore the literal key if it is denied: the caller cannot have meant a key that it may not rename.
                 Err(GatewayError::Denied(_)) => {}
                 import => imports.extend(import?),
             }
@@ -135,7 +135,7 @@ impl Rename {
         let ReadConditions { if_match, if_none_match, if_modified_since, if_unmodified_since } =
             self.conditions.clone();
         let mut conditions = Conditions { if_match, if_none_match, ..Conditions::default() };
-        // The state machine does not compare dates.
+        // The state machine cannot compare dates. Evaluate them here, and require that the destination stays unchanged.
         if if_modified_since.or(if_unmodified_since).is_some() {
             let row = newest(&self.destination)?;
             match row.as_ref().and_then(|row| Some((row.object()?.0, row.modified.displayed()))) {
@@ -171,7 +171,7 @@ impl Rename {
         Ok(group::headers([
             ("if-match", self.if_match.as_deref()),
             ("if-none-match", (*if_none_match == Some(EtagCondition::Any)).then_some("*")),
-            // A condition on the revision makes authorization require read permission.
+            // This dummy condition makes authorization require read permission.
             ("x-cairn-if-revision", reveals.then_some("*")),
             ("x-amz-copy-source", Some(&source)),
             ("x-amz-storage-class", class.as_ref().map(StorageClass::as_str)),

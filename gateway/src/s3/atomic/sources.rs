@@ -10,7 +10,7 @@ use s3s::S3Result;
 use crate::protocol::error::{GatewayError, custom_error};
 use crate::s3::object::copy::needs_rewrite;
 
-/// The extents of this many bytes are checked without a pause: between 64 and about a thousand.
+/// How much of a source is checked between pauses. This covers from 64 to about a thousand extents.
 const SLICE_BYTES: u64 = GIB;
 
 /// The cost of a slice, in the steps of policy evaluation by which clients are throttled.

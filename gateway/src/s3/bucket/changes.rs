@@ -109,7 +109,8 @@ impl ChangeFeed {
         }
     }
 
-    /// Admits a request that waits for changes. An immediate empty response would make its client poll in a loop.
+    /// Admits a request that waits for changes. A refusal is an error, because an immediate empty response would make the client
+    /// poll in a tight loop.
     pub fn admit_waiter(&self, principal: &Principal) -> S3Result<FairPermit> {
         if self.shutdown.is_cancelled() {
             return Err(s3_error!(ServiceUnavailable, "The server is shutting down."));
@@ -132,7 +133,7 @@ impl ChangeFeed {
                 }
                 Some(_) => return Err(malformed()),
                 None => match text.parse().map_err(|_| malformed())? {
-                    // The feed can reach further back than history.
+                    // Do not resolve an index against history, because the feed can reach further back than history does.
                     Moment::Index(index) => index,
                     moment => {
                         match query::resolve_moment((view, view.index()), bucket, &moment, self.authorizer.clock.wall())
@@ -183,7 +184,7 @@ fn invalid_cursor(reason: &str) -> GatewayError {
 
 fn read(decision: &Decision, request: &ChangesRequest<'_>) -> Result<ChangesPage, GatewayError> {
     let view = decision.view();
-    // Changes that only consumers or listeners need are not kept for other readers.
+    // Require history or an explicit feed. Changes that are kept only for consumers or listeners do not count.
     let has_feed =
         HistoryRow::get(view, &request.bucket)?.is_some_and(|it| it.configured().is_some() || it.feed.is_some());
     let page = if has_feed { query::changes((view, view.index()), request) } else { Err(ChangesError::NoFeed) };

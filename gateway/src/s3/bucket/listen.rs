@@ -83,7 +83,7 @@ pub async fn listen(
     drop(decision);
     listener.position = end_of(listener.authorize_and_mark().await?.view().index());
     let pages = futures::stream::unfold(listener, async |mut listener| {
-        // Clients reconnect when the response ends, and then get the error with its status.
+        // On an error, just end the response. The client reconnects, and then gets the error with its HTTP status.
         match listener.feed.shutdown.clone().run_until_cancelled(Box::pin(listener.next())).await? {
             Ok(lines) => Some((lines, listener)),
             Err(error) => {

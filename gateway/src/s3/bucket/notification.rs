@@ -112,7 +112,8 @@ fn rule(
     Ok(rule)
 }
 
-/// As in MinIO, the name takes the place of the account. For tools that insist on an ARN of AWS, it can also be the last field.
+/// The target's name in an ARN. As in MinIO, it is in the account field. For tools that require an AWS-style ARN, it can be in
+/// the last field instead.
 fn target_name(arn: &str) -> Option<&str> {
     let ["arn", partition, _service, _region, account, .., resource] = arn.split(':').collect::<Vec<_>>()[..] else {
         return None;

@@ -24,7 +24,7 @@ use crate::authz::decision::Decision;
 use crate::context::Context;
 use crate::protocol::error::GatewayError;
 
-/// A target that is down must not prevent a new rule.
+/// How long to probe the targets of new rules. A target that is down must not prevent adding a rule.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn get(decision: &Decision) -> Result<GetBucketReplicationOutput, GatewayError> {
@@ -71,7 +71,8 @@ fn new_targets<'r>(decision: &Decision, rules: &'r [ReplicationRule]) -> Result<
     Ok(targets)
 }
 
-/// Refuses a target that is known to be replicated itself. If that shows only later, the worker stops (ADR 0141).
+/// Refuses a target whose bucket is known to have its own replication rule. If that is discovered only later, the replication
+/// worker stops (ADR 0141).
 async fn refuse_sources(context: &Context, targets: Vec<(&str, &str)>) -> Result<(), GatewayError> {
     let Some(remote) = context.sources.0.get() else { return Ok(()) };
     let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;

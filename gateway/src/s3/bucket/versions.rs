@@ -75,7 +75,8 @@ pub async fn list(
     Ok(serialize(&output, &elements).map_err(|error| s3_error!(InternalError, "{error}"))?)
 }
 
-/// s3s would write all delete markers first. Clients such as `mc` take the order of a key's versions from the document.
+/// Writes versions and delete markers in listing order, on which clients such as `mc` rely. s3s would write all delete markers
+/// first.
 fn serialize(output: &ListObjectVersionsOutput, elements: &[Element]) -> SerResult<PrebuiltBody> {
     let mut body = Vec::new();
     let mut xml = Serializer::new(&mut body);
@@ -133,8 +134,8 @@ impl Marker<'_> {
                 query::version(view, bucket, &named, choice)?.map(|row| row.version)
             }
         };
-        // If the client has deleted the versions that it has seen, the newest one is now beyond the marker. Without a position,
-        // starting there may repeat entries, but skips none.
+        // Restart at the key's newest version if it is older than the marker, because the client has deleted the versions that it
+        // saw. Do the same if the marker's position is unknown: that may repeat entries, but skips none.
         let newest = query::newest(view, bucket, &named)?;
         Ok(Some(match position.filter(|position| newest.is_none_or(|newest| newest.version >= *position)) {
             Some(version) => VersionStart::Version { key: key.to_owned(), version },
@@ -143,7 +144,8 @@ impl Marker<'_> {
     }
 }
 
-/// `NextVersionIdMarker` has the position, because clients delete versions between pages. The prefix tells it from an imported id.
+/// Formats `NextVersionIdMarker`. It encodes the version's position, so that it still works if the client deletes the version
+/// between pages. `id_prefix` distinguishes it from an imported id.
 fn format_marker(id_prefix: Option<IdPrefix>, position: VersionId) -> String {
     id_prefix.map_or_else(|| position.to_string(), |prefix| prefix.id_at(position).as_str().to_owned())
 }

@@ -17,7 +17,7 @@ use cairn_state_machine::{Row, RowError};
 
 use crate::context::Context;
 
-/// Longer than a copy takes from the check to its commit.
+/// How far ahead to look for due transitions. It exceeds the time from a copy's check to its commit.
 const MARGIN_MILLIS: u64 = 3_600_000;
 
 struct Candidate<'a> {
@@ -36,7 +36,7 @@ pub fn is_excluded(context: &Context, source: &ObjectVersion) -> Result<bool, Ro
 
 /// Whether a profile change or a transition may soon leave the source with less redundancy than `profile`.
 pub fn weakens_source(context: &Context, source: &ObjectVersion, profile: ProfileId) -> Result<bool, RowError> {
-    // The view of the source may be of the past.
+    // Use the latest local rows, because the source's own view may show the past.
     let rows = context.client.read_stale();
     let current = ObjectRow::get(&rows, &(source.bucket, source.key.clone()))?;
     let candidate = Candidate {
@@ -49,7 +49,7 @@ pub fn weakens_source(context: &Context, source: &ObjectVersion, profile: Profil
     weakens(context, &candidate, profile)
 }
 
-/// The same for an object that is written now.
+/// Like [`weakens_source`], for an object that is being written now.
 pub fn weakens_new_object(
     context: &Context,
     bucket: BucketId,
@@ -71,7 +71,7 @@ fn weakens(context: &Context, candidate: &Candidate<'_>, profile: ProfileId) -> 
         Some(BucketConfig::Lifecycle(rules)) => rules,
         _ => Vec::new(),
     };
-    // A noncurrent version ages from a later time, so it may be found due early.
+    // Count from the creation time. A noncurrent version really ages from a later time, so it may seem due too early.
     let version = LifecycleVersion { object: Some(FilterInput::from(candidate.attributes)), since: candidate.created };
     let soon = WallTime(context.client.confirmed_time().0.saturating_add(MARGIN_MILLIS));
     let classes =
@@ -79,7 +79,7 @@ fn weakens(context: &Context, candidate: &Candidate<'_>, profile: ProfileId) -> 
     if change.is_none() && classes.is_empty() {
         return Ok(false);
     }
-    // These exclude remote classes, for which the state machine detects the race.
+    // `query::profiles` omits remote classes. The state machine detects a race with a move to such a class.
     let profiles = query::profiles(&rows)?;
     let required = profiles.iter().find(|(id, _)| *id == profile).map(|(_, row)| row.geometry.tolerance());
     let mut targets = profiles.iter().filter(|(id, row)| change == Some(*id) || classes.contains(&row.class.as_str()));

@@ -62,7 +62,8 @@ pub async fn put(
     let has_master_keys = !context.objects.keys().master_keys().is_empty();
     let is_provisional = request.authorized.is_provisional();
     let WritePlan { to, entry } = match request.plan().await {
-        // The bucket may have just been given a default encryption, and even a rejected write reaches the drives.
+        // Confirm a provisional plan before writing plaintext. The bucket may have just been given a default encryption, and even
+        // a rejected write reaches the drives.
         Ok(plan) if is_provisional && has_master_keys && plan.to.cipher.is_none() => request.replan().await?,
         // The error may be due to stale local rows.
         Err(_) if is_provisional => request.replan().await?,

@@ -11,7 +11,7 @@ use crate::protocol::error::GatewayError;
 pub fn from_headers(headers: &HeaderMap) -> Option<S3Range> {
     let mut values = headers.get_all(header::RANGE).iter();
     let (only, None) = (values.next()?, values.next()) else { return None };
-    // s3s reads a suffix without a length as one of 0 bytes.
+    // Treat `bytes=-` as malformed. s3s would parse it as a suffix of 0 bytes.
     S3Range::parse(only.to_str().ok().filter(|text| *text != "bytes=-")?).ok()
 }
 

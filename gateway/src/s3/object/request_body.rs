@@ -36,7 +36,7 @@ pub fn with_declared_length(
     if length > PUT_BYTES_MAX {
         return Err(BodyError::TooLarge.into());
     }
-    // Nothing has decoded such a body, so its framing would be stored as content.
+    // If the lengths differ, the body has chunk framing that was not decoded, and would be stored as content.
     if text(headers, "x-amz-decoded-content-length").is_some_and(|decoded| decoded.parse() != Ok(length)) {
         let reason = "x-amz-decoded-content-length differs from the length of the body";
         return Err(s3_error!(InvalidRequest, "{reason}, and x-amz-content-sha256 declares no chunks.").into());

@@ -20,15 +20,15 @@ use crate::records::{self, Entry};
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
     pub batch: Batch,
-    /// The metadata files that are deleted if it is refused.
+    /// The new metadata files, which are deleted if the transaction is refused.
     written: Vec<String>,
-    /// Deletes old metadata files if it succeeds.
+    /// The deletions of old metadata files, which are sent if the transaction succeeds.
     cleanup: Batch,
 }
 
 impl Transaction {
-    /// A restore can make an old file current again. It rewrites the owner record, so the deletion requires that unchanged. Files
-    /// that do not fit in one commit remain as orphans.
+    /// Schedules the deletion of an old metadata file. A restore could make the file current again, and would rewrite the owner
+    /// record, so the deletion requires that record to be unchanged. Files that do not fit in one commit remain as orphans.
     fn add_obsolete(&mut self, key: &str, table: &Found) {
         if self.cleanup.0.len() + 2 <= MEMBERS_MAX {
             self.cleanup.add(table.entry.directory.owner_key(), table.owner.clone(), Action::Check);
@@ -63,7 +63,8 @@ impl Catalog<'_> {
         };
         match self.find_committed(changes).await {
             Ok(Some(loaded)) => Ok(loaded),
-            // The requirements still hold, so an earlier copy of the request could yet succeed. Clients keep their files after a 429.
+            // The requirements still hold, so an earlier attempt of this request could yet succeed. Respond with 429, after which
+            // clients keep their files.
             Ok(None) if refusal == Error::Stale => Err(Error::Throttled(refusal.to_string())),
             Ok(None) => Err(refusal),
             Err(error @ Error::OutcomeUnknown(_)) => Err(error),
@@ -123,7 +124,7 @@ impl Catalog<'_> {
         let mut transaction = Transaction::default();
         let mut last = Err(Error::invalid("A transaction needs at least one table"));
         for (id, change) in changes {
-            // Releases its memory, before the next table waits for more.
+            // Release the previous table's memory before waiting for the next table's.
             drop(last);
             last = match change.is_create() {
                 true => Box::pin(self.prepare_creation(kind, id, change, request_bytes, &mut transaction)).await,

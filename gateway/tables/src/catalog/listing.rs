@@ -90,7 +90,7 @@ impl Catalog<'_> {
         size: usize,
         parse: fn(&str) -> Option<T>,
     ) -> Result<Page<T>> {
-        // One page of S3 as text and as a tree, and the names with their response.
+        // Reserve memory for one S3 listing page, both as text and parsed, and for the names and their response.
         let bytes = (2 * size.min(PAGE_KEYS_MAX) + size) as u64 * LISTED_BYTES_MAX;
         let memory = self.store.transport.reserve(bytes).await?;
         let mut page = Page { items: Vec::new(), next: token.map(str::to_owned), memory };

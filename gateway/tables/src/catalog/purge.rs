@@ -59,7 +59,7 @@ impl Catalog<'_> {
     async fn try_drop_and_mark(&self, id: &Identifier) -> Result<(Directory, Expected)> {
         let found = self.find(Kind::Table, id).await?;
         let loaded = self.load_found(Kind::Table, &found, 0).await?;
-        // In a fork the property only keeps clients away from the source, which a purge does not touch.
+        // Ignore `gc.enabled` in a fork. There it only protects the source bucket's files, which a purge does not touch.
         let is_protected = loaded.metadata.property("gc.enabled").is_some_and(|it| !it.eq_ignore_ascii_case("true"));
         if is_protected && loaded.metadata.source_bucket().is_none() {
             return Err(Error::Invalid(format!("Cannot purge {id}, because its property gc.enabled is false")));
@@ -81,7 +81,7 @@ impl Catalog<'_> {
         mark: Expected,
         progress: &(dyn Fn(Purged) + Sync),
     ) -> Result<Purged> {
-        // Each key is in a listing, in a commit and in its response.
+        // Reserve several copies of each key: it appears in the listing, the commit and the commit's response.
         let _memory = self.store.transport.reserve(4 * MEMBERS_MAX as u64 * LISTED_BYTES_MAX).await?;
         let mut purged = Purged::default();
         let mut token = None;

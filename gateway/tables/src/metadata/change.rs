@@ -15,7 +15,7 @@ use crate::names::Kind;
 
 const TABLES_MAX: usize = 25;
 const UPDATES_MAX: usize = 1000;
-/// A commit cannot grow a file beyond these, so that a relocation, which adds properties, stays within the limits.
+/// The size to which a commit may grow a metadata file. It leaves room for the properties that a relocation adds.
 const GROWN_BYTES_MAX: usize = METADATA_BYTES_MAX as usize - (16 << 10);
 const GROWN_ELEMENTS_MAX: usize = ELEMENTS_MAX - 16;
 const LOGGED_FILES: &str = "write.metadata.previous-versions-max";
@@ -68,7 +68,7 @@ pub struct Change<'a> {
     manifest_lists: BTreeMap<i64, String>,
     /// The parent of the first added snapshot.
     parent: Option<i64>,
-    /// Of the same snapshot. Format version 1 has none.
+    /// The sequence number of the first added snapshot. Format version 1 has none.
     sequence_number: Option<i64>,
 }
 
@@ -175,10 +175,12 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Whether the table may have had the added snapshots before an expiry. Later snapshots would still use their data files.
+    /// Whether this change's snapshots may have been committed earlier and have since expired. If so, later snapshots would still
+    /// use their data files.
     pub fn may_have_expired_from(&self, metadata: &Metadata) -> bool {
         let Body::Table(table) = &metadata.body else { return false };
-        // The parents do not show this if another branch begins at the same snapshot, or after a cherry-pick.
+        // Check the sequence number first. The check of parents below misses an expired snapshot if another branch begins at the
+        // same snapshot, or after a cherry-pick.
         if self.sequence_number.is_some_and(|number| table.snapshots.has_expired(number)) {
             return true;
         }
@@ -187,7 +189,7 @@ impl<'a> Change<'a> {
             BTreeSet::from_iter(records.texts().map(|it| Value::parse(it).ok()?.integer("parent-snapshot-id").ok()));
         let expired =
             Vec::from_iter(parents.iter().flatten().filter(|id| records.get(&Value::Integer(**id)).is_none()));
-        // Another snapshot has followed the same parent, or none has yet.
+        // True if a remaining snapshot has the same parent as this change, or if that parent is still current.
         let is_successor_known = parents.contains(&self.parent) || self.parent == table.snapshots.current();
         expired.into_iter().any(|id| self.manifest_lists.contains_key(id) || !is_successor_known)
     }
@@ -307,7 +309,8 @@ impl Metadata {
         self.validate()
     }
 
-    /// A full table loses its metadata log, which is returned. Otherwise the new entry could outweigh what a change removes.
+    /// Enforces the size limits. A table that exceeds them first drops its metadata log, whose entries are returned. Otherwise
+    /// the new log entry could fail a change that shrinks the table.
     fn limit_growth(&mut self, before: &Writer) -> Result<Vec<LogEntry>> {
         let fits = |size: Writer| {
             size.bytes <= GROWN_BYTES_MAX.max(before.bytes) && size.elements <= GROWN_ELEMENTS_MAX.max(before.elements)

@@ -22,7 +22,7 @@ pub struct Format {
     pub check: fn(&mut Value) -> Result<()>,
 }
 
-/// Two JSON objects, neither of which is empty.
+/// A definition as two non-empty JSON objects: the fields that decide equality, and the remaining fields.
 struct Definition {
     compared: Arc<str>,
     rest: String,
@@ -136,7 +136,7 @@ impl Definitions {
         self.by_content.entry(compared.clone()).or_insert(id);
         self.by_id.insert(id, Definition { compared, rest: rest.to_text() });
         drop(rest);
-        // Normalization can take a definition beyond the limits of an element.
+        // Read the definition back, because normalization may have made it exceed the limits of an element.
         self.get(id).map(drop)
     }
 }

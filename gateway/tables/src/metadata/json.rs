@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 
 const TREE_BYTES_MAX: usize = 2 << 20;
 const TREE_VALUES_MAX: usize = 100_000;
-/// A file has two more levels around its elements.
+/// The deepest nesting within one element. The metadata file adds two more levels around it.
 const TREE_DEPTH_MAX: usize = 62;
 /// The JSON parser of the Java client refuses longer keys and numbers.
 pub const KEY_BYTES_MAX: usize = 50_000;

@@ -43,8 +43,8 @@ pub fn logged_file(entry: &str, location: &str) -> Option<String> {
 }
 
 impl Metadata {
-    /// Replaces the bucket name in the location. Engines write and delete files before they commit, so refusing their commits would
-    /// not keep them away from the source.
+    /// Replaces the bucket name in the location, so that engines do not modify the source bucket. Refusing their commits would
+    /// not be enough, because they write and delete files before they commit.
     pub fn relocate(&mut self, location: &str) -> Result<()> {
         if self.location == location {
             return Ok(());

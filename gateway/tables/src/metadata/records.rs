@@ -49,7 +49,7 @@ impl Records {
         self.texts[*self.positions.get(&key.to_text())?].as_deref()
     }
 
-    /// Is also true if the element has been removed since the file was read.
+    /// Whether an element with this key exists, or has been removed since the file was read.
     pub fn has_seen(&self, key: &Value) -> bool {
         self.positions.contains_key(&key.to_text())
     }

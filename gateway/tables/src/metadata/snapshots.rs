@@ -91,7 +91,7 @@ impl Snapshots {
         if format_version >= 3 {
             file.integer("next-row-id", self.next_row_id);
         }
-        // Older readers require the field, and version 3 forbids the placeholder.
+        // Without a current snapshot, write `NO_SNAPSHOT` for older readers, which require the field. Version 3 forbids it.
         if let Some(id) = self.current().or((format_version < 3).then_some(NO_SNAPSHOT)) {
             file.integer("current-snapshot-id", id);
         }

@@ -44,7 +44,7 @@ pub struct SnapshotSummary {
 
 impl Metadata {
     pub fn summary(&self) -> Summary {
-        // All fields that it reads have been validated.
+        // `try_summary` cannot fail, because all fields that it reads have been validated.
         self.try_summary().unwrap_or_default()
     }
 

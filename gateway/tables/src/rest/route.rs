@@ -122,7 +122,8 @@ impl Route {
         self.variables.first().map_or(configured.trim_start_matches("s3://").trim_end_matches('/'), String::as_str)
     }
 
-    /// The error to report for this route. After a 503, clients may delete the files of a commit that an earlier attempt has made.
+    /// The error to report for this route. A commit reports an unknown outcome instead of a 503, after which clients may delete
+    /// files that an earlier attempt has already committed.
     pub fn report(&self, error: Error) -> Error {
         match (error, self.operation) {
             (Error::Unavailable(reason), Operation::Commit(_) | Operation::Transaction) => {

@@ -22,11 +22,12 @@ pub struct VendedKey {
 cairn_core::opaque_debug!(VendedKey, access_key);
 
 pub trait KeyVendor: Sync {
-    /// Issues a key with [`session_policy`]. With `redirects`, it only reads, and from the warehouse whichever bucket a request names.
+    /// Issues a key restricted by [`session_policy`]. With `redirects`, the key is read-only, and its requests go to the
+    /// warehouse regardless of the bucket that they name.
     fn vend<'a>(&'a self, directory: &'a Directory, redirects: bool) -> BoxFuture<'a, Result<VendedKey>>;
 }
 
-/// What a key may do in its directory, if the caller may.
+/// What a vended key may do in its directory, provided that the caller has the same permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyAccess {
     Read,
@@ -36,7 +37,8 @@ pub enum KeyAccess {
 }
 
 impl KeyAccess {
-    /// DuckDB 1.5 deletes the files of a commit after any error, also if the commit may have taken effect. It deletes nothing else.
+    /// DuckDB gets no permission to delete: version 1.5 deletes the files of a commit after any error, even if the commit may
+    /// have taken effect. It needs that permission for nothing else.
     pub fn of_writer(user_agent: &str) -> Self {
         if user_agent.starts_with("duckdb/v1.") { Self::ReadWrite } else { Self::ReadWriteDelete }
     }

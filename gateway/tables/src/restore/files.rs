@@ -12,7 +12,7 @@ use crate::store::{Depth, File};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lost {
     MissingOrChanged,
-    /// For files that were just copied. Encrypting a multipart file gives it another ETag, so it would seem changed.
+    /// Used to recheck files that were just copied. ETags are not compared, because encrypting a multipart file changes its ETag.
     Missing,
 }
 

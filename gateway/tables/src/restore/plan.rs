@@ -24,9 +24,9 @@ struct Comparison {
     id: Identifier,
     /// The error is [`Error::Damaged`].
     past: Result<Option<Former>>,
-    /// For both kinds, because damage can leave an object under each key.
+    /// The current state of the name as a table and as a view. After damage, both keys can hold an object.
     present: Vec<(Kind, Slot)>,
-    /// The names that have its former directory now, or had its present directory then.
+    /// The names that now have the former directory of `id`, or formerly had its present directory.
     links: Vec<Identifier>,
 }
 
@@ -116,7 +116,7 @@ impl Restore<'_> {
             let (owner, name) = owner_of(&self.present.store, &entry.directory).await?;
             let has_owner = name.is_some();
             links.extend(name);
-            // A moment after an attack must not replace a table that has since been repaired.
+            // The restore point may be after an attack. Its damaged state must not replace a table that has since been repaired.
             self.require_intact_past(kind, &entry).await?;
             let lost = self.lost_files(&entry.directory, Lost::MissingOrChanged).await?;
             let lost_bytes = lost.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
@@ -239,7 +239,8 @@ fn is_consistent(group: &[Comparison]) -> bool {
 }
 
 impl Plan {
-    /// If a name was damaged, keeps only what was intact, and the names that have to release their directories to it.
+    /// If a name in `group` was damaged at the restore point, keeps only the names that were intact then, and the names that must
+    /// release a directory to them.
     fn skip_damaged(&mut self, group: &mut Vec<Comparison>) {
         let Some(damage) = group.iter().find_map(|it| it.past.as_ref().err()).cloned() else { return };
         let needed = BTreeSet::from_iter(group.iter().filter_map(|it| Some(it.former()?.entry.directory.clone())));

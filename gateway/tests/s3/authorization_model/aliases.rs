@@ -32,7 +32,7 @@ impl Run {
         reading(&Request { operation, caller, place: destination, ..Request::default() }, place)
     }
 
-    /// In half of the cases, a statement that denies by something that an alias spells differently.
+    /// In half of the cases, a `Deny` with a condition on a value that may differ when an alias is used.
     fn random_deny(&self, place: &Place) -> Option<Statement> {
         let (key, value) = match self.generator.below(6) {
             0 => ("s3:ExistingObjectTag/level", self.generator.word("red blue").to_owned()),
@@ -75,7 +75,7 @@ impl Run {
             self.compare(&reading(&read, &alias), is_denied, counts, findings).await;
             let response = self.send(&reading(&read, &by_id), async {}).await;
             let is_version_denied = response.status == 403;
-            // Without versioning, no statement has to allow the reading of versions.
+            // Without versioning, the alias needs no `Allow` for reading versions, so only an explicit `Deny` counts.
             let is_explicit = response.xml("Message").is_some_and(|message| message.contains("denies it"));
             is_denied |= is_version_denied && (current.bucket == LOCKED || is_explicit);
             cases.push((change, read, is_denied, is_version_denied));

@@ -14,7 +14,7 @@ fn signing_key(account: usize) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[account as u8; 32]).unwrap()
 }
 
-/// That of the default account maps `ann` to the group and `bob` to the managed policy.
+/// The account's provider. In the default account, it maps `ann` to the group and `bob` to the managed policy.
 pub fn provider(account: usize) -> Entity {
     let key = json!({"kty": "OKP", "crv": "Ed25519", "x": BASE64.encode(signing_key(account).public_key())});
     let mut settings = OidcProvider {

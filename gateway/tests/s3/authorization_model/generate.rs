@@ -199,7 +199,8 @@ impl Generator {
 
     /// A random caller, and a key in a random bucket.
     pub fn base(&self, world: &World) -> Request {
-        // The cluster's root is never denied, other roots rarely are, and ended sessions accumulate.
+        // Omit the cluster's root, which is never denied. Seldom pick other roots, which are rarely denied, or ended sessions,
+        // which accumulate.
         let is_common = |caller: usize| caller >= ANONYMOUS && world.credentials[caller].usable;
         let callers = (1..world.credentials.len()).filter(|it| is_common(*it) || self.one_in(4));
         let callers = callers.chain([ANONYMOUS; 2]);

@@ -49,7 +49,8 @@ impl S3Transport for Source {
                 return std::future::pending().await;
             }
             let key = request.uri().path().strip_prefix("/bucket/").unwrap_or_default();
-            // The job reads the source's clock with this listing. A client causes it only after a HEAD, which is recorded.
+            // Do not record the listing with which the job reads the source's clock. A client causes that listing only after a
+            // HEAD, which is recorded.
             if !query.contains("max-keys=1&prefix=&") {
                 self.requested.lock().unwrap().insert(key.to_owned());
             }
@@ -99,7 +100,7 @@ impl Run {
     /// Empties the bucket and starts its migration again.
     async fn restart_migration(&mut self, findings: &mut Findings) {
         let name = BUCKETS[MIGRATED];
-        // These are rejected before the first migration. If they fail later, so does the start.
+        // Ignore rejections, which are expected before the first migration. A later rejection makes the start below fail.
         let changes = [MigrationChange::Cancel, MigrationChange::Clean];
         let operations = changes.map(|change| Operation::Migration(self.server.id_of(name), change));
         self.server.metadata.propose(operations.into()).await.unwrap();

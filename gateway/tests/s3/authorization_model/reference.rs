@@ -144,7 +144,8 @@ struct Findings {
     /// Whether the resource policy allows it to the caller itself, and to its account.
     to_caller: Truth,
     to_account: Truth,
-    /// Whether it names the caller's session, which then needs no session policy, unless it derives from another session.
+    /// Whether the resource policy names the caller's session. If so, no session policy has to allow the action, unless the
+    /// session derives from another session.
     to_session: Truth,
     /// Whether every session policy allows it.
     session: Truth,
@@ -327,7 +328,7 @@ impl World {
         };
         let history = if place.past { on_bucket("cairn:ReadHistory", None) } else { Yes };
         let Some(object) = need.object else {
-            // Tags and locks are not reads of the object, and their own permission is enough to learn that it is missing.
+            // For an operation on tags or locks, its own permission is enough to learn that the object is missing.
             if ["Tagging", "Retention", "LegalHold"].iter().any(|ending| need.action.ends_with(ending)) {
                 return history & self.permits(need);
             }
@@ -473,8 +474,8 @@ impl World {
         (if login.has_role { is_trusted } else { is_mapped.into() }) & (login.signed_by == request.account)
     }
 
-    /// Whether a request may cause one for `key` at the source of a migration: only if some response would admit the caller. The
-    /// empty key stands for a listing, which also confirms that a key is missing.
+    /// Whether `request` may make the server request `key` from the source of a migration: only if some response of the source
+    /// would authorize the caller. The empty key stands for a listing, which also confirms that a key is missing.
     pub fn may_consult_source(&self, request: &Request, bucket: usize, key: &str) -> Truth {
         let acl = Acl { owner: self.buckets[bucket].stored.acl.owner, ..Acl::default() };
         let any_object = Version { acl, has_unknown_tags: true, ..Version::default() };

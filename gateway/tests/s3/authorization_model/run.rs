@@ -58,7 +58,8 @@ pub enum Result {
 
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// For each operation, how often it had each [`Result`], and how often the reference accepted any. Root keys are not counted.
+    /// For each operation, the count of each [`Result`], and of requests that the reference left undecided. Root keys are not
+    /// counted.
     pub counts: BTreeMap<&'static str, [usize; 4]>,
     pub failures: Vec<String>,
 }

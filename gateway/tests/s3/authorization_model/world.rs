@@ -78,7 +78,7 @@ impl Who {
         }
     }
 
-    /// The role, for one of its sessions.
+    /// Maps a role session to its role. Other principals are unchanged.
     pub fn entity(self) -> Self {
         if let Self::Session(account, _) = self { Self::Holder(account, ROLE) } else { self }
     }
@@ -153,7 +153,7 @@ pub struct Acl {
     pub grants: BTreeSet<(Grantee, &'static str)>,
 }
 
-/// Which version this is. It never distinguishes two states, because the model cannot predict it.
+/// The ids of a version. All values compare as equal, because the model cannot predict them.
 #[derive(Debug, Clone, Default)]
 pub struct Identity {
     pub version_id: String,

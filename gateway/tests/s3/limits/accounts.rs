@@ -60,7 +60,7 @@ enum End {
 }
 
 impl Request {
-    /// It is just fast enough not to count as slow, and never ends.
+    /// A request that never ends, and is just fast enough not to count as slow.
     fn new(account: u64, bytes: u64) -> Self {
         let share = Share::of_account(account);
         Self { share, bytes, wait_max: FOREVER, hold: FOREVER, rate: Some(80 * KIB), release: Duration::ZERO }
@@ -111,7 +111,7 @@ fn pick<T: Copy>(entropy: &dyn Entropy, choices: &[T]) -> T {
     choices[entropy.next_u64() as usize % choices.len()]
 }
 
-/// Some sizes are the limits of the rules, and the others are arbitrary.
+/// A random size: either exactly a threshold of the budget's rules, or an arbitrary size up to one.
 fn any_size(entropy: &dyn Entropy, total: u64) -> u64 {
     let bytes_max = total / pick(entropy, &[1, 2, 4, 8, 9, 10, 16, 40, 160]);
     pick(entropy, &[bytes_max, 1 + entropy.next_u64() % bytes_max])

@@ -45,7 +45,7 @@ async fn stalled_downloads_do_not_block_other_readers() {
     }
     until("all requests have arrived", || requests_seen(&server) >= before + 200).await;
     well_behaved(&server.http, "honest").await;
-    // The same key, and no key, from another address.
+    // From another address, both the same key and anonymous clients are still served.
     user.get("/open/large").await.ok();
     user.request("GET", "/open/large").anonymous().send().await.ok();
     assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);

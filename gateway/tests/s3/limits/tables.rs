@@ -11,7 +11,7 @@ use crate::tables::{documents, post, rest};
 /// Parsing metadata of this length takes all the memory of its user.
 const WHOLE_SHARE_BYTES: usize = 400_000;
 
-/// Its request and its metadata both need reservations.
+/// Creates a table so large that both the request and the metadata need memory reservations.
 async fn create_large_table(http: &HttpClient, bucket: &str, bytes: usize) {
     post(http, &format!("{bucket}/namespaces"), &json!({"namespace": ["n"]})).await.ok();
     let mut table = documents::table("t");

@@ -107,7 +107,7 @@ async fn commit_without_a_quorum_gets_500_and_not_503() {
 /// What happens to each atomic commit.
 #[derive(Clone, Copy, PartialEq)]
 enum Fault<'a> {
-    /// It is executed. An empty response with this status arrives instead of its own, or none at all.
+    /// The commit is executed, but the client gets an empty response with this status, or no response for `None`.
     LostResponse(Option<StatusCode>),
     /// Another client has just rewritten the entry.
     Contention,

@@ -82,7 +82,7 @@ async fn body_may_have_one_mib() {
     for (length, status) in [(1 << 20, 200), ((1 << 20) + 1, 400)] {
         let mut body = change(Vec::new()).to_string().into_bytes();
         body.resize(length, b' ');
-        // Without a socket, which the server may close while the client is still sending.
+        // Call the gateway directly, because the server may close a socket while the client is still sending.
         let (request, _) = rest(&user, "POST", ORDERS).body(body.clone()).signed();
         let request = request.body(http_body_util::Full::<bytes::Bytes>::from(body)).unwrap();
         assert_eq!(Box::pin(server.gateway.handle(request)).await.status(), status);

@@ -35,7 +35,8 @@ pub struct RemoteDrive {
     drive: DriveId,
     health_cache: Mutex<HealthCache>,
     is_in_other_zone: AtomicBool,
-    /// By class. A drive gets half of the calls to its node, so that a slow one does not hold up the others.
+    /// Limits concurrent calls, for each class. A drive gets half of its node's limit, so that a slow drive does not hold up the
+    /// others.
     calls: [Semaphore; 3],
     /// Why the node is considered down, or `None` while it is considered alive.
     down_reason: watch::Sender<Option<Arc<str>>>,
@@ -163,7 +164,7 @@ impl RemoteDrive {
     }
 
     async fn call_in_turn(&self, class: Class, call: Call) -> Result<CallResponse, CallError> {
-        // The call keeps at least half of its time, so that waiting here is not mistaken for a failure of the drive.
+        // Wait for at most half of the timeout, so that time spent in this queue is not mistaken for a drive failure.
         let started = Instant::now();
         let Ok(_permit) = timeout(CALL_TIMEOUT / 2, self.calls[class.index()].acquire()).await else {
             return Err(CallError::PoolExhausted(self.node.into()));

@@ -20,7 +20,7 @@ pub(super) const DELETE: Method = Method(5);
 pub(super) const LIST: Method = Method(6);
 pub(super) const DIGEST: Method = Method(8);
 pub(super) const DELETE_AROUND: Method = Method(9);
-/// Method 7 returned the health of one drive.
+/// Returns the health of all drives of a node. Replaces method 7, which covered one drive.
 pub(super) const NODE_HEALTH: Method = Method(10);
 pub(super) const GET_UNCACHED: Method = Method(11);
 
@@ -174,7 +174,7 @@ struct HealthWire {
     process: u64,
     #[n(1)]
     number: u64,
-    /// The fault in the words of release 0.2.0.
+    /// `fault` as text, in the wording that release 0.2.0 recognizes.
     #[n(2)]
     not_writable: Option<String>,
     #[n(3)]
@@ -189,7 +189,7 @@ struct HealthWire {
     total_bytes: u64,
     #[n(8)]
     errors: u64,
-    /// Release 0.2.0 neither sends nor reads it.
+    /// Why the drive rejects writes. Release 0.2.0 neither sends nor reads this field.
     #[n(9)]
     fault: Option<Fault>,
 }

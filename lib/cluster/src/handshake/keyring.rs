@@ -68,7 +68,7 @@ pub struct Keyring {
     inconclusive_attempts: Arc<AtomicU32>,
     /// `None` in a process that belongs to no generation.
     generation: Option<u64>,
-    /// The highest generation above that which a peer has shown.
+    /// The highest generation that a peer has shown, if it is newer than `generation`.
     superseded_by: watch::Sender<Option<u64>>,
 }
 
@@ -85,8 +85,8 @@ impl Keyring {
         })
     }
 
-    /// The same keys, for a node of this generation. A keyring never changes its generation, so that a task that outlives an
-    /// in-process restart cannot reach the nodes of a newer one.
+    /// The same keys, for a node of `generation`. A keyring's generation is fixed, so that a task that outlives an in-process
+    /// restart cannot reach the nodes of a newer generation.
     pub fn for_generation(&self, generation: u64) -> Arc<Self> {
         Arc::new(Self {
             keys: self.keys.clone(),
@@ -101,7 +101,7 @@ impl Keyring {
         Local { node, generation: self.generation }
     }
 
-    /// Records the peer's generation, if a handshake was rejected because it is newer.
+    /// Records the peer's generation if a handshake was rejected because that generation is newer than this node's.
     pub(crate) fn observe(&self, rejection: HandshakeRejection) {
         let HandshakeRejection::Generation { responder, initiator } = rejection else { return };
         let newer = Some(responder.max(initiator));

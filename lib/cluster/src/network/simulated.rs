@@ -63,7 +63,7 @@ struct State {
     listeners: BTreeMap<SocketAddr, mpsc::Sender<Arrival>>,
     /// Blocked (source, destination) pairs.
     blocked: BTreeSet<(IpAddr, IpAddr)>,
-    /// By source and destination. Added to the delay of the faults.
+    /// The latency for each (source, destination) pair, in addition to the delay from [`Faults`].
     latencies: BTreeMap<(IpAddr, IpAddr), Duration>,
     links: Vec<Weak<Link>>,
     next_port: u16,

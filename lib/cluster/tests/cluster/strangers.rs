@@ -131,7 +131,7 @@ async fn replayed_connection_gets_no_response() {
     // A replayed hello receives a welcome, but nothing more.
     assert!(received.len() <= HANDSHAKE_BYTES, "{} bytes", received.len());
     assert_eq!(node.listener.counts().requests, 1, "the request was executed once");
-    // Neither does replaying the server's bytes to the server, or the client's bytes to the client's own listener.
+    // Nothing is executed either if each side's bytes are reflected back to its own listener.
     assert_eq!(send_raw(node.listener.address(), &[&proxy.recorded(1)]).await, b"");
     let received = send_raw(peer.listener.address(), &[&whole]).await;
     assert!(received.len() <= HANDSHAKE_BYTES);

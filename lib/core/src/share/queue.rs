@@ -26,7 +26,7 @@ pub struct FairQueue<T> {
 struct Lane<T> {
     /// With their weights, by sequence number.
     items: BTreeMap<u64, (T, usize)>,
-    /// Since when the lane has waited for a turn of its account, of its user, and of its own.
+    /// The sequence numbers since which the lane has waited for a turn at each level: account, user and source.
     since: [u64; 3],
 }
 
@@ -90,7 +90,8 @@ impl<T> FairQueue<T> {
         items.into_values().map(|(item, _)| item).collect()
     }
 
-    /// The oldest item of the eligible share that, level by level, has the least in `held`, and then has waited longest.
+    /// The oldest item of the next eligible share. At each level (account, user, source), the share with the least in `held`
+    /// wins, and a tie goes to the longest wait.
     pub(super) fn next(&self, held: &Holdings, is_eligible: impl Fn(Share) -> bool) -> Option<Ticket> {
         let eligible = self.lanes.iter().filter(|(share, _)| is_eligible(**share));
         let (&share, lane) = eligible.min_by_key(|(share, lane)| {

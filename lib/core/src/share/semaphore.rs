@@ -9,8 +9,8 @@ use futures::channel::oneshot;
 use super::{FairQueue, Holdings, Share, Ticket};
 use crate::lock::{Mutex, MutexGuard};
 
-/// With a reserve, how many permits an account, a user and a source may hold for each free one. Alone they get 5/6, 4/5 and 3/4 of
-/// all, and the next gets the same part of the rest.
+/// With a reserve, how many permits an account, a user and a source may hold for each free permit. Without competition they get
+/// 5/6, 4/5 and 3/4 of all permits. The next client gets the same fraction of the rest.
 const HELD_PER_FREE: [u64; 3] = [5, 4, 3];
 
 /// Clones share the permits.
@@ -70,7 +70,7 @@ impl FairSemaphore {
         self.acquire_bounded(share, count).await.expect("a semaphore with a bounded queue needs `acquire_bounded`")
     }
 
-    /// Returns `None` if the queue overflows while this is the newest waiter of its largest user.
+    /// Returns `None` if the caller is dropped from a full queue, which drops the newest waiter of its largest user.
     pub async fn acquire_bounded(&self, share: Share, count: u64) -> Option<FairPermit> {
         let (granted, wait) = oneshot::channel();
         let (ticket, _) = self.state().waiting.push(share, 1, Waiter { count, granted });

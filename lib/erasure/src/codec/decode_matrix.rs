@@ -129,7 +129,7 @@ impl Field {
     pub(super) fn solve(&self, vectors: &[&[GfElement]], target: &[GfElement]) -> Option<Vec<GfElement>> {
         let equation = |at: usize| vectors.iter().chain([&target]).map(|vector| vector[at]).collect();
         let mut equations: Vec<Vec<GfElement>> = (0..target.len()).map(equation).collect();
-        // The unknown that each of the first equations has been solved for.
+        // `solved[i]` is the unknown for which equation `i` has been solved.
         let mut solved = Vec::with_capacity(vectors.len());
         for unknown in 0..vectors.len() {
             let at = solved.len();

@@ -49,9 +49,9 @@ struct Candidate {
 enum Speed {
     Arrived,
     Normal,
-    /// Its drive has been slow in other reads.
+    /// The chunk's drive has been slow in other reads.
     Avoided,
-    /// This read of it has taken longer than the hedge delay.
+    /// The current read of the chunk has taken longer than the hedge delay.
     Late,
 }
 
@@ -91,7 +91,7 @@ impl StripeReader {
         let mut waiting = VecDeque::from(groups(lost.clone()));
         while let Some(group) = waiting.pop_front() {
             let decoded = self.decode_columns(stripe, &mut state, group.columns.clone(), &group.positions).await;
-            // A group covers more of each chunk than was requested, and the block that cannot be decoded may be in that excess.
+            // Retry each range alone: a group covers more than was requested, and the undecodable block may be in the excess.
             if decoded.is_err() && group.positions.len() > 1 {
                 let members = lost.iter().filter(|run| group.positions.contains(&run.position));
                 waiting.extend(members.flat_map(|run| groups(vec![run.clone()])));
@@ -221,7 +221,8 @@ impl StripeReader {
             let awaited =
                 candidates.iter().position(|it| it.is_started && matches!(it.speed, Speed::Normal | Speed::Avoided));
             let awaited = awaited.filter(|_| candidates.iter().any(|it| !it.is_started));
-            // Leaving a local group doubles the reads, which would only slow down a rebuild on busy drives.
+            // Hedge a rebuild within a local group as late as possible: leaving the group doubles the reads, which would only
+            // slow down busy drives.
             let is_local_rebuild = state.is_rebuild && sources.len() < geometry.k();
             let delay = if is_local_rebuild { HEDGE_DELAY_MAX } else { self.hedge_policy.hedge_delay(columns.len()) };
             match next_or_hedge(&mut reads, awaited.map(|_| delay)).await {

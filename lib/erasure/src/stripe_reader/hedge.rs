@@ -69,7 +69,7 @@ impl StripeReader {
             outcomes[at] = fetched.into();
         }
         let (mut hedge, mut hedge_at) = (None, started + self.hedge_policy.hedge_delay(bytes));
-        // A hedge does without all pending reads. If it fails, it is repeated only once fewer of them remain.
+        // A hedge decodes without any of the pending reads. A failed hedge is retried only when fewer reads are pending.
         let (mut pending_at_hedge, mut recorded) = (usize::MAX, false);
         while fetches.len() + skipped.len() > 0 {
             let pending = fetches.len() + skipped.len();

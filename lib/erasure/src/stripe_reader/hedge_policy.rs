@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use crate::stripe_placement::StripePlacement;
 
-/// A disk seek takes this long, and a hedge costs k reads.
+/// The time of a disk seek. Hedging sooner is not worth the k additional reads.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(10);
 
 pub(super) const HEDGE_DELAY_MAX: Duration = Duration::from_secs(2);
@@ -35,8 +35,8 @@ const HEDGE_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const SIZE_CLASS_LIMITS: [usize; 2] = [256 * 1024, 1024 * 1024];
 const SIZE_CLASSES: usize = SIZE_CLASS_LIMITS.len() + 1;
 
-/// The delay is recomputed after this many responses, or after as many for every [`DRIVES_PER_UPDATE`] drives. That takes a few
-/// microseconds per drive, so the cost of a read does not grow with the cluster.
+/// The hedge delay is recomputed after this many responses per [`DRIVES_PER_UPDATE`] drives, and never after fewer. An update
+/// takes a few microseconds per drive, so its cost per read does not grow with the cluster.
 const RESPONSES_PER_UPDATE: u64 = 64;
 const DRIVES_PER_UPDATE: usize = 16;
 
@@ -125,7 +125,7 @@ impl HedgePolicy {
         Duration::from_micros(self.hedge_delay[size_class(bytes)].load(Ordering::Relaxed))
     }
 
-    /// The bitmask of a stripe's positions on avoided drives, or 0 if it cannot be decoded without them. A `wanted`
+    /// The bitmask of a stripe's positions on avoided drives, or 0 if the stripe cannot be decoded without them. A `wanted`
     /// position that is due for a probe is omitted for this caller only.
     pub fn avoided(&self, stripe: &StripePlacement, wanted: u32) -> u32 {
         if self.avoided.load(Ordering::Relaxed) == 0 {

@@ -22,8 +22,8 @@ use super::{INLINE_VERIFY_BYTES_MAX, ReadStripeError, StripeReader};
 use crate::stripe_placement::StripePlacement;
 
 impl StripeReader {
-    /// Splits a range into columns, beginning with that of its first byte. Each lists its ranges of the stripe, one per
-    /// chunk. `None` if columns would not help, because the range is in one chunk or all its drives appear healthy.
+    /// Splits a range into columns, starting with the column of its first byte. Each column is a list of stripe ranges, one per
+    /// chunk. `None` if columns would not help: the range is in one chunk, or all its drives appear healthy.
     pub fn degraded_columns(
         &self,
         stripe: &StripePlacement,
@@ -67,8 +67,8 @@ impl StripeReader {
         self.unavailable.positions(stripe) | self.hedge_policy.avoided(stripe, 0)
     }
 
-    /// Reads ranges of different chunks, and returns the buffers of each. `turn` completes when the caller's earlier
-    /// reads from the same drives have. Until then the drives are busy with those, so none of them counts as slow.
+    /// Reads ranges of different chunks, and returns the buffers of each range. `turn` completes when the caller's earlier reads
+    /// from the same drives have finished. Until then, no drive counts as slow.
     pub async fn read_queued<'a>(
         &'a self,
         stripe: &'a StripePlacement,

@@ -56,7 +56,7 @@ struct State {
     errors: u64,
     gets: u64,
     got_bytes: u64,
-    /// The bytes per second of reads, and when those that have arrived will be done.
+    /// The read rate in bytes per second, and the time at which all queued reads will have finished.
     read_limit: Option<(u64, Instant)>,
 }
 

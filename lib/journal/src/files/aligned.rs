@@ -69,7 +69,7 @@ fn huge_page() -> io::Result<&'static mut [u8]> {
 
 /// Maps huge pages that are followed by `tail_bytes` in small pages. Returns the mapping and the offset of the first page in it.
 pub fn map_huge_pages(pages: usize, tail_bytes: usize) -> io::Result<(MmapMut, usize)> {
-    // With one more page, the mapping contains aligned ones. Untouched memory costs nothing.
+    // Map one extra huge page, so that the start can be aligned. Untouched memory costs nothing.
     let memory = MmapMut::map_anon((pages + 1) * HUGE_PAGE_BYTES + tail_bytes)?;
     let begin = memory.as_ptr().align_offset(HUGE_PAGE_BYTES);
     cairn_platform::memory::prefer_huge_pages(&memory, begin, pages * HUGE_PAGE_BYTES);

@@ -17,7 +17,7 @@ fn real_fs_conforms() {
     conforms(&RealFs, dir.path());
 }
 
-/// The fallbacks are selected once for each process.
+/// Runs the suite in a child process, because the fallbacks are selected once per process.
 #[test]
 fn portable_fallbacks_conform() {
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());

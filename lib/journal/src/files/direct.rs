@@ -17,7 +17,7 @@ use super::read_buffer::ReadBuffer;
 /// Shorter reads do not need a huge page.
 const SMALL_READ_BYTES_MAX: usize = 64 * 1024;
 
-/// A shorter read is copied out of its huge page, which it would leave mostly empty for as long as its reader holds it.
+/// The data of a shorter read is copied, so that the caller does not hold on to a mostly empty huge page.
 const UNCOPIED_BYTES_MIN: usize = HUGE_PAGE_BYTES / 2;
 
 /// The bulk of a write starts at a file offset that is a multiple of this. Virtual disks process each memory segment

@@ -18,7 +18,8 @@ const TAIL_BYTES: usize = 64 * 1024;
 /// The pool keeps this many huge pages, and as many more as are in use.
 const IDLE_PAGES_MAX: usize = 12;
 
-/// It keeps the others for up to this long, as the allocator does. Faulting in a new page costs more than verifying and sending it.
+/// Excess pages are kept for up to this long, as in the allocator. Faulting in a new page costs more than verifying and sending
+/// its data.
 const SHRINK_DELAY: Duration = Duration::from_secs(2);
 
 static POOL: Mutex<Pool> =

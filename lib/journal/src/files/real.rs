@@ -173,7 +173,8 @@ impl File for RealFile {
     }
 
     fn read_direct(&self, offset: u64, length: usize) -> io::Result<Bytes> {
-        // The second descriptor cannot be opened at the limit of open files, or on a filesystem that has become read-only.
+        // Opening the `O_DIRECT` descriptor fails at the limit of open files, or on a filesystem that has become read-only.
+        // Report both as `Unsupported`.
         let file = self.direct().map_err(|_| io::ErrorKind::Unsupported)?;
         direct::read(file, offset, length)
     }

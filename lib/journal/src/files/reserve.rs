@@ -44,7 +44,7 @@ pub const LOG_SHARE_BYTES: u64 = 32 * MIB;
 pub struct ReserveUsage {
     pub size_bytes: u64,
     pub used_bytes: u64,
-    /// The part of that which holds files other than runs: the operation log and a few small files.
+    /// The part of `used_bytes` that holds files other than runs: the operation log and a few small files.
     pub log_bytes: u64,
 }
 
@@ -145,7 +145,8 @@ impl FileSystem for Reserve {
         Ok(entries)
     }
 
-    /// A file without a prefix hides an ordinary file of the same name, so the table's commit is the atomic step.
+    /// A file that is entirely in the reserve hides an ordinary file of the same name, so the rename takes effect atomically when
+    /// the table is committed.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let (old, new) = (self.name(from)?, self.name(to)?);
         let (source, target) = (self.store.get(old), self.store.get(new));

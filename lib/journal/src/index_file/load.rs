@@ -25,7 +25,7 @@ pub(super) struct StoredSegment {
     summary: Summary,
     /// The position of the summary's frame.
     pub frame: Range<u64>,
-    /// The size of that frame and the later ones.
+    /// The total size of the summary's frame and the segment's later frames.
     pub stored_bytes: u64,
     live_records: u32,
     deleted: Vec<u32>,
@@ -68,7 +68,7 @@ impl LoadedIndex {
             return Err(corrupt("the frames do not match the header"));
         }
         for (ordinal, stored) in &mut index.stored {
-            // A segment is removed only after its own contents have shown that it is empty.
+            // Do not trust a segment that appears empty: it must be opened to confirm that before it is removed.
             stored.trusted = stored.deleted.len() < stored.live_records as usize && !header.changed.contains(ordinal);
             stored.deleted.sort_unstable();
         }
@@ -94,8 +94,9 @@ impl LoadedIndex {
         Some(())
     }
 
-    /// Detects a file from another journal, or an old one whose ordinals were reused. One segment is enough: an ordinal
-    /// is reused only after all higher ones were removed, so if any summary is of another segment, the last one is too.
+    /// Detects an index file from another journal, or a stale one whose ordinals were reused. Checking the newest summary is
+    /// enough: an ordinal is reused only after all higher ones were removed, so if any summary describes the wrong segment, the
+    /// newest does too.
     fn check_newest(&self, segments: &Segments, owner: OwnerKind) -> io::Result<()> {
         let Some(StoredSegment { summary, .. }) = self.stored.values().rfind(|stored| stored.trusted) else {
             return Ok(());

@@ -71,7 +71,7 @@ struct Opener<'a> {
     /// Probed once, because the whole journal is on one filesystem.
     holes: Option<HoleSupport>,
     loaded: Option<LoadedIndex>,
-    /// Set after the inspection, because it writes.
+    /// Set only after the segments have been inspected, because starting the index file writes to the drive.
     index: Option<IndexFile>,
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn open(
     let names = prepare(&*files, dir)?;
     let segments = Arc::new(Segments::new(files, dir.to_owned(), options.open_files_max));
     let recovery = RecoveryReport { clean: true, ..RecoveryReport::default() };
-    // A hole that is smaller than the filesystem's blocks is not reported.
+    // A filesystem does not report holes smaller than its blocks. Holes then cannot reveal deleted records.
     let holes = (!options.filesystem.reports_holes).then_some(HoleSupport::Unsupported);
     let mut opener = Opener {
         segments,
@@ -202,7 +202,7 @@ impl Opener<'_> {
                 self.last_ordinal = self.last_ordinal.max(loaded.last_ordinal);
                 self.loaded = Some(loaded);
             }
-            // The file is created with the first sealed segment.
+            // A missing index file is normal: it is created only when the first segment is sealed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
                 tracing::warn!(dir = %self.segments.dir.display(), %error, "cannot use the index file; rebuilding it from the segments");

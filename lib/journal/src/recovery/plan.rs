@@ -77,7 +77,8 @@ pub(super) fn plan_segment(segment: u32, cached: &Scan, on_device: &Scan, newest
     plan
 }
 
-/// The highest durable end recorded in the segment's own groups, or the end of an intact record that it would divide.
+/// The highest durable end recorded in the segment's own groups. If that offset is inside an intact record, returns the record's
+/// end.
 pub(super) fn durable_end(cached: &Scan) -> u64 {
     let durable = cached.durable.max(BLOCK_BYTES);
     let intact = cached.pieces.iter().filter(|piece| piece.state == State::Intact && piece.entry.offset < durable);
@@ -100,8 +101,8 @@ impl SegmentPlan {
                 self.entries.push(entry);
             }
             State::Gone => {
-                // A write that never reached the device also reads as zeros. A false report is better than silence
-                // about a record that may have been acknowledged.
+                // Where a write may be torn, report zeros as torn and not as a delete, because a write that never reached the
+                // device also reads as zeros. A false report is better than silently dropping an acknowledged record.
                 self.findings.push(if bad == DamageKind::Torn { damage(bad) } else { Finding::Gone });
                 if kept {
                     self.entries.push(Entry { kind: EntryKind::Gone, ..entry });

@@ -81,7 +81,7 @@ fn step() -> impl Strategy<Value = Step> {
 enum Expectation {
     /// Acknowledged, so it must exist.
     Present,
-    /// The outcome is unknown. It may exist, but only with the correct data.
+    /// The outcome is unknown. The record may exist, but only with the correct data.
     Unknown,
     /// Durably deleted, so it must not reappear.
     Deleted,
@@ -163,8 +163,8 @@ impl Run {
         }
         self.locations = recorder.found.iter().map(|(name, info)| (Self::number(name), info.location)).collect();
         for (&number, &location) in &self.locations {
-            // The record was deleted by overwriting, and the write or sync failed. The device still has it while the
-            // page cache shows some zeros. It only must not be read as different data.
+            // If a delete by overwriting failed in its write or sync, the device still has the record while the page cache shows
+            // zeros. A read may then fail, but must not return different data.
             let read = journal.reader().read_header(location, &name(number));
             if (!self.plan.punches || is_small(location.length))
                 && self.to_delete.contains(&number)

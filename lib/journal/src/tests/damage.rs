@@ -293,7 +293,7 @@ fn false_holes_lose_no_record() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
     let mut locations = Vec::new();
-    // They fill one segment, and leave another unsealed.
+    // These records fill one segment, and leave a second one unsealed.
     for number in 0..15 {
         locations.extend(journal.append_group(vec![append(number, 100_000)]).unwrap());
     }

@@ -52,7 +52,7 @@ fn batch_uses_one_hole_and_usage_matches_filesystem() {
 
 #[test]
 fn batch_includes_only_verified_candidates() {
-    // The third takes one block, as a header does; the sixth is small.
+    // The third record takes one block, like a group header. The sixth is a small record.
     let (mut journal, locations) = sealed(&disk(1), &[LONG, LONG, 3000, LONG, LONG, 100, LONG]);
     let mut candidates = all(&locations);
     assert_eq!(find_batch(&mut journal, locations[1], &candidates), locations[..5]);

@@ -65,7 +65,7 @@ impl File for Counting<dyn File> {
     }
 
     fn read_exact_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
-        // After a miss the block is read again, and counted then.
+        // Count only hits. After a miss the block is read again, and that read is counted.
         let hit = self.0.read_exact_at_cached(buffer, offset)?;
         self.1.reads.fetch_add(u64::from(hit), Relaxed);
         Ok(hit)

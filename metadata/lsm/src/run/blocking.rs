@@ -25,8 +25,8 @@ pub enum ReadClass {
 
 /// Connects the reads of views to the caller's runtime. Without hooks, a read blocks its thread.
 pub trait ReadHooks: Send + Sync + Debug + 'static {
-    /// Calls `read`, which blocks, once. To refuse a [`ReadClass::Client`] read, returns without calling it. No lock of the
-    /// store is held that another read needs.
+    /// Must call the blocking `read` once, or return without calling it to refuse a [`ReadClass::Client`] read. The caller holds
+    /// no lock of the store that another read needs.
     fn wait_for_device(&self, class: ReadClass, read: &mut dyn FnMut());
 
     /// Reports that a read found no intact copy of a part of this run. Must not block.

@@ -230,7 +230,7 @@ impl RunCopies {
                 Err(reason) => bad.push(all[number].bad(reason)),
             }
         }
-        // The run may have been moved, and its old files removed, since the copies were looked up.
+        // Retry if the list of copies has changed: the run may have been moved, and its old files removed, meanwhile.
         if Arc::ptr_eq(&all, &self.all()) { (None, bad) } else { self.read(context, run, read) }
     }
 }

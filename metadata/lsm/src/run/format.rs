@@ -24,7 +24,7 @@ const HEADER_MAGIC: [u8; 8] = *b"CAIRNRUN";
 const TRAILER_MAGIC: [u8; 8] = *b"CAIRNEND";
 const HEADER_CHECKED_BYTES: usize = HEADER_BYTES - BLOCK_HASH_BYTES;
 const INDEX_FIXED_BYTES: usize = 8;
-/// Within an index entry, after the block's length, checksum and hash.
+/// The offset of the separator in an index entry, after the block's length, checksum and hash.
 const SEPARATOR_AT: usize = 4 + 8 + BLOCK_HASH_BYTES;
 const BLOCK_FIXED_BYTES: usize = SEPARATOR_AT + 2;
 

@@ -151,7 +151,7 @@ impl Run {
         self.copies.open_all(&self.context, self.name.id)
     }
 
-    /// Opens each copy by its path. A file that is already open stays readable after it has been deleted.
+    /// Opens each copy again by its path. This detects a deleted file, which stays readable through an open handle.
     pub fn reopen_copies(&self) -> Result<Vec<RunCopy>, BadCopy> {
         let reopen = |RunCopy { path, .. }| match open_file(self.context.files.as_ref(), &path) {
             Ok(file) => Ok(RunCopy { path, file }),
@@ -204,7 +204,7 @@ impl Run {
         Ok(reader.data_block(self, number)?.get(key))
     }
 
-    /// Cached in every mode, because each index block needs it.
+    /// The footer is cached in every mode, because it is needed to read any index block.
     fn footer(&self, mode: CacheMode) -> Result<Arc<BlockIndex>, LsmError> {
         self.cached_index(FOOTER, true, || {
             self.read(None, mode, |file, read_at| read_footer(file, &self.name, read_at))
@@ -316,7 +316,7 @@ impl Drop for Run {
             context.index_cache.remove(id, number);
         }
         let mut in_use = context.in_use.lock();
-        // A snapshot may have opened the same run again meanwhile.
+        // Remove the entry only if it is dead: a snapshot may have opened the same run again meanwhile.
         if in_use.get(&id).is_some_and(|run| run.strong_count() == 0) {
             in_use.remove(&id);
         }

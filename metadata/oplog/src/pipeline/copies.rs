@@ -126,13 +126,13 @@ impl Pipeline {
         true
     }
 
-    /// `None` also if the drive or the log cannot be written.
+    /// The state of the drive's rewrite. `None` if there is no rewrite, or if the drive or the log cannot be written.
     pub fn rewrite_of(&self, drive: usize) -> Option<Rewrite> {
         let is_writable = !self.has_ended() && self.tracker.healthy().contains(&drive);
         self.segments[drive].rewrite.filter(|_| is_writable)
     }
 
-    /// Stops counting a drive's copies in the segments before `end`. Returns whether these may be removed now.
+    /// Stops counting a drive's copies in the segments before `end`. Returns whether those segments may be removed now.
     pub fn vacate(&mut self, drive: usize, end: u32, effects: &mut Effects) -> bool {
         let mut remaining = Vec::new();
         for (&number, stored) in self.stored.range(self.floor_acknowledged..) {
@@ -141,7 +141,7 @@ impl Pipeline {
             remaining.extend(copies.map(|copy| (number, *copy)));
         }
         for &(number, copy) in &remaining {
-            // This skips a group that is not acknowledged yet.
+            // `mark_damaged` skips a group that is not acknowledged yet.
             self.mark_damaged(number, copy, effects);
         }
         remaining.is_empty() && self.is_replicated_on(self.goal())

@@ -42,7 +42,7 @@ struct LogModel {
 struct Budget {
     starts: u8,
     appends: u8,
-    /// Interrupted starts, torn or lost ends, and lost witnesses. Other crashes and absent drives are free.
+    /// Limits interrupted starts, torn or lost ends, and lost witnesses. Other crashes and absent drives do not count.
     faults: u8,
 }
 
@@ -195,7 +195,7 @@ impl State {
         Some(())
     }
 
-    /// The last acknowledged entry, if an idle mirror has written it. Only a mirror claims to detect its loss.
+    /// The last acknowledged group, if an idle mirror wrote it. Only a mirror promises to detect the loss of that group.
     fn end_of_mirror(&self) -> Option<GroupName> {
         let process = self.process.as_ref().filter(|process| process.pending.is_empty())?;
         self.witness.as_ref()?.limit?;
@@ -336,7 +336,8 @@ impl LogModel {
         state.process.is_some() || subsets(&self.all()).into_iter().filter_map(plan).all(|plan| holds(&plan))
     }
 
-    /// All drives always suffice, also to drop one. Without a recent fault, so do any that have the complete log.
+    /// Checks that the log starts with all drives present, even if one is being replaced. Without a recent fault, it must also
+    /// start on any subset that has the complete log.
     fn resumes(&self, state: &State) -> bool {
         if state.process.is_some() || state.has_lost_end {
             return true;

@@ -318,7 +318,8 @@ fn corrupt_structure(disk: &FaultyFs, (pattern, skipped): (&[u8], usize)) {
     }
 }
 
-/// A mirror with several segments, and the name of its epoch record. That occurs in a group header, and then in the record.
+/// Returns a mirror with several segments, and the name of its epoch record. On disk, the name occurs first in a group header and
+/// then in the record.
 async fn long_mirror(seed: u64) -> (Fixture, OpLog, Vec<u8>) {
     let mut fixture = Fixture::new(seed, 2);
     let (log, _) = fixture.open().await.unwrap();

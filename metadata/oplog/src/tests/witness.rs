@@ -32,7 +32,7 @@ struct MemoryWitness {
     stored: Mutex<Option<WitnessRecord>>,
     fault: Mutex<Fault>,
     writes: AtomicU64,
-    /// A record hangs while this is locked.
+    /// A call of `record` hangs while this is locked.
     disk: tokio::sync::Mutex<()>,
 }
 

@@ -23,10 +23,11 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest that a slow witness delays appends.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For the other updates. A close that is not recorded counts as a crash.
+/// The timeout for updates other than a renewal. A close that is not recorded counts as a crash.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A lease is renewed when half is used, so this doubles it until it lasts for [`RECORD_INTERVAL`].
+/// A new lease is this multiple of the groups used since the last record. Renewal happens when half is used, so the lease doubles
+/// until it lasts for [`RECORD_INTERVAL`].
 const LEASE_GROWTH_FACTOR: u64 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,7 +129,7 @@ impl Recorder {
 
     fn next_record(&self, pipeline: &mut Pipeline, update: Update) -> Option<WitnessRecord> {
         let previous = self.recorded.lock().clone();
-        // After a close, the witness belongs to the next start.
+        // After a close has been recorded, only the next start may write to the witness.
         if previous.state == LogState::Closed || !is_proven(pipeline) {
             return None;
         }
@@ -146,7 +147,7 @@ impl Recorder {
             }
             record.limit = record.limit.map(|_| GroupNumber(pipeline.last_formed.0 + lease));
         }
-        // A crash during the write may leave either record.
+        // Obey the lower of the old and new limits, because a crash during the write may leave either record.
         pipeline.group_limit = pipeline.group_limit.into_iter().chain(record.limit).min();
         Some(record)
     }

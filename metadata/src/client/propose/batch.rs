@@ -72,7 +72,7 @@ impl BatchBuilder {
     }
 
     fn fits(&self, waiting: &QueuedProposal) -> bool {
-        // A confirmation begins a batch, so that there is at most one.
+        // An operator's clock confirmation always starts a new batch, so that no batch has two confirmations.
         !matches!(waiting.origin, Origin::Operator(_))
             && self.operations + waiting.operations.count <= PROPOSAL_OPERATIONS_MAX
             && self.bytes + waiting.operations.bytes() <= PROPOSAL_BYTES_MAX
@@ -137,7 +137,7 @@ impl BatchBuilder {
         Some((body, self.into_replies()))
     }
 
-    /// The cluster's own operations, such as session renewals, are few and go on.
+    /// Fails the clients' proposals as busy. Keeps the cluster's own operations, such as session renewals, which are few.
     pub(super) fn refuse_client_writes(&mut self) {
         let requests = self
             .proposals

@@ -37,8 +37,8 @@ impl WriteTracker {
         Self { registered, next_counter: 1, counter_min: 0, tickets: BTreeSet::new() }
     }
 
-    /// Records that a renewal was committed at `index` or later. Subsequent counters encode this, so metadata that is
-    /// rolled back to before the renewal can recognize their chunks.
+    /// Records that a renewal was committed at `index` or later. Later write counters encode the index, so metadata that is
+    /// rolled back to before the renewal can recognize the chunks of those writes.
     pub fn renewed(&mut self, index: LogIndex) {
         self.counter_min = first_counter_after_renewal(self.registered, index).unwrap_or(self.counter_min);
     }

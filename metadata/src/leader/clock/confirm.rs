@@ -31,9 +31,9 @@ pub struct Confirmation {
 pub struct ClockPlan {
     /// What a majority of the clocks shows, or the only one.
     pub time: WallTime,
-    /// How far the log's date is ahead of that.
+    /// How far the log's date is ahead of `time`.
     pub ahead_ms: u64,
-    /// How far a sole voter's confirmed time is behind it.
+    /// How far a sole voter's confirmed time is behind `time`.
     pub gap_ms: u64,
 }
 
@@ -72,7 +72,7 @@ impl MetadataNode {
         }
         let (date, confirmed) = (node.applied.times().date, node.applied.confirmed_time());
         let leadership = *node.raft.leadership().borrow();
-        // Among several clocks, this node's may be the wrong one.
+        // With several members, this node's clock may be the wrong one, so do not rely on it alone.
         let time = match (leadership.members, leadership.voters) {
             (..=1, _) => node.clock.wall(),
             (_, ..=1) => node.clock.wall().max(confirmed),

@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while some clocks differ, or a sole voter has not reached its learners. The others may be about to follow.
 const UNSETTLED_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a majority that disagrees waits for each further member. Proposals may be held meanwhile.
+/// How long to wait for each further member when a majority has responded but disagrees. Proposals may be delayed.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Both clocks of this machine at one instant.
@@ -65,9 +65,9 @@ pub(super) enum Agreement {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reading {
     pub(super) agreement: Agreement,
-    /// The offset from this machine's wall clock that a majority has reached.
+    /// A majority of the clocks has at least this offset from this machine's wall clock.
     low_ms: i128,
-    /// The offset that a majority has not passed.
+    /// A majority of the clocks has at most this offset.
     high_ms: i128,
     /// The furthest that one of the clocks has stepped forward while its node was running.
     pub(super) stepped_ms: u64,
@@ -166,7 +166,7 @@ pub(crate) async fn refresh(node: &Node) -> Duration {
         None if is_sole_voter => (Agreement::Alone, 0, 0),
         None => (Agreement::Unanswered, offsets.first().copied().unwrap_or(0), 0),
     };
-    // Lost probes are no reason to forget what the other clocks showed.
+    // If too few members responded, keep the previous reading as long as it is valid.
     let known = node.clock_readings.valid(node, Now::read(&*node.clock));
     if bounds.is_some() || members.len() == 1 || known.is_none() {
         let reading = Reading { agreement, low_ms, high_ms, stepped_ms, own, leadership };

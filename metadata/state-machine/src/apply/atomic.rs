@@ -54,7 +54,7 @@ pub(crate) fn apply(
     for (number, member) in members.iter().enumerate() {
         context.position = start + 1 + number;
         outcomes.push(match member {
-            // It is no valid member, but a stripe must not stay open.
+            // `FinalizeStripe` is not allowed in a group. Apply it anyway, because a stripe must not stay open.
             Operation::FinalizeStripe { .. } => apply_operation(rows, context, member)?,
             _ if culprit == Some(number) => Outcome::Rejected(rejection.clone()),
             _ => {
@@ -123,7 +123,7 @@ fn run(
     }
     context.position = start;
     rows.begin();
-    // Deletes work in a full bucket, although their markers count.
+    // Check quotas only if the group has a put. Deletes must work in a full bucket, although delete markers count.
     if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Put { .. })) {
         quota::check(LimitScope::Bucket(bucket), row.quota, usage, quota::usage(rows, bucket)?)?;
         for (payer, before) in payers {

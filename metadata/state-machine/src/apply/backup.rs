@@ -87,7 +87,7 @@ fn set_bucket(
     }
     let backup = row(rows, BackupTarget::External)?;
     if backup.enabled && (before.backup == Some(BucketBackup::Excluded)) != (state == BucketBackup::Excluded) {
-        // As a change of the settings, this rejects whatever the uploader has decided by the earlier exclusions.
+        // Count this as a change of the settings, so that the uploader's proposals based on the old exclusions are rejected.
         rows.put(&BackupTarget::External, BackupRow { configured: context.index, ..backup })?;
         pack::start_sweep(rows, context)?;
     }
@@ -119,7 +119,8 @@ fn report(
 ) -> Result<(), Stop> {
     check_length(progress.failure.as_ref().map_or(0, |failure| failure.reason.len()))?;
     let before = row_for_leader(rows, context, target, configured)?;
-    // Garbage before the previous hold may be gone. If there was none, so may any garbage up to now.
+    // The hold cannot move back, because older garbage may already be deleted. Without a previous hold, any garbage may be
+    // deleted, so the hold starts at this entry.
     let earliest = before.progress.hold.unwrap_or(context.index);
     let hold = progress.hold.map(|hold| hold.clamp(earliest, context.index));
     rows.put(&target, BackupRow { progress: BackupProgress { hold, ..progress.clone() }, ..before })

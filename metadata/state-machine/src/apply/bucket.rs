@@ -61,7 +61,7 @@ pub(crate) fn create_fork(
         return Err(Rejection::Migrating.into());
     }
     let (name, created) = (name.clone(), context.time);
-    // An administrator has allowed remote classes only for the source.
+    // An administrator's permission to use remote classes covers only the source, so the fork does not inherit it.
     let inherited = row.allows_remote.or(row.has_offloaded).filter(|_| context.machine_version >= RELEASE_0_3_VERSION);
     let row = BucketRow { allows_remote: inherited.map(|_| false), ..row };
     add(

@@ -24,7 +24,8 @@ pub(crate) fn check_conditions(
     {
         return Err(Rejection::Superseded.into());
     }
-    // That source takes a client's copy of a replica for its own, and tries again with a current stamp.
+    // A source of release 0.2.0 mistakes a client's copy of a replica for its own replica, and retries with a current stamp.
+    // Reject that retry too.
     if conditions.replica.is_some()
         && !context.has_stamps()
         && row.is_some_and(|row| row.names_source() && !row.is_replica())

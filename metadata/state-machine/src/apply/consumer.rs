@@ -179,7 +179,8 @@ pub(crate) fn change(
         ConsumerChange::RetryFailures => {
             row.retry = Some(context.version());
             if row.unlisted_failures > 0 {
-                // A verification that repairs may discard what others wrote. From version 12, only a confirmed plan starts one.
+                // A `Verify` pass that repairs may discard what others wrote, so from version 12 only a confirmed plan starts
+                // such a pass. Use `Gap` here instead.
                 let is_gap = context.machine_version >= RELEASE_0_3_VERSION;
                 let cause = if is_gap { ComparisonCause::Gap } else { ComparisonCause::Verify };
                 require_repair(&mut row, context, cause, None);
@@ -194,7 +195,7 @@ pub(crate) fn change(
             start_comparison(&mut row, context, ComparisonCause::Verify, *repair, None)
         }
         ConsumerChange::CompareListings { repair } => {
-            // A target that has failed may have lost what it had received.
+            // A target that has failed may have lost what it had received, so do not rely on listings after an error.
             let trust = trust(rows, context, (id, &row), row.cursor)?.filter(|_| row.error.is_none());
             start_comparison(&mut row, context, ComparisonCause::Verify, *repair, trust);
         }
@@ -254,7 +255,7 @@ fn advance(
     if (progress.configured, progress.from) != (row.configured, row.cursor) {
         return Err(Rejection::Conflict.into());
     }
-    // A later operation of this entry could add a change before such a cursor.
+    // The cursor must not advance into the current entry, whose later operations could add a change behind the cursor.
     if progress.to < progress.from || progress.to.index >= context.index && progress.to != progress.from {
         return Err(malformed("a cursor must not move back or pass the end of the log"));
     }
@@ -425,9 +426,11 @@ fn record_step(
             DifferenceKind::Different => pass.different.accumulate(1),
         }
         pass.repaired.accumulate(u64::from(difference.repaired));
-        // Every pass finds an extra key again, but the other differences may not show in a listing.
+        // Drop the baseline after an unrepaired difference, which a later listing may not show. An extra key is exempt, because
+        // every pass finds it again.
         pass.baseline = pass.baseline.filter(|_| difference.repaired || difference.kind == DifferenceKind::Extra);
-        // The list is also the plan of a repair, so the keys that it would overwrite or delete take the place of missing ones.
+        // The list is also the plan of a repair. When it is full, drop the missing keys to make room for the keys that the repair
+        // would overwrite or delete.
         if context.machine_version >= RELEASE_0_3_VERSION
             && difference.kind != DifferenceKind::Missing
             && !has_room(&pass.differences, difference)

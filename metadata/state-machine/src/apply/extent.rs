@@ -26,7 +26,7 @@ const RELEASE_ROWS_MAX: usize = 3 + 4 * POSITIONS_MAX + 2;
 /// referenced.
 const RELEASE_BYTES_MAX: usize = 2 * INLINE_BYTES_MAX as usize + RELEASE_ROWS_MAX * 192;
 
-/// What the release of a copy adds: its queue row or pack, and their ledger.
+/// The extra rows that releasing an extent's backup copy touches: its queue row or pack, and the copy ledger.
 const COPY_ROWS_MAX: usize = 2;
 const COPY_BYTES_MAX: usize = 1024;
 
@@ -164,12 +164,12 @@ pub(crate) fn can_release(rows: &Transaction<'_>, spare_bytes: usize) -> bool {
 
 /// Whether the operation's budget allows releasing the content of any version, with the given rows and bytes left over.
 pub(crate) fn can_release_version(rows: &Transaction<'_>, spare_rows: usize, spare_bytes: usize) -> bool {
-    // The inline extents of a version together are no larger than one can be.
+    // A version's inline extents total at most `INLINE_BYTES_MAX`, so the inline bytes are counted only once.
     let bytes = RELEASE_BYTES_MAX + (VERSION_RANGES_MAX - 1) * RELEASE_ROWS_MAX * 192;
     has_budget(rows, VERSION_RANGES_MAX, VERSION_RANGES_MAX * RELEASE_ROWS_MAX + spare_rows, bytes + spare_bytes)
 }
 
-/// Also reserves what the copies of this many ranges need.
+/// Whether the budget covers `row_count` and `bytes`, plus releasing the backup copies of `ranges` ranges.
 fn has_budget(rows: &Transaction<'_>, ranges: usize, row_count: usize, bytes: usize) -> bool {
     rows.has_budget(row_count + ranges * COPY_ROWS_MAX, bytes + ranges * COPY_BYTES_MAX)
 }

@@ -115,14 +115,15 @@ fn configure(
         return Err(Rejection::Conflict.into());
     }
     if !administrator {
-        // A protected schedule also deletes protected snapshots, those of an earlier schedule included.
+        // Only an administrator may change a protected schedule, because it deletes protected snapshots, including those of an
+        // earlier schedule.
         let protected = |settings: Option<HistorySettings>| settings?.schedule.filter(|schedule| schedule.protected);
         if to.is_some() && protected(from) != protected(to) {
             return Err(needs_administrator("set or change a protected snapshot schedule"));
         }
         match (from, to, row) {
             (Some(from), to, _) => check_not_weakened(&from, to.as_ref())?,
-            // History does not count against a bucket's quota.
+            // History does not count against a bucket's quota, so enabling it would let the owner bypass the quota.
             (None, Some(_), Some(row)) if has_quota(rows, &row)? => {
                 return Err(needs_administrator("enable history where a storage quota applies"));
             }
@@ -291,7 +292,7 @@ fn remove_snapshot(rows: &mut Transaction<'_>, (bucket, index, name): (BucketId,
     let payers = rows.require::<SnapshotRow>(&(bucket, index, name.into()))?.payers;
     usage::refund(rows, payers, SnapshotRow::BYTES)?;
     rows.remove::<SnapshotRow>(&(bucket, index, name.into()))?;
-    // The rows that a later snapshot sees have not expired yet.
+    // A snapshot at or after the horizon needs no sweep, because the rows that it saw have not expired yet.
     if index < history.horizon && !has_snapshot(rows, (bucket, &history), index..LogIndex(index.0.plus(1)?))? {
         match &mut history.sweep {
             Some(sweep) => sweep.repeat = !sweep.next.is_empty(),

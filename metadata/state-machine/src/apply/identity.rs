@@ -342,7 +342,8 @@ fn add_key(rows: &mut Transaction<'_>, id: &String, key: AccessKeyRow) -> Result
     if key.is_root() && key.expires.is_some() {
         return Err(malformed("a root key cannot expire"));
     }
-    // A standby retires root keys that the primary has removed, and whose ids it can therefore use again.
+    // A standby keeps a root key that the primary has removed as a retired key. The primary may reuse the id, so a retired key
+    // does not block it here.
     let is_received = standby::site(rows)?.is_some_and(|site| site.state.role.receives());
     if rows.get::<AccessKeyRow>(id)?.is_some_and(|row| !(row.retired && is_received)) {
         return Err(Rejection::NameTaken.into());

@@ -142,7 +142,8 @@ pub(crate) fn promote(rows: &mut Transaction<'_>, voter: u64) -> Result<Outcome,
 }
 
 pub(crate) fn remove_member(rows: &mut Transaction<'_>, member: u64) -> Result<Outcome, Stop> {
-    // A node that is not a member stores no rows. If it still runs under another id, it will report again.
+    // Clear the node's full flag, because a non-member stores no rows. If the node still runs under another member id, it will
+    // report its state again.
     if let Some(node) = rows.get::<VoterRow>(&member)?.ok_or_else(|| unknown("member"))?.node {
         set_full(rows, node, false)?;
     }

@@ -59,12 +59,12 @@ pub(crate) fn change(
                 (row.progress.done, row.progress.failed) = (Volume::default(), 0);
             }
         }
-        // The source may have changed a key that an earlier verification has passed, even one that is still running.
+        // Verify from the start again. The source may have changed a key that an earlier or running verification has passed.
         (MigrationChange::Finish { force: false }, Verifying | Verified) => {
             restart_verification(rows, id, &mut row, true)?;
             row.finishes = Some(true);
         }
-        // A verification cannot complete once the source is gone.
+        // `force` skips the verification, which could never complete if the source is gone.
         (MigrationChange::Finish { force: true }, Verifying | Verified) => {
             (row.state, row.progress.cursor, row.progress.error, row.finishes) = (Finishing, None, None, None);
         }
@@ -87,7 +87,7 @@ pub(crate) fn change(
     }
     let migration = row.state.is_open().then_some(row.id);
     if bucket.migration != migration {
-        // A write that has not seen the migration has not looked for its key at the source.
+        // Invalidate the writes that were authorized before the migration began: they did not look for their key at the source.
         let access_changed = if migration.is_some() { Some(context.index) } else { bucket.access_changed };
         let id_prefix = match migration.filter(|_| row.keeps_ids == Some(true)) {
             Some(migration) => Some(IdPrefix::new(rows.require::<ClusterRow>(&())?.id, migration)),
@@ -180,7 +180,7 @@ pub(crate) fn check_outside(rows: &mut Transaction<'_>, bucket: BucketId, index:
     if periods.iter().any(|period| period.contains(index)) { Err(Rejection::Migrating.into()) } else { Ok(()) }
 }
 
-/// A verification alone cannot find out again why a key was not copied, so without a copy pass the report `keeps_failures`.
+/// Set `keeps_failures` if no new copy pass runs, because a verification alone cannot tell why a key was not copied.
 fn restart_verification(
     rows: &mut Transaction<'_>,
     id: BucketId,
@@ -222,7 +222,7 @@ fn clean(rows: &mut Transaction<'_>, bucket: BucketId, row: &mut MigrationRow) -
     let from = cursor.map_or(prefix.clone(), |key| MigrationKeyRow::lookup_key(&(bucket, key)));
     let keys = rows.first_from::<MigrationKeyRow>(&prefix, &from, CLEANED_KEYS_MAX)?;
 
-    // Both tables advance to the end of the full page that ends first.
+    // The two tables share one cursor, so stop at the lowest key that ends a full page of either table.
     let imports_end = imports.get(CLEANED_IMPORTS_MAX - 1).map(|(last, _)| Ok(RemovedImportRow::parse_key(last)?.1));
     let keys_end = keys.get(CLEANED_KEYS_MAX - 1).map(|(last, _)| MigrationKeyRow::parse_key(last).map(|it| it.1));
     let end = imports_end.into_iter().chain(keys_end).collect::<Result<Vec<_>, _>>()?.into_iter().min();

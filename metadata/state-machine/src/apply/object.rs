@@ -129,7 +129,7 @@ pub(crate) fn revert(
     if !administrator && (past.is_some() || object.versioning != Versioning::Off) {
         object.recorder.admit(rows, context)?;
     }
-    // History must not stop an administrator's rewind, because an attacker can fill a quota with it.
+    // An administrator's rewind is exempt from the history quota, because an attacker can fill a quota with history.
     let totals = object.totals(rows, context, administrator || past.is_none())?;
     let mut acl = past.and_then(|(past, _)| past.acl.clone());
     if let Some(acl) = &mut acl
@@ -243,8 +243,8 @@ pub(crate) fn delete(
             capacity::admit_row(rows)?;
             object.recorder.admit(rows, context)?;
             let marker = object.add(rows, context, VersionKind::DeleteMarker, context.writer)?;
-            // Deleting an object must work in a full bucket. Such a marker needs an object below it, which the quota
-            // admitted, so these markers at most double the count. That also holds in an atomic group.
+            // A marker that hides an object is exempt from the quota, because deletes must work in a full bucket. The quota
+            // admitted each hidden object, so such markers at most double the count. That also holds in an atomic group.
             if object.ledger.objects == object.before.objects {
                 quota::check_version(rows, bucket, object.quota, (&object.before, &object.ledger), None)?;
                 object.charges.check(rows)?;
@@ -255,7 +255,7 @@ pub(crate) fn delete(
             let row = object.choose(choice).map_or(Ok(None), |version| object.version(rows, version))?;
             check_conditions(rows, context, conditions, row.as_deref())?;
             let Some(row) = row else {
-                // The source of a migration may have the null version that the client means.
+                // The null version may still be only at the source of a migration, so record the delete anyway.
                 if let Some(changes) = object.key_changes.filter(|_| !matches!(choice, VersionChoice::Exactly(_))) {
                     capacity::admit_row(rows)?;
                     changes.close(rows, context, (bucket, key), true)?;

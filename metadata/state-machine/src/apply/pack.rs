@@ -100,12 +100,14 @@ pub(crate) fn configure(
         return Err(malformed("the external backup has the only copy of the data in a remote storage class"));
     }
     let is_enabled = destination.is_some_and(|to| to.options().copies_data);
-    // With a shorter lock, new files do not reach the recorded date, and the renewal must not wait for it.
+    // Clear `locked_until` if the lock gets shorter. New files would not be locked until that date, so the renewal must not wait
+    // for it.
     let lock_seconds = destination.and_then(|to| to.options().lock_seconds);
     let stays_locked = is_same_place && lock_seconds.is_some() && lock_seconds >= previous_lock_seconds;
     let mut ledger = CopyLedgerRow { is_enabled, locked_until: before.locked_until.filter(|_| stays_locked), ..before };
     if is_enabled != before.is_enabled || !is_same_place {
-        // The point file of a finished cut may be on its way. A restore gives the location of that point another name.
+        // Keep a finished cut if the packs stay the same, because its point file may still be uploading. During a recovery they
+        // stay the same even if the location has another name.
         let has_same_packs = is_same_place || recovery::is_unfinished(rows)?;
         ledger.cut.take_if(|cut| cut.pending_bytes > 0 || !has_same_packs);
         ledger.sweep = is_enabled.then_some(context.index);
@@ -115,19 +117,20 @@ pub(crate) fn configure(
     if ledger == before { Ok(()) } else { put_ledger(rows, ledger) }
 }
 
-/// No point is complete until all extents have been examined again.
+/// Starts a sweep of all extents. No restore point is complete until the sweep has finished.
 pub(crate) fn start_sweep(rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
     let mut ledger = ledger(rows)?;
     ledger.cut.iter_mut().for_each(|cut| cut.is_complete = false);
     if ledger.is_enabled { put_ledger(rows, CopyLedgerRow { sweep: Some(context.index), ..ledger }) } else { Ok(()) }
 }
 
-/// Rejects a check of a location that did not see all the packs with remote data.
+/// Rejects the operation if data was offloaded after the location was checked, because the check missed those packs.
 pub(crate) fn require_no_offload_after(rows: &mut Transaction<'_>, checked: LogIndex) -> Result<(), Stop> {
     require(ledger(rows)?.last_offload <= Some(checked))
 }
 
-/// Object Lock would not protect data whose only copy can be deleted at the location.
+/// Rejects the operation if there is remote data and the external backup is not locked. A bucket's Object Lock would not protect
+/// data whose only copy can be deleted at the backup location.
 pub(crate) fn require_locked_remote_data(rows: &mut Transaction<'_>) -> Result<(), Stop> {
     let is_locked = rows.get::<BackupRow>(&BackupTarget::External)?.is_some_and(|backup| backup.is_locked());
     if is_locked || ledger(rows)?.totals.remote_bytes == 0 {
@@ -137,7 +140,7 @@ pub(crate) fn require_locked_remote_data(rows: &mut Transaction<'_>) -> Result<(
     }
 }
 
-/// Queues an extent that enters a stripe, if data is backed up. The caller stores the result in its row.
+/// Queues an extent that enters a stripe, if data is backed up. The caller stores the result in the extent's row.
 pub(crate) fn enqueue(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -158,7 +161,8 @@ pub(crate) fn enqueue(
     Ok(Some(ExtentCopy::Queued(context.index)))
 }
 
-/// Called for the last reference to an extent. Returns whether its queue row has taken that over. Otherwise its copy is released.
+/// Called when an extent loses its last reference. Returns `true` if the queue row takes over that reference, to keep the extent
+/// for a cut. Otherwise releases the extent's backup copy.
 pub(crate) fn keep_or_release(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -194,7 +198,7 @@ enum Departure {
     Dropped,
 }
 
-/// Takes an extent out of the queue or its pack. Returns whether it was kept.
+/// Takes an extent out of the queue or its pack. Returns whether it was a deleted extent that was kept for a cut.
 fn detach(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -277,7 +281,7 @@ fn copy(
     extents: &[(ExtentId, u32)],
     was_read_back: bool,
 ) -> Result<(), Stop> {
-    // A pack that is dead after any entry may be deleted, so it never returns to use.
+    // Only the entry that adds a pack may fill it. An older pack may be dead, and its file may already be deleted.
     let target = rows.get::<PackRow>(&pack)?.ok_or(Rejection::Conflict)?;
     require(target.created.index == context.index && !target.is_lost)?;
     require(target.timeline.is_some() || recovery::is_unfinished(rows)?)?;
@@ -305,8 +309,8 @@ fn copy(
     Ok(())
 }
 
-/// During the upload, the version may have been copied or moved to another bucket. The reference count of an extent shows neither a
-/// copy that shares the manifest, nor one whose source is deleted.
+/// Whether the version still exists and does not share its manifest. During the upload, it may have been copied or moved to
+/// another bucket. An extent's reference count shows neither a copy that shares the manifest, nor a copy whose source is deleted.
 fn is_sole_user(
     rows: &mut Transaction<'_>,
     bucket: BucketId,

@@ -11,7 +11,8 @@ use crate::rows::quarantine::{
 };
 use crate::rows::session::SessionRow;
 
-/// Records the end of a session. If it ended itself, the metadata has its whole history and nothing of it is in doubt.
+/// Records the end of a session. If the session ended itself, the metadata has all its commits, so none of its chunks is
+/// quarantined.
 pub(crate) fn record_end(
     rows: &mut Transaction<'_>,
     id: SessionId,

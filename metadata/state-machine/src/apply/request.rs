@@ -45,7 +45,8 @@ pub(crate) fn apply_proposal(
         Ok(Some(stored)) => return Ok(stored),
         Err(Stop::Rows(error)) => {
             rows.defer_if_busy(error)?;
-            // Only to request their rows. The window has not moved, so the slot must not be written.
+            // Rows are busy, so run the operations only to request the rows that they need. The window has not moved, so the slot
+            // must not be written.
             return apply_all(rows, context, proposal);
         }
         Err(Stop::Rejected(rejection)) => return Ok(reject_all(proposal, &rejection)),

@@ -148,7 +148,8 @@ pub(super) fn tracking(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<O
     Ok(rows.get::<HistoryRow>(&bucket)?.and_then(|history| history.tracking))
 }
 
-/// Rejects the removal of unsent writes while they stand in for locked versions, or may yet have to.
+/// Rejects the removal of a snapshot of unsent writes while it keeps versions under a compliance lock, or while the current round
+/// may still need it for that.
 pub(super) fn check_unsent_unlocked(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

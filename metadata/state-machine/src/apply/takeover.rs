@@ -31,7 +31,7 @@ pub(crate) fn prune(
     }
     let before = rows.get::<PruneRow>(&bucket)?.as_deref().cloned();
     let is_running = before.as_ref().is_some_and(|row| row.state == PruneState::Running);
-    // Such a pass would delete the copies of the keys that are pruned.
+    // Do not prune during a copy pass that deletes: it would find the pruned keys missing, and delete their copies.
     let is_deleting = migration.deletes && migration.state == MigrationState::Copying;
     let is_cancelled = matches!(migration.state, MigrationState::Cancelling | MigrationState::Cancelled);
     let (state, progress) = match (change, before) {

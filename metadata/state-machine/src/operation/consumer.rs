@@ -35,7 +35,7 @@ pub enum ConsumerChange {
     /// Asks a replication worker to send the failed keys again. If some are unlisted, it also starts a comparison.
     #[n(2)]
     RetryFailures,
-    /// Starts a deep comparison. Rejected with `ComparisonRunning` if that would end one that repairs.
+    /// Starts a deep comparison. Rejected with `ComparisonRunning` while a comparison that repairs is running.
     #[n(3)]
     Compare {
         #[n(0)]
@@ -59,7 +59,7 @@ pub enum ConsumerChange {
     /// Accepted only from [`ConsumerRow::worker`].
     #[n(7)]
     SetWitnesses(#[n(0)] Vec<Witness>),
-    /// The worker has found that the target lacks a witness. It counts as a gap.
+    /// The worker has found that the target lacks a witness, an object that it had received. This counts as a gap.
     #[n(8)]
     LostWitness,
     /// Like `Compare`, but the pass relies on the listings where that is safe.
@@ -88,7 +88,7 @@ pub struct ConsumerProgress {
     pub from: VersionId,
     #[n(2)]
     pub to: VersionId,
-    /// Whether changes between the two were missed. For replication, this starts a comparison.
+    /// Whether changes between `from` and `to` were missed. For replication, this starts a comparison.
     #[n(3)]
     pub gap: bool,
     #[n(4)]
@@ -140,7 +140,7 @@ pub struct ComparisonStep {
     pub after: Option<String>,
     #[n(2)]
     pub compared: u64,
-    /// All that this step found. The state machine counts them, and lists the first.
+    /// All differences that this step found. The state machine counts them, and lists as many as fit.
     #[n(3)]
     pub differences: Vec<Difference>,
 }

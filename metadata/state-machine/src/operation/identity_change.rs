@@ -12,7 +12,7 @@ use crate::rows::login::LoginId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum IdentityChange {
-    /// The creation time is the proposer's, which has already put it in its response.
+    /// The proposer supplies the creation time, because it has already put that time in its response.
     #[n(0)]
     Create(#[n(0)] EntityId, #[n(1)] Box<Entity>, #[n(2)] WallTime),
     /// Replaces an entity. Its account and kind cannot change. Listing it in a [`Guard`](super::Guard) makes this a

@@ -32,7 +32,7 @@ pub enum MigrationChange {
     Repeat {
         #[n(0)]
         copy: bool,
-        /// Lets that pass remove the imported versions that the source no longer has.
+        /// Lets the copy pass remove the imported versions that the source no longer has.
         #[n(1)]
         delete: bool,
     },
@@ -55,7 +55,7 @@ pub enum MigrationChange {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum PruneChange {
-    /// Begins at the first key, unless it is running with the same choice.
+    /// Starts pruning at the first key. Does nothing if pruning is already running.
     #[n(0)]
     Start,
     #[n(1)]

@@ -20,11 +20,12 @@ pub enum PackChange {
     /// Gives up an unfinished cut.
     #[n(1)]
     Abandon,
-    /// Moves extents to the end of the queue, which makes their cut incomplete. Kept ones are freed instead. Once the backup of data is
-    /// disabled, all leave the queue.
+    /// Moves extents to the end of the queue, which makes their cut incomplete. Deleted extents that were kept for the cut are
+    /// freed instead. If the backup of data is disabled, the extents all leave the queue.
     #[n(2)]
     Defer(#[n(0)] Vec<ExtentId>),
-    /// Adds a pack that the location has acknowledged, or, without a timeline, one that was found there and can no longer be committed.
+    /// Adds a pack whose upload the location has acknowledged. If `timeline` is `None`, the pack was instead found at the
+    /// location, and its writer can no longer commit it.
     #[n(3)]
     Add {
         #[n(0)]

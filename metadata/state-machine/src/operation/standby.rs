@@ -42,7 +42,7 @@ pub enum StandbyChange {
     /// Gives a bucket history, if it has none, and a [`Tracking`](crate::rows::standby::Tracking).
     #[n(5)]
     Track(#[n(0)] BucketId),
-    /// Undoes that after the pairing was removed.
+    /// Undoes `Track` after the pairing was removed.
     #[n(6)]
     Untrack(#[n(0)] BucketId),
     /// Like `PutRootKey`, for a key that is never copied.
@@ -94,14 +94,14 @@ pub enum RoundStep {
     /// Begins the next attempt from this base. If the bucket may have unsent writes, it gets a snapshot with this date in its name.
     #[n(0)]
     Begin(#[n(0)] Option<Base>, #[n(1)] String),
-    /// Adds a version on top. It replaces the one at this position, which has the same id.
+    /// Adds a version as the key's newest. If a position is given, the version there has the same id and is replaced.
     #[n(1)]
     Put(#[n(0)] ObjectKey, #[n(1)] Option<VersionId>, #[n(2)] SentVersion),
     #[n(2)]
     Amend(#[n(0)] ObjectKey, #[n(1)] VersionId, #[n(2)] SentVersion),
     #[n(3)]
     Remove(#[n(0)] ObjectKey, #[n(1)] VersionId),
-    /// Appends to a manifest, which keeps the primary's id, unless it has the piece at this offset already.
+    /// Appends a piece to a manifest, unless the manifest already has it at this offset. Manifests keep the primary's ids.
     #[n(4)]
     Append(#[n(0)] ManifestId, #[n(1)] u64, #[n(2)] Piece),
     /// Shows the new state, which equals that of the primary's bucket at this index.

@@ -36,8 +36,8 @@ pub struct AccessKeyRow {
     /// Updated at most once an hour.
     #[n(9)]
     pub last_used: Option<WallTime>,
-    /// A tombstone of a removed root key: disabled, without a link, and not listed. A server that still has the key in its
-    /// environment would otherwise take it for a new one and put it back.
+    /// A tombstone of a removed root key: disabled, without a link, and not listed. Without the tombstone, a server that still
+    /// has the key in its environment would add the key again.
     #[n(10)]
     pub retired: bool,
     /// Set for a root key that is never copied to another site. Only such a key administers a standby.

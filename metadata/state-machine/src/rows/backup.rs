@@ -132,7 +132,7 @@ pub struct KeptPoints {
     /// The newest cut whose point file was written, or never will be.
     #[n(3)]
     pub published: LogIndex,
-    /// Whether the location has another history, which may need any pack that this one has not written.
+    /// Whether the location also has another timeline, which may need any pack that the current timeline did not write.
     #[n(4)]
     pub has_other_timeline: bool,
 }
@@ -153,7 +153,7 @@ pub struct BackupFailure {
     pub since: WallTime,
     #[n(1)]
     pub reason: String,
-    /// `None` before version 12, when the reason shows it.
+    /// `None` before version 12, where the kind can only be told from the text of `reason`.
     #[n(2)]
     pub kind: Option<BackupFailureKind>,
 }
@@ -209,7 +209,8 @@ pub struct BackupProgress {
 }
 
 impl BackupProgress {
-    /// Whether the cluster has lost the location. That lasts until `cairn backup take-over`, because the evidence may be purged from the log.
+    /// Whether another copy of the cluster has taken the location. This state lasts until `cairn backup take-over`, because the
+    /// evidence may be purged from the log.
     pub fn is_displaced(&self) -> bool {
         self.failure.as_ref().is_some_and(|failure| match failure.kind {
             Some(kind) => kind == BackupFailureKind::Displaced,

@@ -157,8 +157,8 @@ pub struct BucketRow {
     /// Set once a transition has moved data of the bucket to a remote storage class.
     #[n(12)]
     pub has_offloaded: Option<bool>,
-    /// The highest stamp of a delete that left no row and was ahead of the log's time. No later change of that key
-    /// gets a lower one, which the site with the faster clock would reject (invariant 27).
+    /// The highest stamp of a delete that left no row and was ahead of the log's time. Later changes of that key get at least
+    /// this stamp, because the site with the faster clock would reject a lower stamp (invariant 27).
     #[n(13)]
     pub stamp_floor: Option<Stamp>,
     /// If it is not set, the external backup includes the bucket's data.

@@ -138,7 +138,7 @@ impl ChangeRow {
         }
     }
 
-    /// The position of its atomic group, given its own.
+    /// The position of the change's atomic group. `position` is that of the change itself.
     pub fn group_at(&self, position: VersionId) -> Option<VersionId> {
         self.group.map(|ordinal| VersionId { ordinal, ..position })
     }

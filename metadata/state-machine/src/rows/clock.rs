@@ -50,10 +50,10 @@ pub struct Shift {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Correction {
-    /// It applies to the entries before this one.
+    /// The correction applies to the entries before this index.
     #[n(0)]
     pub index: LogIndex,
-    /// The date of that entry. No earlier entry counts as later.
+    /// The date of the entry at `index`. The correction moves no date beyond this.
     #[n(1)]
     pub date: WallTime,
     /// The date of the preceding entry. It exceeds `date` if the date was set back.
@@ -68,12 +68,13 @@ impl Correction {
         self.previous > self.date
     }
 
-    /// A date beyond any in the log was imported from another system.
+    /// Whether the correction applies to `date`. A date later than any in the log was imported from another system, and is not
+    /// corrected.
     fn covers(&self, date: WallTime) -> bool {
         (self.shift.since..=self.date.max(self.previous)).contains(&date)
     }
 
-    /// A correction by which no date counts as earlier than by this one and then `next`.
+    /// Combines two corrections. The result never yields an earlier date than applying `self` and then `next` would.
     fn merge(self, next: Self) -> Self {
         let since = self.shift.since.min(next.shift.since);
         let step = self.shift.step.zip(next.shift.step).map(|(first, second)| first.saturating_add(second));
@@ -146,10 +147,11 @@ impl ClockRow {
         self.had_majority = change.had_majority;
     }
 
-    /// At a set-back to `date`, undoes the steps that led beyond it. They would otherwise make every old period begin again.
+    /// When the date is set back to `date`, undoes the forward steps that led beyond it. Those steps would otherwise make every
+    /// old period begin again.
     pub fn withdraw_steps(&mut self, date: WallTime) {
         let mut excess = self.corrections.last().map_or(0, |last| last.date.0.saturating_sub(date.0));
-        // The oldest correction of a full row may include earlier steps, which were right.
+        // Skip the oldest correction of a full row: earlier steps that were right may have been merged into it.
         let unmerged = self.corrections.iter_mut().rev().take(CORRECTIONS_MAX - 1);
         for step in unmerged.take_while(|it| it.date > date).filter_map(|it| it.shift.step.as_mut()) {
             let withdrawn = excess.min(*step);
@@ -171,13 +173,13 @@ impl ClockRow {
         (earliest, latest)
     }
 
-    /// What the date of the entry `index` counts as so far.
+    /// The date of the entry `index`, with all corrections so far applied.
     pub fn corrected(&self, date: StoredDate, index: LogIndex) -> WallTime {
         self.bounds(date, index).1
     }
 
-    /// The start of a period that the entry `index` began: an upper bound of the true time. A provisional date has none, so its
-    /// periods do not end until it has been corrected.
+    /// The start of a period that the entry `index` began: an upper bound of the true time. A provisional date has no such bound,
+    /// so its periods do not end until the date has been corrected.
     pub fn period_start(&self, date: StoredDate, index: LogIndex) -> WallTime {
         let corrected = self.corrected(date, index);
         if self.provisional.is_some_and(|it| corrected >= it.since) { WallTime::LATEST } else { corrected }
@@ -206,8 +208,9 @@ impl ClockRow {
         WallTime(cutoff)
     }
 
-    /// What a stamp of this site counts as. At a set-back, no replica has accepted a stamp beyond a limit. Earlier stamps are lowered
-    /// to it, so that they are accepted. Later ones are raised to the previous time, up to that limit, so that they still win.
+    /// Adjusts a stamp of this site for each time that the date was set back. No replica has accepted a stamp more than
+    /// `STAMP_AHEAD_MS_MAX` after the new date. Stamps from before the set-back are capped at that limit, so that replicas accept
+    /// them. Later stamps are raised to the previous date, within the limit, so that they still win.
     pub fn stamp(&self, mut stamp: Stamp) -> Stamp {
         for correction in self.corrections.iter().filter(|correction| correction.is_set_back()) {
             let limit = WallTime(correction.date.0.saturating_add(STAMP_AHEAD_MS_MAX));

@@ -67,7 +67,7 @@ impl CommitTokenRow {
         hours.flat_map(|hour| [hour, hour.saturating_sub(1)]).collect::<BTreeSet<_>>().into_iter().rev()
     }
 
-    /// Looks up a token by times that may be behind the leader's.
+    /// Looks up a token. `date` and `confirmed` may be behind the leader's, so the next hour is searched too.
     pub fn find(
         rows: &(impl RowSource + ?Sized),
         id: ByteArray<32>,

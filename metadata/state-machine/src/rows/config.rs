@@ -218,7 +218,7 @@ pub enum BucketConfig {
     Notification(#[n(0)] Vec<NotificationRule>),
     #[n(14)]
     Replication(#[n(0)] Replication),
-    /// Those of the sources that replicate to this bucket, newest first.
+    /// The markers of the sources that replicate to this bucket, newest first.
     #[n(15)]
     ReplicaMarkers(#[n(0)] Vec<StoredMarker>),
     #[n(16)]

@@ -124,11 +124,11 @@ pub struct Comparison {
     pub different: u64,
     #[n(11)]
     pub repaired: u64,
-    /// The first of them. Those that were repaired are listed only if an administrator asked for the comparison.
+    /// The first differences found. Repaired ones are listed only if an administrator asked for the comparison.
     #[n(12)]
     pub differences: Vec<Difference>,
-    /// A key that has not changed after this position is equal if both listings agree. Without it the pass is **deep**: it
-    /// requests every key.
+    /// A key that has not changed after this position is equal if both listings agree. If this is `None`, the pass is **deep**:
+    /// it requests every key.
     #[n(13)]
     pub delivered_through: Option<VersionId>,
     /// When the last deep pass started, unless a key has since failed or was left different.
@@ -276,7 +276,7 @@ pub struct FailureRow {
     pub time: WallTime,
     #[n(3)]
     pub reason: String,
-    /// The reported time, if it is later. The retry of a delete needs it.
+    /// The time that the worker reported, if it is later than `time`. Needed to retry a delete.
     #[n(4)]
     pub stamp_time: Option<WallTime>,
 }

@@ -52,7 +52,8 @@ impl ForeignId {
         &self.0
     }
 
-    /// The position in it, if it has the form of [`IdPrefix::id_at`]. Any UUID has, so the version there may have another id.
+    /// The log position in the id, if the id has the form of [`IdPrefix::id_at`]. Every UUID has that form, so the version at
+    /// that position may have another id.
     pub fn position(&self) -> Option<VersionId> {
         self.0.get(14..).filter(|_| self.0.len() == UUID_BYTES)?.replace('-', "").parse().ok()
     }
@@ -111,7 +112,8 @@ impl IdPrefix {
 /// The bucket, the object key, a hash of the id, and the version's position.
 pub type ForeignIdKey = (BucketId, ObjectKey, (u64, VersionId));
 
-/// Leads from an id to a version that may have it. It exists as long as the version does, or history keeps the version's last row.
+/// An index entry from an id to a version that may have that id. The row exists as long as the version does, or history keeps the
+/// version's last row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct ForeignIdRow {}

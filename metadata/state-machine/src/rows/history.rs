@@ -213,7 +213,7 @@ impl HistoryRow {
         self.tracking.is_some_and(|tracking| tracking.received > self.horizon)
     }
 
-    /// Whether it is tracked, and only a pairing would need that.
+    /// Whether the bucket is tracked, and nothing but a pairing would need the tracking.
     pub fn may_untrack(&self) -> bool {
         self.tracking.is_some_and(|it| it.round.is_none())
             && !self.keeps_received()
@@ -252,13 +252,14 @@ impl HistoryRow {
         self.past_bytes.saturating_add(self.change_bytes)
     }
 
-    /// Received history cannot yield to the limit, so it must not make a promoted site refuse writes.
+    /// Always `false` while history keeps rows that another site's changes replaced. The limit cannot expire those rows early,
+    /// and they must not make a promoted site refuse writes.
     pub fn is_at_limit(&self) -> bool {
         !self.keeps_received()
             && self.settings.and_then(|settings| settings.limit).is_some_and(|limit| self.bytes() >= limit)
     }
 
-    /// History yields a tenth before its limit, so that writes are refused only if nothing can be released.
+    /// History expires early from 90% of its limit on, so that writes are refused only if nothing can be released.
     pub(crate) fn is_near_limit(&self) -> bool {
         self.settings
             .and_then(|settings| settings.limit)
@@ -372,7 +373,8 @@ impl PastRow {
         prefix
     }
 
-    /// A snapshot in this range keeps the row. The last row of a version counts its size, so it stays as long as any other.
+    /// A snapshot in this range keeps the row. The last row of a removed version accounts for the size of the data, so it is kept
+    /// as long as any earlier row of that version.
     pub fn retained_for(&self) -> core::ops::Range<LogIndex> {
         if self.removed { self.row.version } else { self.row.revision() }.index..self.until.index
     }

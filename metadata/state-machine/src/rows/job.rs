@@ -104,7 +104,7 @@ impl JobRow {
             && RecoveryRow::unfinished(rows)?.is_some_and(|recovery| self.id.index < recovery.generation))
     }
 
-    /// The bucket that it reads, given the one that it writes.
+    /// The bucket that the job reads, given the bucket that it writes.
     pub fn source(&self, bucket: BucketId) -> BucketId {
         match self.kind {
             JobKind::Rewind { .. } => bucket,

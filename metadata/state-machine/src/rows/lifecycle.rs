@@ -85,7 +85,7 @@ pub enum TransitionTime {
     /// A current version, from this date on.
     #[n(1)]
     Date(#[n(0)] WallTime),
-    /// A version that has been noncurrent for `days`, unless it is one of the `newer_versions` newest of those.
+    /// A version that has been noncurrent for `days`, unless it is among the `newer_versions` newest noncurrent versions.
     #[n(2)]
     Noncurrent {
         #[n(0)]
@@ -306,7 +306,7 @@ pub fn next_transition(
     schedule.iter().filter(|(time, _, spared)| *time > now && applies(*spared, newer)).map(|(time, ..)| *time).min()
 }
 
-/// The due time and class of each transition, and for one of noncurrent versions the number that it spares.
+/// The due time and class of each transition. For a transition of noncurrent versions, also how many of the newest are exempt.
 fn transition_schedule<'r>(
     rules: &'r [LifecycleRule],
     day: Day,

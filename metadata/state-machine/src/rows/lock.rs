@@ -48,8 +48,8 @@ pub struct VersionLock {
 }
 
 impl VersionLock {
-    /// The lock of a version whose date counts as `corrected`. A default retention, which ends whole days after that date, grows
-    /// as much as the date did. No retention shrinks.
+    /// The lock after the version's date was corrected from `modified` to `corrected`. A retention that ends whole days after
+    /// `modified` is taken to be a default retention, and is extended by the correction. No retention shrinks.
     #[must_use]
     pub fn corrected(mut self, modified: StoredDate, corrected: WallTime) -> Self {
         if let Some(Retention { until, .. }) = &mut self.retention

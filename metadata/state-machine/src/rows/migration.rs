@@ -114,10 +114,10 @@ pub struct FileSource {
     /// The state of the source at the start.
     #[n(0)]
     pub digests: UsageDigests,
-    /// If so, any verification that finds no difference finishes the migration.
+    /// In a takeover, any verification that finds no difference finishes the migration.
     #[n(1)]
     pub is_takeover: bool,
-    /// Of the target at the start. Its name can later be given to other files.
+    /// The target's address when the migration started. The target's name can later be reused for other files.
     #[n(2)]
     pub address: String,
 }
@@ -332,7 +332,7 @@ pub struct RemovedImportRow {
     /// With the stored ETag.
     #[n(0)]
     pub version: ImportedVersion,
-    /// Decrypts that ETag. It is not rewrapped, and does not keep its master key in use.
+    /// Decrypts the ETag in `version`. This key is not rewrapped, and does not keep its master key in use.
     #[n(1)]
     pub encryption: Option<Encryption>,
 }
@@ -379,8 +379,8 @@ pub enum Finding {
     /// Too few of MinIO's drives have some files of the key, so MinIO would not serve them. That is not a difference.
     #[n(4)]
     Leftover,
-    /// A client's change has replaced a version of the source that may never have been copied. At most
-    /// its date shows that it is the older one. That is not a difference.
+    /// A client's change has replaced a version of the source that may never have been copied. Nothing but its date can show that
+    /// the source's version is older. This does not count as a difference.
     #[n(5)]
     AssumedOlder,
     /// A difference that no repair resolves, for this reason. From version 12.

@@ -299,7 +299,7 @@ impl ObjectRow {
         }
     }
 
-    /// The stamp as it counts after the date has been set back. Those of other sites have positions in other logs, and stay.
+    /// The stamp, adjusted for any set-back of the date. Stamps of other sites refer to other logs, and are not adjusted.
     pub fn corrected_stamp(&self, clock: &ClockRow) -> Stamp {
         let stamp = self.stamp();
         let is_own = !self.is_replica() && (self.version..=self.revision()).contains(&stamp.position);

@@ -66,7 +66,7 @@ pub struct PackRow {
     /// The size of the extents that refer to it.
     #[n(3)]
     pub live_bytes: u64,
-    /// The part of those that has no local copy, because it is in a remote storage class.
+    /// The part of `live_bytes` that has no local copy, because it is in a remote storage class.
     #[n(4)]
     pub remote_bytes: u64,
     /// Whether the file was last found missing or damaged.
@@ -107,10 +107,10 @@ impl Row for CopyQueueRow {
 pub struct Cut {
     #[n(0)]
     pub point: LogPoint,
-    /// The size of the extents that are queued up to its index. It is finished at zero.
+    /// The size of the extents that are queued up to the cut's index. The cut is finished when this reaches zero.
     #[n(1)]
     pub pending_bytes: u64,
-    /// It is abandoned rather than keep more deleted data.
+    /// The most deleted data that is kept for the cut. Beyond this, the cut is abandoned.
     #[n(2)]
     pub kept_bytes_max: u64,
     /// Whether every extent at its index is inline, copied or still pending.
@@ -193,7 +193,7 @@ pub struct CopyLedgerRow {
     pub totals: PackTotals,
     #[n(2)]
     pub queued_bytes: u64,
-    /// The part of those that is deleted, and kept for a cut.
+    /// The part of `queued_bytes` that is deleted, and kept for a cut.
     #[n(3)]
     pub kept_bytes: u64,
     /// The newest cut, unless it was abandoned.
@@ -214,7 +214,7 @@ pub struct CopyLedgerRow {
     /// When a pack last became the only copy of an extent.
     #[n(9)]
     pub last_offload: Option<LogIndex>,
-    /// From version 12: when the upload to this location began, unless it has since lost any of that.
+    /// The index at which uploads to this location began. Cleared if any of those uploads is lost. From version 12.
     #[n(10)]
     pub intact_since: Option<LogIndex>,
 }

@@ -33,7 +33,7 @@ pub fn first_counter_after_renewal(registered: LogIndex, index: LogIndex) -> Opt
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QuarantineReason {
-    /// Its session may have been alive at a rollback point, and may have committed it afterwards.
+    /// The write's session may have been alive at a rollback point, and may have committed the write afterwards.
     NearRollback,
     /// It was written after a renewal of its session that the metadata does not have.
     LostRenewal,
@@ -50,7 +50,7 @@ pub struct EndedSessionRow {
     /// purge.
     #[n(1)]
     pub settled_below: u64,
-    /// It cannot have reached this counter without a renewal that the metadata does not have.
+    /// The session cannot have reached this counter without a renewal that the metadata does not have.
     #[n(2)]
     pub unseen_from: u64,
 }

@@ -29,7 +29,7 @@ pub struct RecoveryRow {
     /// Until an operator has finished the recovery, no chunk is deleted (invariant 21).
     #[n(4)]
     pub finished: Option<WallTime>,
-    /// `None` if it began before version 12, when the source shows it.
+    /// `None` if the recovery began before version 12. The text of `source` then shows whether it is a drill.
     #[n(5)]
     pub drill: Option<bool>,
 }
@@ -40,7 +40,7 @@ impl RecoveryRow {
         Ok(Self::unfinished(rows)?.is_some_and(|row| row.drill.unwrap_or_else(|| legacy_text::is_drill(&row.source))))
     }
 
-    /// If the last recovery has undone this index, the one that it returned to.
+    /// If the last recovery has undone `index`, returns the index that the recovery restored.
     pub fn undone(rows: &(impl RowSource + ?Sized), index: LogIndex) -> Result<Option<LogIndex>, RowError> {
         let row = Self::get(rows, &())?.filter(|row| row.recovered.index < index && index < row.generation);
         Ok(row.map(|row| row.recovered.index))

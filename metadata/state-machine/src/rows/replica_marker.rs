@@ -56,7 +56,7 @@ pub struct Mismatch {
     /// When the last one was found.
     #[n(0)]
     pub index: LogIndex,
-    /// Whether a clone or a lost history of this cluster wrote it. Otherwise the replica was rolled back.
+    /// Whether a clone or a lost history of this cluster wrote the token. Otherwise the replica was rolled back.
     #[n(1)]
     pub is_foreign: bool,
 }

@@ -46,7 +46,8 @@ pub struct Tokens {
     pub epoch: u64,
     #[n(1)]
     pub current: u64,
-    /// Only at the site that created `current`, which the other one may not have received.
+    /// The token before `current`. Only the site that created `current` keeps it, because the other site may not have received
+    /// `current`.
     #[n(2)]
     pub previous: Option<u64>,
     /// Whether the epoch has ever changed. The sites may then have used the same id for different data.
@@ -137,7 +138,8 @@ impl Site {
         if tracking.round.is_some_and(|round| position.index > round) {
             return Ok(true);
         }
-        // This may be the only copy, and an intruder at the other site controls the limits and can fill the drives.
+        // Keep what a received change replaced, whatever the limits and free space. It may be the only copy, and an intruder at
+        // the other site controls the limits and can fill the drives.
         if change.round.is_some() && is_younger(self.keep) {
             return Ok(true);
         }
@@ -186,7 +188,7 @@ pub struct SyncReport {
 }
 
 impl SyncReport {
-    /// A clock that was set back makes it too large rather than too small.
+    /// The time since `synced`. If the clock was set back before `synced`, returns the distance to it rather than zero.
     pub fn lag(&self, now: WallTime) -> Duration {
         Duration::from_millis(now.0.abs_diff(self.synced.0))
     }

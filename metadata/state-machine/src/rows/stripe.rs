@@ -66,7 +66,8 @@ pub struct StripeLiveRow {
 }
 
 impl StripeLiveRow {
-    /// Whether all extents of a stripe can be read from the external backup. The row does not name their packs, so none may be lost.
+    /// Whether all extents of a stripe can be read from the external backup. The row does not name their packs, so lost data in
+    /// any pack makes this `false`.
     pub fn is_in_backup(rows: &(impl RowSource + ?Sized), stripe: StripeId) -> Result<bool, RowError> {
         Ok(Self::get(rows, &stripe)?.is_some_and(|live| live.copied == Some(live.extents))
             && CopyLedgerRow::read(rows)?.totals.lost_bytes == 0

@@ -26,7 +26,7 @@ impl UsageDigests {
         !self.0.is_empty() && self == earlier
     }
 
-    /// Whether it is certain that it has. If only some digests differ, a drive may have failed or returned.
+    /// Whether MinIO has certainly run since `earlier`. If only some digests differ, a drive may have failed or returned.
     pub fn is_used_since(&self, earlier: &Self) -> bool {
         !self.0.is_empty() && self.0.iter().all(|digest| !earlier.0.contains(digest))
     }
@@ -70,7 +70,7 @@ pub struct PruneProgress {
     /// The keys whose files may be partly deleted. They count as absent from the source.
     #[n(1)]
     pub pending: Vec<ObjectKey>,
-    /// The state of the source in which they were compared.
+    /// The state of the source when the `pending` keys were compared.
     #[n(2)]
     pub digests: UsageDigests,
     /// This and `freed_bytes` include earlier runs.

@@ -90,8 +90,8 @@ pub struct TargetRow {
     /// How many consumers and migrations use the target.
     #[n(7)]
     pub users: u32,
-    /// The only bucket that may replicate to the target, because a comparison takes all keys there for its own. It outlasts the
-    /// bucket's rules, as the replica does.
+    /// The only bucket that may replicate to the target, because a comparison treats all keys at the target as that bucket's. It
+    /// stays set after the bucket's rules are removed, because the replica remains too.
     #[n(8)]
     pub replica_of: Option<BucketName>,
 }

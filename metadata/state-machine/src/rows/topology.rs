@@ -132,7 +132,7 @@ pub struct DriveLedgerRow {
     pub garbage_chunks: u64,
     #[n(3)]
     pub garbage_bytes: u64,
-    /// The log index at which an operator gave up its remaining chunks.
+    /// The log index at which an operator removed the drive although stripes still had chunks on it.
     #[n(4)]
     pub abandoned: Option<LogIndex>,
 }

@@ -87,7 +87,7 @@ pub async fn undelete(deps: Deps, caller: Caller, request: UndeleteRequest) -> R
         scope.authorize_name(action::UNDELETE_BUCKET, &old)?;
         let is_visible = |row: &BucketRow| scope.caller.authorize_bucket(action::UNDELETE_BUCKET, row).is_ok();
         let (id, DeletedBucketRow { row, .. }, _) = find(scope, &old, request.id.as_deref(), is_visible)?;
-        // Under another name, other policies govern its content, as they do that of a fork.
+        // Under a new name, other policies apply to the bucket's content, so require the same permissions as for a fork.
         if name != old {
             scope.authorize(action::FORK_BUCKET, &row)?;
             scope.authorize_bulk(BulkAccess::Fork(&name), id, &row)?;
@@ -148,7 +148,7 @@ pub async fn purge(deps: Deps, caller: Caller, request: PurgeHistoryRequest) -> 
         Ok((Some(id), keys.iter().map(|key| Operation::History(id, HistoryChange::PurgeKey(key.clone()))).collect()))
     };
     let outcomes = deps.commit(&caller, &request.bucket, decide).await?;
-    // Keys that were finished after an unfinished one are not found again.
+    // Resume at the first unfinished key. Later keys that were finished have no past rows left, and are not found again.
     let finished = outcomes.iter().take_while(|outcome| **outcome == Outcome::Done).count();
     let last = keys[..finished].last().map(|key| key.as_str().to_owned()).or(request.after).unwrap_or_default();
     Ok(PurgedHistory {

@@ -100,7 +100,7 @@ fn explain(rejection: &Rejection, name: &str) -> AdminError {
     match rejection {
         Rejection::NoHistory => no_history(name),
         Rejection::NameTaken => conflict(format_args!("bucket {name} already has a snapshot of this name")),
-        // The rejection's own message names the owner.
+        // Do not use the rejection's own message, which would reveal the bucket's owner.
         Rejection::BucketExists { .. } => conflict("a bucket of this name exists; choose another name"),
         Rejection::Malformed { reason } => invalid(reason),
         Rejection::NoSuchBucket | Rejection::Unknown { .. } => not_found(rejection),
@@ -208,7 +208,8 @@ impl Scope {
         if let Moment::Time(time) = moment {
             return Ok(ResolvedMoment { index: index.0, time_ms: time.as_millis() });
         }
-        // The content lasted until the next change. If that is no longer recorded, a snapshot keeps the index.
+        // Date the index just before the next change, or at its snapshot's creation if that is earlier. If the next change is no
+        // longer recorded, the index has such a snapshot.
         let mut time = self.now;
         let pinned = SnapshotRow::lookup_key(&(id, index, String::new()));
         if let Some((key, value)) = Cursor::new(&self.view, Table::Snapshot, &pinned).advance()? {

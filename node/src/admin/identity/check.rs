@@ -15,7 +15,7 @@ use serde_json::json;
 use super::{entity_kind, select_account};
 use crate::api_error::{AdminError, Result, invalid, unavailable};
 
-/// Each condition searches all values, which the step budget of a policy does not count.
+/// Bounds the cost of a check: each condition searches all values, and a policy's step budget does not count that work.
 const CONTEXT_VALUES_MAX: usize = 256;
 
 pub async fn check(directory: Arc<Directory>, caller: Caller, request: CheckRequest) -> Result<Decision> {
@@ -48,7 +48,7 @@ fn decide(access: &mut Access<'_>, request: &CheckRequest) -> Result<Decision> {
     Ok(Decision { allowed: verdict.allowed, principal, action, resource, reason, missing })
 }
 
-/// Adds the service. A misspelled action is an error, because "denied" would mislead.
+/// Adds the service prefix, such as `s3:`. A misspelled action is an error, because "denied" would mislead.
 fn full_action(access: &Access<'_>, text: &str) -> Result<String> {
     let action = if text.contains(':') { text.to_owned() } else { format!("s3:{text}") };
     // Traces show the names of operations.
@@ -61,7 +61,8 @@ fn full_action(access: &Access<'_>, text: &str) -> Result<String> {
     Ok(action)
 }
 
-/// Even without a reason, decisions for chosen condition values would reveal the policy of another account's bucket.
+/// Checking another account's bucket needs a permission. Even without the reasons, the decisions for chosen condition values
+/// would reveal that bucket's policy.
 fn authorize_bucket(access: &Access<'_>, resource: &str) -> Result<()> {
     let name = resource.strip_prefix(S3_ARN_PREFIX).and_then(|path| BucketName::new(path.split('/').next()?).ok());
     let Some(name) = name else { return Ok(()) };

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{Attempt, refuse};
 
-/// Each name is looked up and authorized, without a pause for other tasks.
+/// Bounds the work of one request: each name is looked up and authorized without yielding to other tasks.
 const USER_NAMES_MAX: usize = 100;
 
 fn check_users(users: &[String]) -> Attempt<()> {

@@ -83,7 +83,8 @@ fn list_all(access: &mut Access<'_>, after: Option<&str>) -> Attempt<KeyPage> {
     Ok(KeyPage { keys, next: users.next })
 }
 
-/// A caller who may create keys for the owner gains no access by guessing a secret.
+/// Comparing lets the caller guess a secret, so it requires the right to create keys for the key's owner. Such a caller gains no
+/// access from a correct guess.
 pub async fn compare(directory: Arc<Directory>, caller: Caller, request: ImportedKey) -> Result<KeyComparison> {
     let compared = directory.run(&caller, |access| {
         let id = &request.access_key;
@@ -101,7 +102,7 @@ pub async fn change(directory: Arc<Directory>, caller: Caller, request: ChangeKe
 
 pub fn change_key(access: &mut Access<'_>, request: &ChangeKeyRequest) -> Attempt<Key> {
     let ChangeKeyRequest { access_key: id, action, force, dry_run } = request;
-    // For any other caller, the keys of other accounts do not exist.
+    // Only a caller with `cairn:GetAccount` can reach the keys of other accounts. Others are told that the key is unknown.
     if access.caller().authorize_cluster("cairn:GetAccount").is_ok()
         && let Some(row) = AccessKeyRow::get(access.view(), id)?
     {

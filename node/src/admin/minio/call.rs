@@ -53,7 +53,7 @@ impl Call {
     }
 
     pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
-        // The message of the parser can quote a secret.
+        // Report only the column, because the parser's message can quote a secret.
         serde_json::from_slice(&self.body)
             .map_err(|error| invalid(format_args!("invalid JSON body at column {}", error.column())))
     }

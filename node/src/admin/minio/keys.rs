@@ -75,7 +75,7 @@ pub(super) async fn add(call: Call) -> Result<Value> {
                 access_key.push_str(&access.key_id_suffix());
             }
             access.import_key(user, &access_key, &secret_key, expires)?;
-            // The import alone would replace the secret.
+            // Refuse an existing key, whose secret `import_key` would replace.
             if AccessKeyRow::get(access.view(), &access_key)?.is_some() {
                 return Err(IdentityError::AlreadyExists(format!("access key {access_key}")));
             }
@@ -157,7 +157,7 @@ pub(super) async fn get(call: Call) -> Result<Value> {
         .await
 }
 
-/// The name of an owner, and its keys except the one with that name.
+/// The owner's name and keys, except the key whose id equals that name.
 fn of_owner(access: &mut Access<'_>, owner: KeyOwner<'_>) -> Attempt<(String, Value)> {
     let (owner, keys) = access.list_keys(owner)?;
     let keys = keys.iter().filter(|(id, _)| *id != owner.name).map(|(id, key)| describe(&owner, id, key)).collect();

@@ -116,7 +116,8 @@ pub(super) async fn entities(call: Call) -> Result<Value> {
     let user_names = call.repeated("user")?;
     let group_names = call.repeated("group")?;
     let policy_names = call.repeated("policy")?;
-    // A read is attempted only once. In one scan, so that waiting requests hold no partial results.
+    // A read is attempted only once, so the closure can append to the lists. Everything is read in one scan, so that waiting
+    // requests hold no partial results.
     call.scan(|access| {
         let mut bytes = 0;
         let mut count = |mapping: Value| -> Attempt<Value> {

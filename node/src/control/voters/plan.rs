@@ -169,7 +169,8 @@ pub(super) fn next_step(snapshot: &Snapshot<'_>) -> Option<Step> {
         let state = snapshot.nodes.get(&status.node).filter(|node| node.liveness == Liveness::Alive);
         !status.is_voter && state.is_some_and(|node| node.member.is_some_and(|member| member > status.member))
     });
-    // A member id is the index of the entry that assigned it.
+    // A member id is the index of the entry that assigned it. If a node has replicated that entry under an earlier id which it
+    // still announces, the later id is abandoned.
     let abandoned = snapshot.members.iter().filter(|status| !status.is_voter).find(|later| {
         let mut earlier = snapshot.members.iter().filter(|it| it.node == later.node && it.member < later.member);
         earlier.any(|it| announced(&it) && it.matched >= Some(LogIndex(later.member)))
@@ -227,8 +228,8 @@ pub(super) fn next_step(snapshot: &Snapshot<'_>) -> Option<Step> {
     rejoined.or(in_other_zone).map(|status| Step::Promote(status.member))
 }
 
-/// Whether the step demotes a voter that the quorum needs. Gossip lists a voter as alive although its log hangs, or the leader
-/// cannot reach it.
+/// Whether the step demotes a voter that the quorum needs. Gossip cannot tell: it lists a voter as alive even if that voter's log
+/// hangs or the leader cannot reach it.
 pub(super) fn ends_quorum(step: Step, members: &[MemberStatus], is_silent: impl Fn(u64) -> bool) -> bool {
     let Step::Demote(demoted) = step else { return false };
     let remaining: Vec<&MemberStatus> = members.iter().filter(|it| it.is_voter && it.member != demoted).collect();

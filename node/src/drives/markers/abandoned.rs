@@ -50,7 +50,8 @@ pub(crate) fn find(env: &Environment, locked: &LockedDrives, generation: u64) ->
     Ok(abandoned.or_else(|| missed_recovery(&names, locked, generation)).map(|marker| dir.join(marker)))
 }
 
-/// The pattern for the markers of a later generation that has none of these drives. If it has one, it was made on a copy or never committed.
+/// The file name pattern for the markers of a later generation that has none of these drives. A later generation that has one of
+/// these drives is ignored, because it was made on a copy or never committed.
 fn missed_recovery(names: &[String], locked: &LockedDrives, generation: u64) -> Option<String> {
     let prefix = recovered_prefix(locked);
     let mut shares_a_drive = BTreeMap::<u64, bool>::new();

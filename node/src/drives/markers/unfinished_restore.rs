@@ -47,10 +47,12 @@ pub fn are_unused(files: &dyn FileSystem, dirs: &[PathBuf]) -> bool {
     !dirs.is_empty() && dirs.iter().all(is_unused)
 }
 
-/// Removes the markers that a committed restore has left, or the drives would count as unused whenever the others are absent.
+/// Refuses the drives of an interrupted restore. After a committed restore, removes any leftover markers, or the marked drives
+/// would count as unused whenever the other drives are absent.
 pub fn refuse_or_complete(files: &dyn FileSystem, dirs: &[PathBuf]) -> anyhow::Result<()> {
     let owner = |dir: &Path| remembered::identity(files, dir).map(|drive| (drive.cluster, drive.node));
-    // A drive that has survived from the old server belongs to another node.
+    // The restore is committed if a drive of the same node is in use. A drive that has survived from the old server belongs to
+    // another node, and so does not count.
     let is_committed = |marked: &PathBuf| {
         let is_sibling = |dir: &PathBuf| owner(dir).is_some_and(|own| owner(marked).is_none_or(|marked| marked == own));
         dirs.iter().any(|dir| is_sibling(dir) && !are_unused(files, std::slice::from_ref(dir)))

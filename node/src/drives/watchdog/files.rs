@@ -13,7 +13,7 @@ use super::{Watchdog, WatchedDrive, abandoned};
 struct WatchedFs {
     watchdog: Arc<Watchdog>,
     files: Arc<dyn FileSystem>,
-    /// The drive of an open directory. Otherwise each path determines it.
+    /// Set if this is an open directory on a drive. Otherwise the path of each call determines the drive.
     drive: Option<Arc<WatchedDrive>>,
 }
 

@@ -96,7 +96,7 @@ pub async fn run(config: NodeConfig, options: NodeOptions) -> anyhow::Result<()>
 struct Cluster {
     file: ClusterFile,
     is_saved: Cell<bool>,
-    /// See [`FoundCluster`]. Only the first start waits for them.
+    /// See [`FoundCluster`]. Only the first start waits for these nodes.
     expected_nodes: usize,
     seeds: Seeds,
     own_address: Advertised,
@@ -240,7 +240,7 @@ impl Member {
                 result = process.interrupt.received() => break result,
                 () = keys.outdated() => return Err(OutdatedSecret.into()),
                 runtime = &mut joining => return Ok(Some((runtime?, advertised))),
-                // This lets commands find the node, and keeps a service manager from restarting it.
+                // Announce a halted node too, so that commands find it and a service manager does not restart it.
                 node = process.startup.halted(), if !has_halted => {
                     has_halted = true;
                     let running = RunningNode { peer: Some(advertised), ..process.running_node(node) };

@@ -82,7 +82,7 @@ pub async fn run(mut config: NodeConfig, mut options: DevOptions) -> anyhow::Res
         options,
     };
     let Err(failure) = main_loop::run(&mut process, &mut dev).await else { return Ok(()) };
-    // The drive of a temporary server does not remain for a recovery.
+    // Give no recovery advice for a temporary server, because its drive is deleted at exit.
     let Some(node) = dev.node.filter(|_| !process.config.is_temporary) else { return Err(failure.into()) };
     let settings = server_settings(&dir, &dev.plan);
     let may_be_stale = match &failure {
@@ -130,7 +130,7 @@ struct Dev {
 impl Dev {
     async fn plan_restart(&mut self, process: &Process) -> anyhow::Result<()> {
         let Process { config, env, .. } = process;
-        // The user decides whether failed drives are replaced with new directories.
+        // Format nothing in a restart: the user decides whether failed drives are replaced with new directories.
         self.plan = dev_layout::Plan { to_format: Vec::new(), ..plan_start(process, None)? };
         anyhow::ensure!(self.plan.bootstrapped, "all drives below {} are missing", config.state.display());
         retry_while_locked(|| LockedDrives::open_dev(env, &config.state, &self.plan, &self.cluster).map(drop)).await
@@ -138,7 +138,8 @@ impl Dev {
 }
 
 impl Mode for Dev {
-    /// Only two or four drives can lose the log's write quorum and still have all data. Added drives change the number.
+    /// A restart helps only if the log can lose its write quorum while all data remains, which takes two or four drives. Added
+    /// drives change the count, so they allow a restart too.
     fn restarts_after(&self, cause: &NodeFailure, added: &[PathBuf]) -> bool {
         let has_added = !self.plan.added.is_empty() || !added.is_empty();
         matches!(cause, NodeFailure::Log(_)) && (matches!(self.plan.total, 2 | 4) || has_added)

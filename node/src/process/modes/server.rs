@@ -102,7 +102,7 @@ struct Server {
     cluster: ClusterFile,
     /// For the first start. A restart inspects the directories again, and never formats one.
     first_drives: Option<(Discovery, LockedDrives)>,
-    /// They apply only to the first start.
+    /// These directives apply only to the first start.
     directives: RecoveryDirectives,
     previous_run: PreviousRun,
     is_secret_unconfirmed: bool,
@@ -143,7 +143,7 @@ impl Mode for Server {
         let started = Box::pin(starting).await;
         drop(slow);
         if matches!(started, Err(StartFailure::Refused(StartRefusal::WrongSecret))) {
-            // This process has created the file, which would make the next start refuse the right secret.
+            // Remove the cluster file that this process created, or the next start would refuse the right secret.
             let path = config.cluster_file_path();
             std::fs::remove_file(&path).with_context(|| path.display().to_string())?;
         }
@@ -162,7 +162,8 @@ impl Mode for Server {
 
 fn discover(process: &Process, form: bool) -> anyhow::Result<Discovery> {
     let Process { config, env, .. } = process;
-    // These keys are on a drive, so that one is mounted, and they are from a first start that was interrupted.
+    // Keys on a drive show that the drive is mounted. Without saved credentials, they are from an interrupted first start, so
+    // formatting is safe.
     let may_format = || env.imports.has_keys_on_drive && !Credentials::path_in(&config.state).exists();
     let discovery = match discovery::discover(&*env.files, &config.drives, form) {
         Err(DiscoveryError::NoDrives(_)) if may_format() => discovery::discover(&*env.files, &config.drives, true),
@@ -211,7 +212,7 @@ fn keep_history(drives: &[DriveId], discovery: &Discovery, process: &Process) ->
     let latest = WitnessFile::new(process.env.files.clone(), &process.config.state).drives();
     let (own, others): (Vec<_>, Vec<_>) =
         discovery.present.iter().partition(|(_, identity)| drives.contains(&identity.drive));
-    // A witness that names both sides cannot tell them apart.
+    // The witness shows where the server last ran only if it names some of these drives and none of the others.
     let has_continued = drives.iter().any(|drive| latest.contains(drive))
         && !others.iter().any(|(_, identity)| latest.contains(&identity.drive));
     format!(

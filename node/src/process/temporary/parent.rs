@@ -24,7 +24,8 @@ impl Parent {
         let pid = pid.or(current().filter(|pid| *pid != 1)).context(
             "the parent process has already exited, or is outside this container. If it is process 1, use --exit-with-parent=1",
         )?;
-        // A subshell or a wrapper may be in between. Otherwise the test does not depend on how soon ids are reused.
+        // For the direct parent, watch the parent id, which is safe against reuse of ids. With a subshell or a wrapper in
+        // between, check the process itself.
         let is_direct = current() == Some(pid);
         let is_alive = move || if is_direct { current() == Some(pid) } else { !has_exited(pid) };
         anyhow::ensure!(is_alive(), "the parent process {pid} has already exited");

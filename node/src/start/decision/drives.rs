@@ -43,7 +43,7 @@ pub(super) fn plan(evidence: &Evidence, log: &OpenLog, registry: &Registry, is_w
         } else if policy.missing_drives == MissingDrivePolicy::Skip || registry.is_recovering {
             if is_given_up(drive.drive) || is_dispensable { &mut plan.lost } else { &mut plan.absent }.push(drive);
         } else if is_dispensable || !dirs.unusable.contains(&None) {
-            // A directory whose identity is unreadable may be any of the missing drives, so with one the others are not lost.
+            // If a directory's identity is unreadable, it may be any missing drive, so only dispensable drives are lost.
             plan.lost.push(drive);
         }
     }

@@ -196,7 +196,8 @@ impl RaftStart<'_> {
         }
     }
 
-    /// Replaces a member that was removed from Raft. No leader compares histories with such a member, so it asks before it deletes its log.
+    /// Replaces a member that was removed from Raft. No leader checks a removed member for divergence, so the node compares its
+    /// history with the cluster's before it deletes its log.
     async fn rejoin(&mut self, store: MetadataStore, member: u64) -> Result<(), StartFailure> {
         let comparing = diverged::compare_with_cluster(&store.node, self.peers);
         let compared = self.peers.recovery.unless_superseded(comparing).await;

@@ -28,7 +28,7 @@ pub(super) fn is_cut_from_leader(seen: &Observations<'_>, node: &Node) -> bool {
         && broken(seen).any(|ends| ends.iter().any(|end| end.id == node.id) && ends.iter().any(|end| end.is_leader))
 }
 
-/// The ids of voters without which all others reach each other, so that any majority of the rest is a quorum.
+/// The ids of the voters to leave out so that all others reach each other, and any majority of those is a quorum.
 pub(super) fn unreliable_voters<'a>(seen: &'a Observations<'_>) -> BTreeSet<&'a str> {
     let mut voters = BTreeSet::new();
     for [one, other] in broken(seen).filter(|ends| ends.iter().all(|end| end.is_voter && end.is_alive())) {

@@ -25,7 +25,7 @@ fn copies_left(seen: &Observations<'_>, node: &Node, also_failed: &BTreeSet<Driv
     // A start tolerates `copies - 1` missing drives, even after their entries have been copied to others.
     let lacks_a_copy = log.copies > 1 && log.under_replicated_parts + log.runs_with_deleted_files > 0;
     let further = log.drives.difference(&log.failed).filter(|drive| also_failed.contains(drive)).count();
-    // The node reads its runs, so each has a copy, if only on a drive that is leaving.
+    // Count at least one copy: the node can read its runs, even if only from a drive that is leaving.
     let uncopied = log.run_copies.map_or(0, |copies| log.copies.saturating_sub(copies.max(1)));
     usize::from(log.copies).saturating_sub(log.failed.len().max(lacks_a_copy.into()).max(uncopied.into()) + further)
 }
@@ -34,7 +34,8 @@ fn majority(seen: &Observations<'_>) -> usize {
     seen.status.metadata.voters / 2 + 1
 }
 
-/// The drive failures that are survived after those in `also_failed`, or -1. The worst ones hit the voters with the fewest copies.
+/// How many more drive failures the metadata survives after those in `also_failed`, or -1. Assumes that they hit the voters with
+/// the fewest copies.
 pub(super) fn drives_survived(seen: &Observations<'_>, also_failed: &BTreeSet<DriveId>) -> i32 {
     let survived_without = |ignored: BTreeSet<&str>| {
         let nodes = seen.status.nodes.iter().filter(|node| !ignored.contains(node.id.as_str()));
@@ -93,7 +94,8 @@ fn check_logs(seen: &Observations<'_>, findings: &mut Findings) {
             if has_failed || seen.status.metadata.excluded_drives.contains_key(&id) {
                 findings.add_failure(FindingKind::MetadataDegraded, &id, message);
             } else {
-                // The status lists only the repair leader's excluded drives, so no remedy can be derived from it.
+                // Give the remedy here. It cannot be derived from the status, which lists only the repair leader's excluded
+                // drives.
                 let remedy = format!("Check the disks{owner} and their free space, and then restart that node.");
                 findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, remedy);
             }

@@ -34,7 +34,7 @@ pub(super) struct Lists {
     stripes: [BTreeSet<StripeId>; 4],
     /// Whether no stripe has been dropped since a scan last began.
     pub is_complete: bool,
-    /// Whether a small stripe has been added since they were last merged.
+    /// Whether a small stripe has been added since the last merge.
     pub has_new_small: bool,
     unavailable: Arc<Unavailable>,
 }

@@ -13,7 +13,7 @@ pub struct SkippedExtents(BTreeMap<BucketId, Walk>);
 
 #[derive(Debug)]
 struct Walk {
-    /// `None` if this has changed during the walk.
+    /// The chunks that were unavailable during the walk, or `None` if that set changed meanwhile.
     unavailable: Option<Arc<Unavailable>>,
     extents: u64,
     has_ended: bool,

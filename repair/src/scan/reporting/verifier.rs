@@ -44,7 +44,7 @@ pub(super) struct FaultVerifier {
 #[derive(Debug, Default)]
 struct Pending {
     untried: BTreeSet<Position>,
-    /// The drive did not respond. These are tried last, so that they do not block the others.
+    /// Positions whose drive did not respond. They are tried last, so that they do not block the others.
     deferred: BTreeSet<Position>,
 }
 

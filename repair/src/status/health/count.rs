@@ -31,8 +31,8 @@ const STEP_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The pause between counts, as a multiple of the last count's duration.
 const BACKOFF_FACTOR: u32 = 4;
 
-/// While the same drives are unresponsive, the writes of clients are counted after this long for each version: three hours for a
-/// million.
+/// While the same drives are unresponsive, client writes cause a recount only after this delay per stored version. That is three
+/// hours for a million versions.
 const REFRESH_MS_PER_VERSION: u64 = 10;
 
 /// Totals for a set of object versions.
@@ -59,7 +59,7 @@ pub struct Tally {
 impl Tally {
     pub fn add(&mut self, version: &VisitedVersion<'_>) {
         let count = match version.health {
-            // The ledgers, which supply this total while nothing is unavailable, do not count history either.
+            // Skip intact history, to match the ledgers, which supply this total while nothing is unavailable.
             Health::Intact if matches!(version.stored_as, StoredAs::Removed(_)) => return,
             Health::Intact => &mut self.intact,
             Health::Degraded(margin) => self.by_margin.entry(margin).or_default(),
@@ -135,7 +135,7 @@ pub(crate) async fn count_after_scans(
     }
 }
 
-/// For a report that was counted with the same unavailable drives and chunks.
+/// Whether a recount can be skipped. Call it only if the same drives and chunks are unavailable as at the last count.
 fn can_keep_report(client: &Client, status: &StatusTracker, age: Duration) -> bool {
     let Some(report) = status.health_report() else { return false };
     // A recovery waits for a count that follows its adoption. If the rows are unreadable, the count reports that.

@@ -40,7 +40,7 @@ const PEER_WAIT_FACTOR: usize = 4;
 /// The rounds between two surveys of the members' checkpoints. Each response lists all runs.
 const ROUNDS_PER_SURVEY: u32 = 3;
 
-/// A survey delays the shipping of the log.
+/// Short, because a survey delays the shipping of the log.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The files in the store, as this node knows them.
@@ -140,12 +140,13 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Permits writing what this node has applied so far, and nothing later. It also records the hold, for a restore.
+    /// Writes a claim, which permits shipping what this node has applied so far and nothing later. The claim also records the
+    /// hold, for a restore.
     async fn claim(&mut self, hold: Option<LogIndex>) -> Result<(), BackupError> {
         if !self.is_external() {
             return Ok(());
         }
-        // If another copy has claimed during this round, a claim of the same rank would stop that copy too.
+        // Check again first. If another copy of the cluster has claimed meanwhile, a claim of equal rank would stop both.
         self.check_owner().await?;
         let (entropy, configured) = (self.shipper.deps.entropy.clone(), self.assignment.row.configured);
         let claim = self.ownership.next_claim(self.assignment.timeline, entropy.next_u64(), hold.unwrap_or_default());
@@ -158,7 +159,7 @@ impl<'a> Round<'a> {
         self.repository.delete(&self.ownership.replaced_by(claim)).await
     }
 
-    /// The location has the new hold before any data is freed.
+    /// Commits the progress. A higher hold is first written to the location, before any data can be freed.
     async fn report(&mut self, progress: BackupProgress) -> Result<(), BackupError> {
         if progress.hold > self.ownership.hold(self.assignment.timeline) {
             self.claim(progress.hold).await?;
@@ -176,14 +177,14 @@ impl<'a> Round<'a> {
             return Err(BackupError::NoLabel);
         }
         if let Some(newest) = catalog.newest_timeline().filter(|newest| *newest > self.assignment.timeline) {
-            // The later history may need any file.
+            // Empty the catalog so that nothing is deleted: the later timeline may need any of the files.
             self.catalog = Catalog::default();
             return Err(match self.is_external() {
                 true => BackupError::Displaced(format!("it has the later timeline {}", newest.0)),
                 false => BackupError::RolledBack,
             });
         }
-        // Such a base is obsolete, with the log and the points that only it can restore.
+        // Confirm the damage, because an unreadable base becomes obsolete, with the log and points that depend on it.
         for name in &catalog.unread_bases {
             self.confirm_damage(&catalog, *name).await?;
         }
@@ -235,7 +236,7 @@ impl<'a> Round<'a> {
                     self.repository.delete(&[FileName::Segment(last)]).await?;
                     self.catalog.remove(&FileName::Segment(last));
                 }
-                // The file may become readable again. It does not count meanwhile, so its entries are written again.
+                // Keep the segment, which may become readable again. Drop it from the catalog, so that its entries are rewritten.
                 Err(error) if error.is_damage() => {
                     self.confirm_damage(&self.catalog, FileName::Segment(last)).await?;
                     self.catalog.remove(&FileName::Segment(last));
@@ -312,8 +313,8 @@ impl<'a> Round<'a> {
                 is_unusable.then_some(after_settings).or(self.base_due_beyond(base))
             }
             None if newest.is_some_and(|base| self.may_be_outdated(&base)) => Some(LogIndex(0)),
-            // That base can wait for a change. Replacing a base creates garbage, and the flush that frees it may purge the log
-            // again, so an idle cluster would never stop writing bases.
+            // The backup has every change, so write no new base yet. Replacing a base creates garbage, whose flush may purge the
+            // log again, so an idle cluster would never stop writing bases.
             None if newest.is_some_and(|base| self.catalog.next_index(&base) > node.applied_point().last_change) => {
                 None
             }
@@ -481,7 +482,7 @@ impl<'a> Round<'a> {
         }
         let contents = self.repository.encode_base(base, &self.shipper.deps.cluster_secret);
         self.write(FileName::Base(name), &contents).await?;
-        // A former leader may have deleted a piece that was already there. The listing counts only complete bases.
+        // List again to check that the base is complete: a former leader may have deleted a piece that it reuses.
         self.list().await?;
         if !self.catalog.bases.contains_key(&name) {
             return Err(BackupError::damaged(FileName::Base(name), "some of its runs have disappeared"));
@@ -507,7 +508,7 @@ impl<'a> Round<'a> {
     }
 
     async fn write(&mut self, name: FileName, contents: &[u8]) -> Result<(), BackupError> {
-        // The file of an earlier failure may never be written again under the same name.
+        // Delete the unverified file of an earlier failure, because a later write might never replace it.
         if let Some(unverified) = self.shipper.unverified.filter(|unverified| *unverified != name) {
             self.repository.delete(&[unverified]).await?;
         }
@@ -558,7 +559,7 @@ impl<'a> Round<'a> {
         }
         for batch in obsolete.chunks(DELETE_BATCH) {
             self.check_owner().await?;
-            // The rival's only backup is the beginning of this timeline.
+            // Delete nothing while there is a rival, because the beginning of this timeline is its only backup.
             if self.ownership.rival(self.assignment.timeline).is_some() {
                 break;
             }

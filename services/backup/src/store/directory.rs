@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, oneshot};
 use super::{BackupStore, ExternalStore, FILE_BYTES_MAX, FILES_MAX, FULL_ADVICE, ListedPack, StoreError};
 use crate::name::{FileName, LABEL_NAME, PACK_DIRECTORY, parse_pack_name};
 
-/// A call on a hung filesystem keeps its thread, so these two bound the threads of a process.
+/// These two constants limit the threads of a process, because a call on a hung filesystem never frees its thread.
 const THREADS_PER_DIRECTORY: usize = 4;
 const BUSY_DIRECTORIES_MAX: usize = 8;
 
@@ -167,7 +167,7 @@ impl DirectoryStore {
         let dir = self.directory_of(name);
         let mut reserve = reserve_bytes(space.total_bytes);
         if dir != self.path {
-            // Packs stop first. Their space is freed only while the log and new restore points can be written.
+            // Packs leave a larger reserve, because freeing packs requires space for the log and for new restore points.
             reserve += reserve / 4;
             files.create_dir_all(&dir).map_err(self.failed("create a directory"))?;
         }
@@ -181,7 +181,7 @@ impl DirectoryStore {
         let file = files.create(&temporary).map_err(self.failed("create a file"))?;
         let synced = file.write_all_vectored_at(&[contents], 0).and_then(|()| file.sync_data());
         drop(file);
-        // A rename into another directory is durable only if both names are.
+        // Sync the temporary name first: a rename into another directory is durable only if both names are durable.
         let synced = synced.and_then(|()| if dir == self.path { Ok(()) } else { files.sync_dir(&self.path) });
         let renamed = synced.and_then(|()| files.rename(&temporary, &self.path.join(name)));
         if renamed.is_err() {
@@ -202,7 +202,7 @@ impl DirectoryStore {
             file.read_exact_at(&mut contents, 0).map(|()| contents.into())
         });
         contents.map_err(|error| {
-            // An unreadable file is eventually replaced, which a wrong permission does not justify.
+            // Report a wrong permission as `Unavailable`, because an `Unreadable` file is eventually replaced.
             let kind = if error.kind() == io::ErrorKind::PermissionDenied {
                 StoreError::Unavailable
             } else {
@@ -212,7 +212,7 @@ impl DirectoryStore {
         })
     }
 
-    /// An I/O error says nothing about the file, which may be on a network filesystem.
+    /// An I/O error does not count as damage to the file, because a network filesystem may have caused it.
     fn read_range(&self, files: &dyn FileSystem, name: String, range: Range<u64>) -> Result<Bytes, StoreError> {
         let file = match files.open_read_only(&self.path.join(&name)) {
             Err(error) if is_missing(&error) => return self.require_label(files).and(Err(StoreError::NotFound(name))),
@@ -283,7 +283,7 @@ impl DirectoryStore {
                 removed => removed.map_err(self.failed("delete a file"))?,
             }
         }
-        // Packs are deleted apart from other files.
+        // A call deletes only packs or only other files, so the first name determines the directory to sync.
         match files.sync_dir(&self.directory_of(names.first().map_or("", String::as_str))) {
             Err(error) if is_missing(&error) => Ok(()),
             synced => synced.map_err(self.failed("delete a file")),

@@ -59,7 +59,7 @@ impl S3Store {
         })
     }
 
-    /// If the server is Cairn, the node that responds. It begins the extended request id.
+    /// If the server is Cairn, the id of the responding node, taken from the start of the extended request id.
     pub async fn responding_node(&self) -> Result<Option<NodeId>, StoreError> {
         let request = self.bucket.request(Method::HEAD).timeout(REQUEST_TIMEOUT);
         let response = self.bucket.client().exchange(request).await.map_err(|error| self.unavailable(error))?;

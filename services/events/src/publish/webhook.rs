@@ -55,7 +55,7 @@ impl Webhook {
         // Many receivers respond to a wrong signature with 400. That must delay the events, not discard them.
         if messages.len() == 1 && matches!(sent, Err(TargetError::Refused(_))) {
             self.test().await?;
-            // The receiver may have been repaired just before the test.
+            // The test event was accepted. Send the event again, in case the receiver was repaired just before the test.
             return self.post(&id, document(messages)).await;
         }
         sent

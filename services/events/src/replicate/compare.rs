@@ -58,7 +58,8 @@ impl Worker<'_> {
             return Ok(());
         }
         self.propose(ConsumerChange::CompareListings { repair: false }).await?;
-        // A rollback or a correction just before that proposal needs a comparison that sends, which the new row no longer shows.
+        // Check with the old row: the new row hides a rollback or time correction just before the proposal, which needs a
+        // comparison that also sends.
         self.replace_obsolete_comparison(&row).await
     }
 
@@ -73,10 +74,10 @@ impl Worker<'_> {
             _ if !pass.repair => Trigger::Report,
             ComparisonCause::Verify => Trigger::Repair,
             ComparisonCause::Configured if row.last_gap.is_none() => Trigger::Fill,
-            // A change of the rules replaces the comparison that a gap has started.
+            // A rule change may have replaced the comparison that a gap started, so after a gap treat both alike.
             ComparisonCause::Configured | ComparisonCause::Gap => Trigger::Gap,
         };
-        // Before version 12, a repair can start without a confirmation, so it must find no plan.
+        // Before state machine version 12, a repair can start without confirmation, so keep no plan that it could use.
         let is_unconfirmed = ClusterRow::version(&self.deps.client.read_stale())? < RELEASE_0_3_VERSION;
         if is_unconfirmed || (after.is_none() && trigger != Trigger::Repair) {
             self.plan.clear();

@@ -31,7 +31,7 @@ pub(super) enum Replica {
     ShortLock,
     /// An earlier state of the key, which this cluster has sent.
     Outdated,
-    /// This cluster has sent it, and the key has no row. Either a delete or a rollback has removed that.
+    /// This cluster sent the replica, but the key now has no row. Either a delete or a rollback has removed the row.
     Doubtful,
     /// This cluster has sent it, and has then lost it in a recovery or a rollback.
     Lost,

@@ -21,7 +21,7 @@ use crate::properties::to_remote;
 /// A suspect key is listed as failed after this many attempts, if other keys were delivered meanwhile or it is listed already.
 const SUSPECT_ATTEMPTS_MIN: u32 = 4;
 
-/// The bound otherwise. It takes about ten minutes.
+/// The limit on a suspect key's attempts in all other cases. They take about ten minutes.
 const SUSPECT_ATTEMPTS_MAX: u32 = 32;
 
 const TWO_WAY: &str = "stopped, because the target's bucket has a replication rule of its own. Replication is one-way, and a \
@@ -39,7 +39,7 @@ struct Task<'k> {
     permit: Option<Attempt<'k>>,
     /// The attempts whose failure may have been due to the key or to the target.
     suspicions: u32,
-    /// How many keys had been delivered at the first of those.
+    /// How many keys had been delivered when the first suspect attempt failed.
     delivered_before: Option<u64>,
 }
 
@@ -64,7 +64,7 @@ impl Worker<'_> {
             delivered_before: None,
         };
         let outcome = self.keep_trying(&mut task).await?;
-        // The target may refuse even the HEAD request.
+        // If the target refused even the HEAD request, the difference is unknown, so presume one.
         let presumed = if task.has_object { DifferenceKind::Missing } else { DifferenceKind::Extra };
         let difference = task.difference.or(matches!(outcome, Outcome::Failed(_)).then_some(presumed));
         let finding = difference.map(|kind| (kind, outcome == Outcome::UpToDate));
@@ -72,7 +72,8 @@ impl Worker<'_> {
             return Ok(finding);
         }
         Box::pin(self.discard_upload(key)).await?;
-        // The retry of a failure deletes a key without an object, which a comparison may not have been allowed to do.
+        // A retry deletes the replica of a key without an object, which a comparison may not be allowed to do. So a comparison
+        // lists such a key as failed only if it has observed a difference.
         let may_be_retried =
             matches!(cause.trigger, Trigger::Change | Trigger::Retry) || task.has_object || task.difference.is_some();
         match outcome {
@@ -153,7 +154,8 @@ impl Worker<'_> {
 
     async fn attempt(&self, task: &mut Task<'_>) -> Result<Outcome, AttemptError> {
         let key = task.key;
-        // If the target takes this key for another one, even the HEAD could reach an object that its writer may not change.
+        // Send no request, not even a HEAD, if the target may confuse this key with another. It could reach an object that this
+        // key's writer may not change.
         if is_ambiguous(key.as_str()) && !self.remote.has_opaque_keys().await? {
             return Ok(match self.selected_size(key)?.flatten() {
                 Some(_) => Outcome::Failed("the target may take this key for another one; rename it".into()),
@@ -194,7 +196,7 @@ impl Worker<'_> {
         let condition = Condition::of(seen.remote.as_ref());
         let bytes = match seen.local.version(key).zip(seen.local.properties.clone()) {
             Some((version, properties)) => {
-                // Other keys wait for the probe of an open breaker, so a long upload must not be part of it.
+                // Release the breaker's permit before a long upload, because other keys wait while an open breaker is probed.
                 if let Some(permit) = task.permit.take_if(|_| version.2.size > PART_BYTES) {
                     permit.succeeded();
                 }

@@ -37,9 +37,9 @@ pub(super) struct Cause {
 /// The state of a key that the rules select.
 pub(super) struct Local {
     newest: Option<ObjectRow>,
-    /// Those of its replica, if the key has an object.
+    /// The properties that the replica should have, if the key has an object.
     pub properties: Option<Properties>,
-    /// Its retention, if a correction of the time has extended that.
+    /// The object's retention, if a correction of the time has extended it.
     pub corrected: Option<Retention>,
     is_lock_ahead: bool,
     may_await_import: bool,
@@ -98,7 +98,8 @@ impl Local {
         remote.modified <= changed && !self.newest.as_ref().is_some_and(ObjectRow::names_source)
     }
 
-    /// A bucket without versions has no locks. Nor may a replica that reports no retention, so that is not reported as a difference.
+    /// Whether the replica's retention must be extended. An unversioned bucket has no locks. A replica that reports no retention
+    /// may not support locks either, so a report does not count it as different.
     fn has_longer_lock_than(&self, remote: &ObjectHead, cause: Cause) -> bool {
         let Some(wanted) = self.corrected.filter(|_| remote.version.is_some()) else { return false };
         remote.retention.map_or(cause.trigger != Trigger::Report, |found| found.until.0 / 1000 < wanted.until.0 / 1000)
@@ -163,7 +164,7 @@ impl Worker<'_> {
         let sent = Source::of(self.deps.cluster, key, remote);
         let is_change = matches!(cause.trigger, Trigger::Change | Trigger::Retry);
         let is_equal = match local.version(key) {
-            // The change may be one that a comparison overlooks, such as a new lock, so the replica must name this very state.
+            // After a change, require the exact revision, because `is_equal` overlooks some changes, such as a new lock.
             Some((_, row, _)) if is_change => sent.as_ref().is_some_and(|sent| sent.has_state_of(row)),
             _ => self.is_equal(key, local, remote).await?,
         };

@@ -74,7 +74,7 @@ impl Source {
     }
 
     /// Whether the replica has content that a rollback has lost, and that no later write has replaced. A delete or a change of
-    /// attributes does not count as one, because it was meant for the older `object` that the rollback brought back.
+    /// attributes is not such a write: it was meant for the older `object` that the rollback restored.
     pub(super) fn is_only_copy(&self, rollback: Rollback, object: Option<&ObjectRow>) -> bool {
         let is_amended_predecessor = |row: &ObjectRow| row.revision() != row.version && row.version < self.version;
         let is_lost = rollback.has_undone(self.version)

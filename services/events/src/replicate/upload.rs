@@ -111,7 +111,7 @@ impl Worker<'_> {
         let (size, part_bytes) = (attributes.size, attributes.size.div_ceil(PARTS_MAX.into()).max(PART_BYTES));
         let source = Source::new(self.deps.cluster, key, row);
         let fingerprint = (size >= RESUMABLE_BYTES_MIN).then(|| fingerprint(&source, part_bytes, &headers));
-        // A target that refuses this source does so before it has received the parts.
+        // Send the source mark now, so that a target that refuses this source does so before it receives the parts.
         let open = self.open_upload(key, [headers, vec![source_mark()]].concat(), fingerprint).await?;
         let parts = (0..size.div_ceil(part_bytes)).map(|index| {
             self.put_part(version, &open, index as usize + 1, index * part_bytes..size.min((index + 1) * part_bytes))
@@ -130,7 +130,7 @@ impl Worker<'_> {
     ) -> Result<String, AttemptError> {
         let _memory = self.reserve(range.end - range.start).await;
         let (body, mut backoff) = (self.read(version, range).await?, Backoff::new(self.deps.entropy.clone()));
-        // Anyone who may write to the target can have replaced the part.
+        // Reuse an uploaded part only if its ETag matches, because any writer to the target may have replaced it.
         if let Some(etag) = parts.get(&number)
             && is_etag_of(etag, &body).await
         {
@@ -154,7 +154,8 @@ impl Worker<'_> {
         etag: &str,
     ) -> Result<bool, AttemptError> {
         if attributes.size > PART_BYTES {
-            // Reading all of it is too expensive. The ETag of a single part is its digest, which the caller has compared.
+            // A large object is too expensive to hash, so assume that a multipart one matches. For a single part, the ETag is the
+            // digest, which the caller has already compared.
             return Ok(attributes.etag.parts.is_some());
         }
         let _memory = self.reserve(attributes.size).await;

@@ -81,7 +81,7 @@ impl Transition {
 async fn local_extents(rows: &(impl RowSource + Sync), version: &ObjectRow) -> Result<LocalExtents, RowError> {
     let mut local = LocalExtents::default();
     let Some((attributes, content)) = version.object() else { return Ok(local) };
-    // Copies of a large object share its manifest, and its extents have only one reference.
+    // Check the manifest's references: copies of a large object share it, while each extent still has one reference.
     if let Content::Manifest(id) = content {
         local.must_stay = ManifestRow::get(rows, id)?.is_none_or(|row| row.state != ManifestState::Referenced(1));
     }

@@ -149,7 +149,7 @@ impl Drives {
 
     /// In filesystem mode and in a plain tree, makes the keys unreadable that are among or below these paths, under any name.
     pub fn protect(&mut self, paths: &BTreeSet<PathBuf>) {
-        // A hard link to a file does not pass through the file's directory.
+        // Also protect each file in these directories, because a hard link reaches a file without its directory.
         let entries = paths.iter().flat_map(std::fs::read_dir).flatten().flatten().map(|entry| entry.path());
         let paths = entries.filter(|path| path.is_file()).chain(paths.iter().cloned());
         self.protected.extend(paths.filter_map(|path| rustix::fs::stat(path).ok()));

@@ -121,8 +121,9 @@ impl<'a> ErasureKey<'a> {
     }
 }
 
-/// The position of a drive determines its shard. A shard's checksum does not cover its index, so files that were copied from
-/// another drive would yield wrong bytes. They are recognized by an `EcIndex` that a copy onto itself does not explain.
+/// The usable shards, whose indexes follow from the drives' positions. A checksum does not cover the index, so files copied from
+/// another drive would yield wrong bytes. Such files have an unexpected `EcIndex` and are skipped, unless copying the object onto
+/// itself explains that value.
 fn shards(set: &Set, copies: &Copies<'_>, geometry: &Geometry) -> Vec<Shard> {
     let expected = |position: usize| usize::from(geometry.distribution[position]);
     let consistent = copies.0.iter().filter(|(position, copy)| copy.index == expected(*position)).count();

@@ -29,7 +29,8 @@ pub(crate) const TABLES: [(&str, &str, &str, Convert); 7] = [
     ("stsuser_mappings", "config/iam/policydb/sts-users/", ".json", mapping),
 ];
 
-/// These policies have no file unless they were overwritten. Of `diagnostics` it only matters that it has no action of S3.
+/// MinIO's built-in policies, which have no file unless they were overwritten. For `diagnostics`, all that matters is that it
+/// allows no S3 action.
 const PREDEFINED: [(&str, &[&str]); 5] = [
     ("consoleAdmin", &["admin:*", "kms:*", "s3:*"]),
     ("diagnostics", &["admin:ServerInfo"]),

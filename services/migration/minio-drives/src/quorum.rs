@@ -69,7 +69,8 @@ pub(crate) fn decide(lookups: &[Lookup<Vec<Record>>]) -> Option<Decision<'_>> {
         }
         decision.leftovers.append(&mut writes);
     }
-    // A damaged file shows that something was written, which a missing drive does not.
+    // Do not report the key as absent if half of the drives are unknown and one has a damaged file. Unlike a missing drive, a
+    // damaged file shows that something was written.
     (!decision.versions.is_empty() || damaged == 0 || unknown < half).then_some(decision)
 }
 

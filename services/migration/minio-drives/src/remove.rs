@@ -65,7 +65,8 @@ fn records(lookups: &[Lookup<Vec<Record>>]) -> impl Iterator<Item = &Record> {
     lookups.iter().filter_map(Lookup::found).flatten()
 }
 
-/// After an interruption, the remaining `xl.meta` name all remaining parts, and no other pool shows an older version.
+/// Removes the files in an order that is safe to interrupt: the remaining `xl.meta` files still name all remaining parts, and no
+/// older version in another pool becomes visible.
 fn remove_shards(bucket: &str, mut key: ErasureKey<'_>) -> Result<u64> {
     if key.sets.iter().flat_map(|(_, lookups)| records(lookups)).any(|record| record.content == Content::Legacy) {
         return Err(unreadable("it has a version in MinIO's format from before July 2020, which is not removed"));

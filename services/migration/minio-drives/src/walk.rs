@@ -133,7 +133,7 @@ impl Cursor {
                 continue;
             }
             if role == Role::Invalid || path.len() > KEY_BYTES_MAX {
-                // In an erasure set this is no object, but for example the data directory of a long key.
+                // In an erasure set, skip such a path: it is not an object but, for example, the data directory of a long key.
                 if drives.layout.kind != Kind::Erasure {
                     return Err(unreadable(format_args!(
                         "{path:?} cannot be a key, which is UTF-8 of at most {KEY_BYTES_MAX} bytes; rename the file"
@@ -206,7 +206,7 @@ impl Level {
                     self.window.pop_last();
                 }
             };
-            // The listing shows which keys are absent, so it returns `None`, which only a complete drive can confirm.
+            // Return `None`, so that only complete drives count toward the quorum: a listing also claims that keys are absent.
             drives.sets[set].look_up(|drive| {
                 drive.look_up(bucket, &self.path, |directory| {
                     directory.list(|name, file_type| classify(drives, name, file_type, &mut offer)).map(|()| None::<()>)

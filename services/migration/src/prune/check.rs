@@ -31,7 +31,7 @@ const STEP_BYTES: u64 = 256 * MIB;
 const STEP_EXTENTS: usize = 256;
 
 pub enum Decision {
-    /// Provided that these stripes are fully redundant.
+    /// Remove the source files, provided that `stripes` are fully redundant.
     Remove {
         fingerprint: Fingerprint,
         stripes: BTreeSet<StripeId>,
@@ -131,7 +131,7 @@ impl Checker<'_> {
                 }
             }
         }
-        // Without its files, the verification would no longer report a difference.
+        // Keep a key that differs: once its source files are pruned, the verification could no longer report it.
         let versions = listed(name, &source.versions, self.migration.settings.all_versions);
         let finding = compare(self.migration, &versions, &local).finding(&versions, &local, 0);
         if is_migrating && !versions.is_empty() && finding.is_some_and(|finding| finding.is_difference()) {
@@ -150,7 +150,7 @@ impl Checker<'_> {
         let Some((copied, _)) = row.object() else { return Ok(()) };
         let object = ObjectRef { key: key.as_str(), version: Some(version_id(version)), etag: Some(&version.etag) };
         let (found, mut body) = self.source.get(object, 0..version.size).await?;
-        // Otherwise any difference is the work of a client here.
+        // Compare the properties only if MinIO may have run since the copy. Otherwise a client here caused any difference.
         let may_have_changed =
             self.migration.settings.files.as_ref().is_none_or(|files| files.digests != *self.digests);
         if may_have_changed && !has_same_properties(copied, &found, version) {

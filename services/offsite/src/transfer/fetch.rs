@@ -41,12 +41,12 @@ struct Batch {
     block_size: BlockSize,
     entries: Vec<TocEntry>,
     bytes: u64,
-    /// The stripes that they are in now. Remote extents have none.
+    /// The stripe that each extent is in now. Remote extents have no entry.
     sources: BTreeMap<ExtentId, StripeId>,
 }
 
 impl Offsite {
-    /// Makes remote extents local again, in the profile that they had. Returns why that is not possible now.
+    /// Makes remote extents local again, in their previous profile. Returns a reason if the caller must try again later.
     pub async fn fetch_remote(&self, cx: &Context, ids: &[ExtentId]) -> Result<Option<&'static str>, BackupError> {
         let Some(copies) = self.open()? else { return Ok(None) };
         let packs = by_pack(&self.client().read_stale(), ids)?;
@@ -56,7 +56,7 @@ impl Offsite {
         Ok(fetched.map_or(Some(PAUSED), |fetched| fetched.wait_reason))
     }
 
-    /// Fetches the wanted extents of these packs, apart from damaged ones. Each pack comes with those that are known to be in it.
+    /// Fetches the wanted extents, and skips damaged ones. `packs` maps each pack to the extents known to be in it.
     pub(crate) async fn fetch(
         &self,
         copies: &Copies,

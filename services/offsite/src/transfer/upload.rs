@@ -36,7 +36,7 @@ const STRIPES_IN_FLIGHT: usize = 4;
 /// For all stripes of one pack.
 const READ_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// With a rate limit, a pack has the data of this many seconds, because it is sent at full speed.
+/// Each pack is sent at full speed, so under a rate limit its size is capped at this many seconds' worth of data.
 const BURST_SECONDS: u64 = 4;
 
 /// Enough to keep all transfers busy for most of a step.
@@ -114,7 +114,7 @@ impl Offsite {
             }
         }
         if !extents.is_empty() {
-            // An old copy may be the only one.
+            // If extents came from old packs, the new pack may replace their only copy, so read it back in full.
             self.write_pack(copies, extents, !old_packs.is_empty()).await?;
         }
         Ok(unread.into_iter().collect())
@@ -132,7 +132,7 @@ impl Offsite {
         repository.write_pack(&file, bytes).await?;
         let read = if reads_back { repository.verify_pack(&file).await } else { repository.read_toc(&file).await };
         if let Err(error) = read {
-            // Otherwise each retry would leave another file.
+            // Delete the pack that failed its check. Otherwise each retry would leave another file.
             return repository.delete_packs(&[file]).await.and(Err(error));
         }
         copies.commit(addition(file, &toc, Some(timeline), reads_back)).await?;
@@ -201,7 +201,8 @@ impl Offsite {
         Ok(extents)
     }
 
-    /// Makes the extents of versions remote, apart from those that are shared or cannot be read. Returns why that is not possible now.
+    /// Makes the extents of versions remote, unless they are shared or unreadable. Returns a reason if the caller must try again
+    /// later.
     pub async fn offload(
         &self,
         cx: &Context,
@@ -249,7 +250,7 @@ impl Offsite {
             toc.entries.retain(|entry| wanted.contains(&entry.extent));
             let intact: Vec<ExtentId> =
                 read_packed(copies, &file, &toc.entries).await?.into_iter().map(|(entry, _)| entry.extent).collect();
-            // Otherwise the pack is now lost, and the next attempt uploads the extents again.
+            // If an extent was damaged, the pack now counts as lost, and the next attempt uploads the extents again.
             if intact.len() == wanted.len() {
                 let mut changes = Vec::new();
                 for owned in intact.chunk_by(|one, next| owners[one] == owners[next]) {

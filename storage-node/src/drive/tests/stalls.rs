@@ -114,7 +114,7 @@ fn hung_drive_queues_are_bounded_and_other_drives_are_unaffected() {
     });
 }
 
-/// Otherwise the failure would go unnoticed, because the process continues and the journal appears closed.
+/// A writer panic could go unnoticed, because the process continues and the journal only appears closed.
 #[test]
 fn writer_panic_makes_drive_read_only() {
     one_thread().block_on(async {

@@ -146,7 +146,7 @@ impl Checker {
                 Some(reply) if !agrees(request, &expected, reply) => {
                     mismatches.insert((id, format!("{expected:?}")));
                 }
-                // It changes nothing in any order, so no other order needs to be tried.
+                // A read or a failed request changes nothing wherever it is placed, so no other order needs to be tried.
                 Some(_) if is_unchanged && (request.is_read() || expected.is_err()) => return vec![next],
                 None if is_unchanged => {}
                 _ => successors.push(next),

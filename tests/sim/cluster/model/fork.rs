@@ -14,7 +14,7 @@ impl ModelClient<'_> {
         let snapshots = source.state().snapshots.keys().copied().map(Some);
         let snapshot = snapshots.chain([None]).choose(&mut self.generator.rng).unwrap();
         let states = Vec::from_iter(source.reachable_states().iter().filter_map(|state| state.fork(snapshot)));
-        // It is not specified which versions a quota refuses.
+        // Skip a fork that would exceed the quota, because it is unspecified which versions would be refused.
         if states.iter().any(|state| state.exceeds_quota(0)) {
             return;
         }

@@ -63,7 +63,8 @@ pub enum Kind {
     Standby,
 }
 
-/// Each kind, the percentages of seeds that select it beside other clients and with all features, and its weight among the requests.
+/// Each kind, the percentage of seeds that select it (in `beside_other_clients` and in `with_all_features`), and its weight among
+/// the requests.
 const KINDS: [(Kind, [u32; 2], u32); 42] = [
     (Kind::Put, [100, 100], 4),
     (Kind::Read, [100, 100], 5),
@@ -186,7 +187,8 @@ pub struct Generator {
     pub kinds: Vec<Kind>,
     /// The longest pause between two turns of the client.
     pub pause_millis: u64,
-    /// An import gets the default encryption of its time and needs quota, so random requests change neither during a migration.
+    /// While set, random requests change neither the default encryption nor the quota, because each import depends on their
+    /// values at that moment.
     pub is_migrating: bool,
     keys: &'static [Key],
     versions_max: usize,
@@ -201,7 +203,7 @@ impl Generator {
 
     pub fn with_all_features(rng: StdRng) -> Self {
         let mut generator = Self::new(rng, 1, 300);
-        // This draws no number, so that the kept seeds still send the same requests.
+        // Decide without drawing a random number, so that the kept seeds still send the same requests.
         let has_standby = !generator.has(Kind::RemoteClass) && !generator.kinds.len().is_multiple_of(3);
         generator.kinds.extend(has_standby.then_some(Kind::Standby));
         generator
@@ -346,7 +348,7 @@ impl Generator {
         }
     }
 
-    /// Each version that may expire doubles the possible states.
+    /// Chooses a tag. Few versions get a tag that expires them, because each such version doubles the possible states.
     fn tag(&mut self, state: &State) -> u32 {
         let expires = self.has(Kind::Expiration) && state.background_steps().len() < 2 && self.one_in(2);
         if expires { self.pick(&[EXPIRES_IF_CURRENT, EXPIRES_IF_NONCURRENT]) } else { self.number }

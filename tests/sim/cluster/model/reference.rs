@@ -15,7 +15,7 @@ use super::request::{
 
 pub type Code = &'static str;
 
-/// Stands for the end of a default retention, which depends on the clock and is before every other.
+/// Stands for the end of a default retention. The real end depends on the clock, and precedes every explicit one.
 const DEFAULT_YEAR: u32 = 0;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]

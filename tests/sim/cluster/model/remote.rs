@@ -218,7 +218,8 @@ impl ModelClient<'_> {
         }
     }
 
-    /// The model does not know which versions are imported and count against the quota, so the client only reads until it is removed.
+    /// The client only reads until the quota is removed, because the model does not know which versions have been imported and
+    /// count against the quota.
     async fn check_and_remove_quota(&mut self, quota: u64) {
         sleep(QUOTA_TIME).await;
         self.round(KEYS.map(|key| Request::Get((key, None), None)).into(), false).await;

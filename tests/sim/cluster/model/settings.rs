@@ -74,7 +74,8 @@ impl ModelClient<'_> {
         let Some(call) = self.setup.front().cloned() else { return };
         match self.call(&call).await {
             Some((200 | 201, ..)) => drop(self.setup.pop_front()),
-            // These wait for the upgrade or for the location, and must not delay replication.
+            // These requests fail until the upgrade is final or the location is available. Move them to the back, so that they do
+            // not delay replication.
             _ if call.path.ends_with("/external") || call.path.ends_with("/remote") => self.setup.rotate_left(1),
             _ => {}
         }

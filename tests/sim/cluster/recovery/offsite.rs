@@ -39,14 +39,15 @@ const DROPPED_DIR: &str = "/mnt/dropped";
 
 type Objects = [Option<Bytes>; KEYS];
 
-/// Each state of a cluster's objects, with the log indexes at which it may be current. Those of neighbors overlap during a request.
+/// Each state of a cluster's objects, with the log indexes at which it may be current. The ranges of consecutive states overlap
+/// during a request.
 type Model = Vec<(Range<LogIndex>, Objects)>;
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
     /// Of one machine, during a write.
     PowerCut,
-    /// Of all machines, so it includes the repair leader.
+    /// A power cut of all machines, and therefore of the repair leader too.
     Blackout,
     ClockStep,
     DroppedPack,
@@ -55,7 +56,7 @@ enum Fault {
 
 struct Target {
     files: FaultyFs,
-    /// The location when each complete point was first and last offered.
+    /// For each complete point, snapshots of the backup location from when the point was first and last offered.
     points: RefCell<BTreeMap<DataPoint, [Snapshot; 2]>>,
     packs_seen: RefCell<BTreeSet<String>>,
     has_dropped_metadata: Cell<bool>,
@@ -196,7 +197,7 @@ impl Site<'_> {
                     start(world, files).await;
                 }
                 Fault::Blackout => {
-                    // Soon after a write to the location, when no row may name the file yet.
+                    // Cut the power just after a write to the location, when the new file may not have a row yet.
                     let changes = files.changes();
                     for _ in (0..500).take_while(|_| files.changes() == changes) {
                         sleep(Duration::from_millis(2)).await;
@@ -220,7 +221,7 @@ impl Site<'_> {
                     }
                     self.drop_one(needed);
                     self.target.observe(world).await;
-                    // Otherwise the next repair leader finds the loss.
+                    // Verify in half of the cases. In the others, the next repair leader finds the loss.
                     if world.draw(|rng| rng.random()) {
                         admin_status(&world.machines[0], "POST", "backup/verify", json!({"target": "external"})).await;
                     }

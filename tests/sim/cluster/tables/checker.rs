@@ -110,7 +110,7 @@ async fn read(connect: impl AsyncFn() -> Client, bucket: &str, key: &str) -> Opt
     }
 }
 
-/// A directory has one owner record, so it has at most one entry if that record names each.
+/// Each entry must be named by its directory's only owner record, which proves that no two entries share a directory.
 fn names_and_directories_are_consistent(now: &Warehouse) {
     let index = now.index;
     for name in now.objects.keys().filter_map(|key| key.strip_prefix(CATALOG)) {

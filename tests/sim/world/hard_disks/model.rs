@@ -107,7 +107,7 @@ impl HardDisks {
         Self { files, state: Arc::default() }
     }
 
-    /// The jobs that follow a start read most rows of so small a store.
+    /// Evicts the runs from the page cache. The store is so small that the jobs after a start read most of its rows.
     pub fn evict_runs(&self) {
         let mut state = self.state.lock();
         state
@@ -199,7 +199,7 @@ struct HardDiskFile {
 }
 
 impl HardDiskFile {
-    /// The disk is busy with it at the next sync. Returns its pages.
+    /// Writes the data and returns the pages that it covers. The disk time is charged at the next sync.
     fn write(&self, parts: &[Bytes], offset: u64) -> io::Result<Range<u64>> {
         let range = offset..offset + parts.iter().map(|part| part.len() as u64).sum::<u64>();
         let mut state = self.state.lock();

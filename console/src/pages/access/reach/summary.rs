@@ -34,7 +34,7 @@ const ACTIONS: [(Verb, &str); 5] = [
     (Verb::DeleteVersions, "s3:deleteobjectversion"),
 ];
 
-/// The broadest sort first, so that a limit never hides them.
+/// A set of objects. Broader variants sort first, so that truncating a summary never hides them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Objects {
     All,

@@ -114,7 +114,7 @@ pub async fn rewind_dialog(cx: &Context<'_>) -> Result<Reply> {
     Ok(Reply::dialog("Rewind", Form::new(action, "Rewind", command).dangerous().fields(fields)))
 }
 
-/// If the plan is incomplete, its remaining keys may belong to tables.
+/// Warns if the rewind changes Iceberg tables, or may change them among the keys that the plan has not reached.
 async fn tables_warning(cx: &Context<'_>, request: &PlanRewindRequest, plan: &RewindPlan) -> Markup {
     let PlanRewindRequest { bucket, to, prefix, .. } = request;
     let covers_tables = cairn_tables::PREFIX.starts_with(prefix.as_deref().unwrap_or_default());

@@ -60,7 +60,8 @@ print(catalog.load_table(({name})).scan(limit=10).to_arrow())"#
     )
 }
 
-/// Only the shell has `getenv`. By default DuckDB deletes the files of a commit whose outcome is unknown.
+/// The snippet for the DuckDB shell, because only the shell has `getenv`. It disables `REMOVE_FILES_ON_DELETE`, or DuckDB would
+/// delete the files of a commit whose outcome is unknown.
 fn duckdb(uri: &str, bucket: &str, id: &Identifier) -> String {
     let schema = sql_identifier(&id.namespace().levels().join("."), "\"");
     let table = sql_identifier(id.name(), "\"");

@@ -25,7 +25,7 @@ pub enum Outcome {
 #[derive(Debug)]
 pub struct Unfinished {
     pub parts: Parts,
-    /// That of the source before the first part.
+    /// The revision of the source before the first part was copied.
     revision: Option<String>,
 }
 
@@ -47,7 +47,7 @@ pub async fn start(cx: &Context<'_>, plan: &Plan<'_>, key: &str, is_alone: bool)
         return with_retries(|| rename(cx, &copy)).await;
     }
     let head = with_retries(|| copy.source.head(cx)).await?;
-    // This only saves copying the parts. The completion checks again.
+    // This early check only avoids copying the parts in vain. Completing the upload checks the destination again.
     if head.size() > COPY_BYTES_MAX && !copy.replaces && copy.destination.head(cx).await.is_ok() {
         return Ok(Outcome::Exists);
     }
@@ -64,7 +64,7 @@ pub async fn resume(cx: &Context<'_>, plan: &Plan<'_>, key: &str, unfinished: Un
 
 async fn rename(cx: &Context<'_>, copy: &ObjectCopy<'_>) -> Result<Outcome> {
     let Target { bucket, key, .. } = copy.source;
-    // The gateway removes the bucket's name from a source that starts with it.
+    // The gateway strips a leading `BUCKET/` from the source, so a key that starts that way needs the prefix twice.
     let bucket = format!("{bucket}/");
     let source =
         format!("/{}{}", if key.starts_with(&bucket) { &bucket } else { "" }, utf8_percent_encode(key, ESCAPED));

@@ -133,7 +133,7 @@ pub(super) fn set_minimum_size(rules: &mut [LifecycleRule], requested: Option<&M
     }
 }
 
-/// Without transitions, this is the default of AWS.
+/// The minimum size setting that these rules imply. Rules without transitions give AWS's default, 128 KiB.
 pub(super) fn minimum_size(rules: &[LifecycleRule]) -> MinimumSize {
     let has_minimum = rules.iter().flat_map(LifecycleRule::transitions).all(|transition| transition.bytes_min > 0);
     MinimumSize::from_static(if has_minimum {

@@ -64,7 +64,7 @@ impl Merge<'_> {
         entries.retain(|entry| next.as_ref().is_none_or(|end| entry.name() <= end.text()));
         entries.sort_by(|left, right| left.name().cmp(right.name()));
         let is_full = entries.drain(limit.min(entries.len())..).count() > 0;
-        // A page that ends inside its last common prefix would repeat it.
+        // If `next` is inside the page's last common prefix, move it past that prefix, or the next page would repeat it.
         let is_inside = |last: &str| next.as_ref().is_some_and(|end| end.text().starts_with(last));
         if is_full || matches!(entries.last(), Some(ListEntry::CommonPrefix(last)) if is_inside(last)) {
             next = entries.last().map(ListEntry::start_after);
@@ -123,7 +123,8 @@ impl Merge<'_> {
     }
 }
 
-/// Fails if keys that a listing's view has not seen copied may have been pruned since, so that neither side has shown them.
+/// Fails if the source has been pruned beyond the copy progress in `seen`. The pruned keys could be missing from both the
+/// listing's local view and the source.
 pub fn require_unpruned(current: &View, bucket: BucketId, seen: &MigrationRow) -> Result<(), GatewayError> {
     let pruned = PruneRow::get(current, &bucket)?.and_then(|row| row.progress.cursor);
     if seen.state == MigrationState::Copying && seen.pass == 1 && pruned > seen.progress.cursor {

@@ -49,7 +49,8 @@ impl World {
         self.permits(&need(&call.action)) & further
     }
 
-    /// Whether a `Deny` refuses a job. It must if it applies to a sample of what the job reaches, and may if it names the action.
+    /// Whether a `Deny` refuses a job: `Yes` if one applies to `sample`, a place that the job reaches, and `Maybe` if one merely
+    /// names an action of the job.
     fn could_deny(&self, request: &Request, actions: &str, sample: &Place) -> Truth {
         any(actions.split(' '), |action| {
             let need = Need { object: self.object(sample), ..Need::new(action, request, sample) };

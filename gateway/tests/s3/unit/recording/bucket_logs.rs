@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// A line for the bucket whose id is that of its account.
+/// A log line for a bucket of `account`. The bucket's id has the same number as the account.
 fn line(account: u64, prefix: &str, bytes: usize) -> Line {
     let id = BucketId(account);
     let name = BucketName::new("photos").unwrap();
@@ -42,7 +42,7 @@ fn drain(buffers: &mut Buffers, interval: Duration) -> Vec<u64> {
     }
 }
 
-/// 32 users of account 1 fill the buffer with the log of this account.
+/// Buffers that 32 users of account 1 have filled with lines for the log of `account`.
 fn flooded(account: u64) -> Buffers {
     let mut buffers = Buffers::default();
     for user in 0..32 {

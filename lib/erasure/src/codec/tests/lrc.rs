@@ -43,8 +43,8 @@ fn every_pattern_of_up_to_four_losses_agrees_with_the_predicate() {
     assert_eq!((patterns, decoded), ([16, 120, 560, 1820], [16, 120, 560, 1568]), "86 % of four losses");
 }
 
-/// A loss is decodable if its columns of the parity-check matrix are independent. A chunk that is the only loss of its
-/// group has no effect on that. Without such chunks, the predicate accepts no more than 2g losses.
+/// A set of losses is decodable if its columns of the parity-check matrix are independent. The only loss of a group does not
+/// affect that independence. Without such losses, `is_decodable` accepts at most 2g, so larger sets need no check.
 #[test]
 fn every_allowed_geometry_is_maximally_recoverable() {
     let shapes = (0..=32).flat_map(|k| (0..=32).flat_map(move |l| (0..=32).map(move |g| Geometry::lrc(k, l, g))));

@@ -18,7 +18,8 @@ fn positions_read(stripe: &Fixture) -> Vec<u8> {
     (0..).zip(reads(stripe)).filter(|(_, (count, _))| *count > 0).map(|(position, _)| position).collect()
 }
 
-/// A lost drive holds each position equally often. With busy drives, every read outlasts the hedge delay.
+/// Sums over all positions, because a lost drive holds each equally often. Also runs with busy drives, where every read outlasts
+/// the hedge delay.
 #[tokio::test(start_paused = true)]
 async fn rebuilding_a_drive_reads_at_most_six_tenths_of_reed_solomon() {
     let bytes_read = async |geometry: &str, latency: Option<Duration>| {

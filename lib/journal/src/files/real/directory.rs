@@ -52,7 +52,7 @@ impl RealDirectory {
 impl FileSystem for RealDirectory {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = self.file(path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
-        // Other files keep the checksums of btrfs, which this turns off.
+        // Disable copy-on-write only for the reserve file, because that also turns off the checksums of btrfs.
         if path.ends_with(crate::files::reserve::RESERVE_FILE) {
             disable_copy_on_write(self.descriptor_of(path, OFlags::RDWR)?)?;
         }

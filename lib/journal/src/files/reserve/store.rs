@@ -25,8 +25,8 @@ use super::table::{DATA_START, Entry, FILES_MAX, NAME_BYTES_MAX, SLOT_BYTES, Tab
 use super::{RESERVE_FILE, ReserveUsage};
 use crate::files::{File, FileSystem};
 
-/// The longest log segment that is stored here: the largest group fits. The journal falls back to a short segment, which is
-/// purged sooner.
+/// The longest log segment that the reserve accepts, which is enough for the largest group. If a longer segment is refused, the
+/// journal falls back to a short one, which is purged sooner.
 const LOG_FILE_BYTES_MAX: u64 = 20 * MIB;
 
 static ZEROS: [u8; UNIT_BYTES as usize] = [0; UNIT_BYTES as usize];
@@ -138,7 +138,7 @@ impl Store {
             let stored = Stored { prefix_bytes, class, layout, allocator: self.allocator.clone() };
             self.names.lock().insert(name, Arc::new(stored));
         }
-        // The old table must not be paired with a new ordinary file of the same name.
+        // Commit the removal of orphaned entries now, or a new ordinary file of the same name could be taken for their prefix.
         if orphans { self.change(|writer| self.commit(writer)) } else { Ok(()) }
     }
 
@@ -160,7 +160,7 @@ impl Store {
         inside.filter_map(|name| Some(name.file_name()?.to_str()?.to_owned())).collect()
     }
 
-    /// Durable when it returns: space that a crash gave back could be taken by another program.
+    /// Grows the reserve durably. Otherwise a crash could free the new space, and another program could take it.
     pub fn grow(&self, bytes: u64) -> io::Result<()> {
         let (size, bytes) = (self.usage().size_bytes, bytes - bytes % UNIT_BYTES);
         if bytes <= size {
@@ -191,7 +191,7 @@ impl Store {
         if size < before { self.backing()?.truncate(size) } else { Ok(()) }
     }
 
-    /// Adds an empty file behind a prefix. Durable with the next sync.
+    /// Adds an empty continuation of a file whose first `prefix_bytes` are in an ordinary file. Durable with the next sync.
     pub fn add(&self, name: &str, prefix_bytes: u64) -> io::Result<Arc<Stored>> {
         self.change(|_| {
             let mut names = self.names.lock();

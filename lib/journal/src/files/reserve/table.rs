@@ -28,7 +28,7 @@ const _: () =
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entry {
     pub name: String,
-    /// How many of its first bytes are in the ordinary file of that name.
+    /// The length of the file's prefix, which is stored in the ordinary file of the same name.
     pub prefix_bytes: u64,
     /// How many bytes follow in the extents.
     pub stored_bytes: u64,

@@ -334,11 +334,11 @@ fn epoch_without_groups_is_dropped() {
     assert_eq!((plan.base, plan.kept.last), (Some(EpochId(10)), GroupNumber(2)));
     assert!(plan.epoch.descends_from(EpochId(11)) && !plan.epoch.includes(name(11, 2)));
     assert_eq!(plan.epoch.prior_quorums.len(), 1, "an epoch on one of six drives cannot have begun");
-    // If it may have begun, the next epoch must also be written to its drive set.
+    // If the attempt may have begun, the next epoch must also be written to the attempt's drive set.
     found[2].epochs.push(attempt.clone());
     let plan = start(&found[..5], &params());
     assert_eq!(plan.epoch.prior_quorums, [quorum(10, 3, &SIX), quorum(11, 3, &[1, 2, 3, 4, 5, 7])]);
-    // If too much of its drive set is missing, its outcome is unknown.
+    // If too much of an attempt's drive set is missing, the attempt's outcome is unknown.
     let elsewhere = child(12, &epoch, 1, &[1, 2, 3, 21, 22, 23]);
     found[0].epochs.push(elsewhere.clone());
     found[1].epochs.push(elsewhere.clone());
@@ -357,7 +357,7 @@ fn divergent_histories_are_rejected() {
     found[0].epochs.push(one.clone());
     found[0].groups.push(group(11, 3, 2));
     found[5].epochs.push(other);
-    // Without groups, it is an attempt that lost to the proven epoch.
+    // Without groups, epoch 12 is only an attempt, so the proven epoch 11 wins.
     assert_eq!(start(&found, &params()).base, Some(EpochId(11)));
     found[5].groups.push(group(12, 3, 2));
     let epochs = vec![(EpochId(11), drives(&[1])), (EpochId(12), drives(&[6]))];

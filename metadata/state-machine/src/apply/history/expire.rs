@@ -137,8 +137,8 @@ impl Expiry<'_, '_, '_> {
         Ok(false)
     }
 
-    /// Never stops within an atomic group, so that a reader of the oldest changes sees all of it or none. Unless expiry has
-    /// finished, it may have stopped within one, so the changes of that entry are left.
+    /// Never stops within an atomic group, so that a reader of the oldest changes sees the whole group or none of it. An
+    /// unfinished expiry may have stopped within a group, so the changes of the entry where it stopped are kept.
     fn trim(&mut self, expiry_finished: bool) -> Result<bool, Stop> {
         let clock = clock::read(self.rows)?;
         let (mut group, mut count) = (None, 0);

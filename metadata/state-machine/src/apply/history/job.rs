@@ -98,7 +98,8 @@ fn start(
     Ok(Outcome::JobStarted { bucket, id })
 }
 
-/// An administrator's rewind is the way out of an attack that has filled the drives.
+/// Rejects a job while a node is full. An administrator's rewind is exempt, because it is needed to recover from an attack that
+/// has filled the drives.
 fn admit(rows: &mut Transaction<'_>, job: &JobRow) -> Result<(), Stop> {
     let is_exempt = job.administrator && matches!(job.kind, JobKind::Rewind { .. });
     if is_exempt { Ok(()) } else { capacity::admit_row(rows) }
@@ -154,7 +155,7 @@ fn record(
     if let Some(reason) = exception.filter(|_| job.exceptions.len() < JOB_EXCEPTIONS_MAX) {
         job.exceptions.push((key.clone(), reason));
     }
-    // The action may have used the whole budget.
+    // The action may have used the whole budget, so start a new budget for writing the job's row.
     rows.begin();
     rows.put(&bucket, job).map(|()| Outcome::Done)
 }
@@ -206,7 +207,8 @@ pub(super) fn copy_version(
         }
         // If the newest version was refused, an older one must not take its place.
         let is_newest = newest_at(rows, (source, job.index), key)?.is_some_and(|newest| newest.version == version);
-        // The entry that created the fork may have gone on to enable versioning on the source, and to write versions.
+        // The fork may lack versioning although this is not a null version: later operations of the entry that created the fork
+        // may have enabled versioning on the source and written versions.
         if !row.null && rows.require::<BucketRow>(&bucket)?.versioning == Versioning::Off {
             bucket::set_versioning(rows, bucket, Versioning::Enabled)?;
         }

@@ -26,7 +26,7 @@ pub(crate) enum Place {
 /// What happens to the version of a replaced row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// It has another row now, which keeps the reference to its content.
+    /// The version lives on in another row, which keeps the reference to the content.
     Kept,
     Removed,
 }
@@ -97,7 +97,7 @@ impl<'k> Recorder<'k> {
             let payers = usage::payers(self.account, if removed { row.writer } else { context.writer });
             let payers = payers.filter(|_| is_charged(history) && !history.is_implicit());
             let past = PastRow { until: context.version(), removed, row: row.clone(), payers };
-            // No index sees a row that lived within one entry.
+            // A row that was written and replaced within one entry is visible at no index, so it is not saved.
             if !past.retained_for().is_empty() {
                 if let Some(content) = content.filter(|_| !removed) {
                     content::share(rows, content)?;

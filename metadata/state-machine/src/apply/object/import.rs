@@ -110,7 +110,7 @@ impl KeyChanges {
         let was_imported = self.before.changed_at.is_none_or(|at| row.version < at);
         if was_imported && context.import.is_none() {
             rows.put(&(bucket, key.clone(), row.version), RemovedImportRow::of(row))?;
-            // An importer with an older listing may still be copying the same version under a rank.
+            // Use up all ranks, because an importer with an older listing may still be copying the same version under a rank.
             if rank.is_none() {
                 self.next_rank = RANKS_MAX;
             }
@@ -127,7 +127,8 @@ impl KeyChanges {
         replaces_null: bool,
     ) -> Result<(), Stop> {
         let by_client = context.import.is_none();
-        // Without versioning, that replaces everything that the source has, even if versioning is enabled before the import.
+        // In an unversioned bucket, a client's write or delete supersedes all versions of the key at the source, even if
+        // versioning is enabled before they are imported.
         let replaces_all = by_client && replaces_null && self.is_unversioned;
         let starts_record = by_client && !self.before.changed;
         let after = MigrationKeyRow {

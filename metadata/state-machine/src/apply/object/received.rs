@@ -14,7 +14,8 @@ use crate::rows::object::{Attributes, ObjectRow, VersionKind};
 fn open<'k>(rows: &mut Transaction<'_>, (bucket, key): (BucketId, &'k ObjectKey)) -> Result<ObjectUpdate<'k>, Stop> {
     let row = rows.require::<BucketRow>(&bucket)?;
     let object = ObjectUpdate::of(rows, (bucket, &row), key)?;
-    // The bucket's own setting arrives at the end of the round. Here it only says whether there can be older versions.
+    // The bucket's real versioning setting arrives only at the end of the round. The value used here only says whether there can
+    // be older versions.
     let versioning =
         if object.ledger.versions == object.ledger.objects { Versioning::Off } else { Versioning::Enabled };
     Ok(ObjectUpdate { versioning, ..object })

@@ -52,7 +52,7 @@ impl ObjectUpdate<'_> {
             Some(Some(_)) => self.changed_after(&*clock::read(rows)?, context),
             None => self.changed_after(&ClockRow::default(), context),
         };
-        // A key with a row needs the floor too, because an older replica may have arrived after the removal of all its rows.
+        // Apply `earliest_time` even if the key has a row: an older replica may have arrived after all rows were removed.
         let Some(Origin::Changed(time)) = origin else { return Ok(origin) };
         Ok(Some(Origin::Changed(time.max(self.earliest_time(rows, context)?))))
     }

@@ -26,7 +26,7 @@ pub(super) fn acquire(
     let bytes = match content {
         Content::Ranges(ranges) => {
             ranges.iter().try_for_each(|range| acquire_range(rows, context, change, range))?;
-            // One operation must be able to release them.
+            // A single operation must be able to release all these ranges later.
             if ranges.len() > VERSION_RANGES_MAX || extent::inline_bytes(rows, ranges)? > INLINE_BYTES_MAX.into() {
                 return Err(Rejection::TooLarge.into());
             }

@@ -161,7 +161,7 @@ fn unlock(
     next: Option<&SentVersion>,
 ) -> Result<Rc<ObjectRow>, Stop> {
     let row = object::find(rows, bucket, key, position)?.ok_or(Rejection::Conflict)?;
-    // A primary only undoes changes that it has never shown.
+    // Skip the lock check on a primary. There, a round only undoes changes that clients have never seen.
     let Some(lock) = row.object().and_then(|(attributes, _)| attributes.lock).filter(|_| !site.is_primary()) else {
         return Ok(row);
     };

@@ -358,7 +358,7 @@ fn completed_upload_is_a_replica_unless_it_is_superseded() {
 #[test]
 fn stamp_rises_within_one_millisecond_although_the_key_loses_its_row() {
     let (mut harness, bucket) = with_stamps();
-    // The write of `b` stands for one of `a` after its removal.
+    // `b` has no earlier row, so its write behaves like a write of `a` after `a` was removed.
     let amend = tag(bucket, "a", VersionChoice::Newest, "tag");
     harness.succeed(vec![put_empty(bucket, "a"), amend, put_empty(bucket, "a"), put_empty(bucket, "b")]);
     let stamp = |name| harness.get::<ObjectRow>(&(bucket, key(name))).unwrap().stamp();

@@ -163,7 +163,7 @@ proptest! {
         tenant.run(vec![tenant.copy("a", 4), tenant.copy("b", 4)]);
         tenant.raise(ledger, start);
         let mut used = start;
-        // Of the two objects and of the part.
+        // The current sizes of the objects "a" and "b", and of the part.
         let mut sizes = [4, 4, 0];
         for (kind, at, size) in steps {
             let name = ["a", "b"][at];

@@ -60,7 +60,7 @@ fn ended_session_cannot_commit() {
         harness.without_session(Operation::EndSession { id: GATEWAY, last_renewal: Some(renewed) }),
         Outcome::Done
     );
-    // Neither in its own request nor through another session.
+    // The ended session's stripe cannot be committed, either by that session or by another.
     for session in [GATEWAY, REPAIR] {
         let outcomes = harness.propose(session, batched(stripe, vec![put_in(bucket, "a", stripe, 0)]));
         assert_eq!(rejection(&outcomes[0]), Some(&Rejection::SessionEnded));

@@ -11,7 +11,7 @@ use super::{Assignment, DELETE_BATCH, Round};
 use crate::error::BackupError;
 use crate::name::{BaseName, DataPoint, FileName};
 
-/// More do not fit into a file. The next cut then becomes a point instead: its rows know these packs.
+/// The most packs that a point's file can list. A cut with more is skipped; the next cut's rows know those packs.
 const POINT_PACKS_MAX: usize = 250_000;
 
 impl Round<'_> {
@@ -30,7 +30,8 @@ impl Round<'_> {
             && packs.len() <= POINT_PACKS_MAX
         {
             self.check_owner().await?;
-            // The uploader has compared the earlier packs before the cut, which proves nothing if a loss or new settings followed.
+            // The uploader checked the older packs before the cut. After a later loss or change of settings that check is void,
+            // so the point is incomplete.
             let Assignment { row, copies, .. } = &*self.assignment;
             let is_complete = cut.is_complete && index > row.configured && Some(index) > copies.last_loss;
             if is_complete && !self.repository.has_packs(&packs).await? {
@@ -56,8 +57,9 @@ impl Round<'_> {
         })
     }
 
-    /// The drives need not keep what was deleted up to this index: that of the newest complete point, once such points cover the
-    /// whole window. Until then, any garbage may hold data that was deleted before the first of them, because stripes are shared.
+    /// The index up to which the drives need not keep deleted data: that of the newest complete point. It is 0 until complete
+    /// points cover the whole window, because stripes are shared, so any garbage may hold data that was deleted before the first
+    /// point.
     pub(super) fn covered_by_points(&self) -> LogIndex {
         let Assignment { copies, timeline, .. } = &*self.assignment;
         let mut points = self.catalog.points();
@@ -74,7 +76,7 @@ impl Round<'_> {
         copies.is_enabled && copies.complete_point(&self.assignment.row).is_some()
     }
 
-    /// The bases that the points and the cut need: in each unbroken range of the log, that of the oldest.
+    /// The bases that the points and the cut need: for each unbroken range of the log, the base of its oldest point.
     pub(super) fn pinned_bases(&self) -> Vec<BaseName> {
         let timeline = self.assignment.timeline;
         let points =

@@ -71,7 +71,7 @@ impl S3Store {
         self.location.protection != Protection::default()
     }
 
-    /// The shipper reuses files by their names, which is unsafe where an attacker has written.
+    /// Refuses writes if `as_of` is set. An attacker may have written there, and the shipper reuses files by name.
     pub(super) fn require_writable(&self) -> Result<(), StoreError> {
         if self.location.protection.as_of.is_none() {
             return Ok(());
@@ -108,13 +108,13 @@ impl S3Store {
         Ok(times.map(|(now, written)| Duration::from_millis(now.0.saturating_sub(written.0))))
     }
 
-    /// Half as long again as the lock, which leaves time for the renewal.
+    /// The retention for a new file: 1.5 times the lock period, which leaves time for the renewal.
     async fn new_retention(&self) -> Result<Option<RemoteRetention>, StoreError> {
         let Some(lock) = self.location.protection.lock else { return Ok(None) };
         Ok(Some(RemoteRetention { is_governance: false, until: later(self.server_time().await?, lock * 3 / 2) }))
     }
 
-    /// Claims are replaced in every round, and a restore does not need them.
+    /// The headers that lock a new file. Claims get none: every round replaces them, and a restore does not need them.
     pub(super) async fn lock_headers(&self, name: &str) -> Result<Vec<(&'static str, String)>, StoreError> {
         let Some(retention) = self.new_retention().await?.filter(|_| !name.starts_with(OWNER_PREFIX)) else {
             return Ok(Vec::new());
@@ -141,7 +141,8 @@ impl S3Store {
         }
     }
 
-    /// Some servers ignore the headers. Reading a version checks the permissions that packs need.
+    /// Checks that a new file is locked, because some servers ignore the lock headers. Reads by version id, which also checks the
+    /// permissions that packs need.
     pub(super) async fn require_locked(&self, name: &str) -> Result<(), StoreError> {
         let version = self.version_page(name, None).await?.pop().and_then(|file| file.newest.version);
         let response =

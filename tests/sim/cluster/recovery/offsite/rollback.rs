@@ -12,7 +12,7 @@ const REMOTE_KEY: &str = "remote";
 pub fn simulate(seed: u64) -> Vec<String> {
     let scenario = async |world: &World| {
         let target = Target { is_rolled_back: true, ..Target::new(seed) };
-        // A file that is under way during a rollback may lack those before it.
+        // A file that is in flight during a rollback may arrive without its predecessors, as if they had been dropped.
         target.has_dropped_metadata.set(true);
         let model = vec![(LogIndex(0)..LogIndex(u64::MAX), Objects::default())];
         let mut site = Site { world, target: &target, model };
@@ -93,7 +93,7 @@ impl Site<'_> {
         admin(first, "POST", "profiles/remote", json!({"class": "CLOUD"})).await;
         admin(first, "POST", "profiles/remote/bucket", json!({"bucket": BUCKET, "allowed": true})).await;
         self.send("PUT", REMOTE_KEY, "", seeded_bytes(0, 140_000)).await;
-        // Only changed rules are applied at once.
+        // Use a random rule id, because lifecycle rules are applied at once only if they have changed.
         let id: u32 = self.world.draw(|rng| rng.random());
         let rules = format!(
             "<LifecycleConfiguration><Rule><ID>{id}</ID><Filter><Prefix>{REMOTE_KEY}</Prefix></Filter><Status>Enabled</Status><Transition>\
