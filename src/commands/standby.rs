@@ -91,7 +91,7 @@ pub enum StandbyCommand {
 
 #[derive(Debug, Args)]
 pub struct SiteArgs {
-    /// How long this site, as the standby, keeps what the primary overwrites or deletes [default: 7d]
+    /// How long this site, as the standby, keeps what the primary overwrites or deletes [default: unchanged, at first 7d]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     keep: Option<Duration>,
     /// CA certificates (PEM) for verifying the other site [default: the system's roots]

@@ -70,7 +70,8 @@ pub(super) async fn get(standby: Arc<Standby>, _: Empty) -> Result<StandbyStatus
 pub(super) async fn allow(standby: Arc<Standby>, caller: Caller, request: AllowRequest) -> Result<PairingResult> {
     let AllowRequest { url, own_url, ca_pem, keep_seconds } = request;
     let (key, result) = site_key(&standby, &caller).await?;
-    let keep = keep_seconds.unwrap_or(KEEP_SECONDS_DEFAULT);
+    let earlier = Site::read(&standby.deps.client.read_stale())?.map(|site| site.keep);
+    let keep = keep_seconds.or(earlier).unwrap_or(KEEP_SECONDS_DEFAULT);
     let token = standby.allow(PeerAddress { url, ca_pem }, own_url, keep, (&key.access_key, &key.secret_key)).await?;
     Ok(PairingResult { token: Some(token), ..result })
 }
@@ -98,12 +99,16 @@ pub(super) async fn promote(
     (standby, service): (Arc<Standby>, Arc<StatusService>),
     request: PromoteRequest,
 ) -> Result<StandbyStatus> {
-    if !request.force
-        && for_operator(&service).await?.verdict.is_some_and(|verdict| verdict.level >= SafetyLevel::MayBeUnreadable)
-    {
-        return Err(invalid(
-            "the sites cannot switch now, because this one cannot read all of its data; see `cairn status`",
-        ));
+    if !request.force {
+        let status = for_operator(&service).await?;
+        let refusal =
+            |reason| invalid(format!("the sites cannot switch now, because this one {reason}; see `cairn status`"));
+        if status.verdict.is_some_and(|verdict| verdict.level >= SafetyLevel::MayBeUnreadable) {
+            return Err(refusal("cannot read all of its data"));
+        }
+        if status.capacity.is_full() {
+            return Err(refusal("is full"));
+        }
     }
     let mut applied = standby.deps.client.watch_applied();
     let incomplete = get(standby.clone(), Empty {}).await?.incomplete;

@@ -19,7 +19,7 @@ use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::identity::{EntityId, LinkRow, LinkSource};
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_state_machine::rows::standby::Site;
+use cairn_state_machine::rows::standby::{Pairing, Site};
 use cairn_state_machine::{Operation, Outcome, RowSource};
 use minicbor::bytes::ByteVec;
 use tokio::task::spawn_blocking;
@@ -131,6 +131,14 @@ async fn replace(
     }
     let site_key = Credentials::site_key(&client.read_stale(), secret_cipher)?;
     let known = Vec::from_iter(known.into_iter().filter(|key| Some(key) != site_key.as_ref()));
+    // The other site may have the old secret in its settings, and would put it back after a switch.
+    let is_paired = Site::read(&client.read_stale())?.is_some_and(|site| site.pairing != Pairing::Removed);
+    anyhow::ensure!(
+        !is_paired || known.iter().all(|old| old.access_key != key.access_key),
+        "the root key {} has another secret, which cannot be changed while this site is paired: configure the current \
+         secret, or a key with another id",
+        key.access_key
+    );
     if known.is_empty() {
         tracing::warn!(access_key = key.access_key, "no root key can be decrypted with this cluster file: setting one");
     } else {

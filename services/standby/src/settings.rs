@@ -164,13 +164,17 @@ impl Standby {
     }
 
     /// Whether a key of the primary has the id of a local site key, but another owner or secret. Such a key is not copied. If
-    /// both match, the site key becomes an ordinary root key.
+    /// both match, the site key becomes an ordinary root key, unless it is the last site key.
     pub(crate) fn conflicts_with_site_key(&self, view: &View, id: &String, key: &SentKey) -> Result<bool> {
-        let own = AccessKeyRow::get(view, id)?.filter(|row| row.is_site_key.is_some() && !row.retired);
-        Ok(own.is_some_and(|row| {
-            let secret = SecretCipher::new(&self.deps.cluster_secret).decrypt(id, &row.encrypted_secret);
-            key.owner != row.owner || !secret.is_ok_and(|secret| *secret == key.secret)
-        }))
+        let Some(own) = AccessKeyRow::get(view, id)?.filter(|row| row.is_site_key.is_some() && !row.retired) else {
+            return Ok(false);
+        };
+        let secret = SecretCipher::new(&self.deps.cluster_secret).decrypt(id, &own.encrypted_secret);
+        Ok(key.owner != own.owner
+            || !secret.is_ok_and(|secret| *secret == key.secret)
+            || !AccessKeyRow::all(view)?
+                .iter()
+                .any(|(other, row)| other != id && row.active && row.is_site_key.is_some()))
     }
 
     fn plan_entities(&self, view: &View, own: &Catalog, wanted: &Catalog, changes: &mut Vec<Received>) -> Result<()> {

@@ -269,6 +269,7 @@ fn missing_master_key_and_full_standby_are_reported_at_both_sites() {
         wait(5).await;
         keys.replace(all).unwrap();
         pair.assert_problem("full").await;
+        assert_refused(pair.run(B, "promote", json!({})).await, "this one is full");
         assert_eq!(get(&pair.client(B), "/first/a").await.unwrap(), "from before the pairing");
         pair.sites[B].files.set_plan(FaultPlan::default());
         pair.assert_equal(B).await;
@@ -430,5 +431,29 @@ fn key_of_the_primary_cannot_replace_a_site_key() {
         pair.sites[A].key.access_key = pair.sites[B].key.access_key.clone();
         pair.sites[A].start().await;
         pair.assert_problem("is a site key of the standby").await;
+    });
+}
+
+#[test]
+fn paired_site_refuses_a_new_secret_for_its_root_key() {
+    story(async |pair| {
+        let site = &mut pair.sites[A];
+        site.cut_power().await;
+        site.key = pair.root.clone();
+        site.key.secret_key.push('x');
+        assert!(site.try_start().await.unwrap_err().contains("while this site is paired"));
+        site.key = pair.root.clone();
+        site.files.crash();
+        site.start().await;
+    });
+}
+
+#[test]
+fn pairing_again_does_not_shorten_the_received_history() {
+    story(async |pair| {
+        pair.run(A, "settings", json!({ "keep_seconds": 9_000_000 })).await.unwrap();
+        pair.run(A, "remove", json!({})).await.unwrap();
+        invite(&pair.sites[A].own()).await;
+        assert_eq!(pair.run(A, "settings", json!({})).await.unwrap()["keep_seconds"], 9_000_000);
     });
 }

@@ -113,7 +113,9 @@ impl StalledJob {
     pub fn paused(job: &str) -> Self {
         let is_problem = cairn_jobs::catalog::find(job).is_some_and(|spec| spec.protects_data);
         let effect = if is_problem { ", so data is less protected" } else { "" };
-        let message = format!("the background job {job} is paused{effect}; run `cairn jobs resume {job}`");
+        // After a forced promotion, the rules may be those of an intruder.
+        let first = if job == "expiration" { "check that every lifecycle rule is intended, and then " } else { "" };
+        let message = format!("the background job {job} is paused{effect}; {first}run `cairn jobs resume {job}`");
         Self { job: job.to_owned(), is_problem, message }
     }
 

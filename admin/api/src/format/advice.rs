@@ -9,6 +9,7 @@ use crate::api::drive::{Drive, DriveState};
 use crate::api::metadata::MetadataLocation;
 use crate::api::node::{Liveness, Node};
 use crate::api::quarantine::Quarantine;
+use crate::api::standby::StandbyRole;
 use crate::api::status::{ClusterStatus, ExcludedDrive};
 use crate::api::verdict::FindingKind;
 use crate::format::{bytes, counted};
@@ -57,6 +58,10 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     add(
         data.stripes_lost + data.stripes_unreachable > 0,
         "`cairn unreadable` lists the objects that cannot be read. If no missing drive can return, upload them again from a replica or another copy, or delete them.",
+    );
+    add(
+        data.stripes_lost > 0 && status.standby.as_ref().is_some_and(|site| site.role == StandbyRole::Standby),
+        "A standby does not fetch lost data again: upload those objects at the primary, or set up a new standby.",
     );
     add(
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0 && !offers_a_drive,

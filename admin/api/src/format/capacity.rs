@@ -46,8 +46,8 @@ pub fn stranded_bytes(status: &ClusterStatus) -> Option<u64> {
 pub fn remedy(capacity: &Capacity) -> Option<String> {
     const REMEDY: &str = "to free space: delete objects (in a versioned bucket, versions by id), remove other programs' files, \
                           enlarge the filesystem, or add drives with `cairn drive add DIR` (DIR is an empty directory on a new disk) \
-    and run `cairn rebalance apply`. Never delete \
-                          files in a drive's directory";
+                          and run `cairn rebalance apply`. `cairn du` shows whether history keeps deleted objects; at a former \
+                          standby, see `cairn standby set --help`. Never delete files in a drive's directory";
     (capacity.state != Fullness::Normal).then(|| REMEDY.to_owned())
 }
 

@@ -117,7 +117,7 @@ pub async fn release(deps: Deps, caller: Caller, request: DeletedBucketRequest) 
                 snapshots.map(|(_, name, _)| HistoryChange::DeleteSnapshot { name, administrator: true }).collect();
             (id, is_released) = (Some(bucket.to_string()), changes.len() < BATCH_MAX);
             let (from, administrator) = (history.configured(), true);
-            if is_first && from.is_none() && changes.is_empty() {
+            if is_first && changes.is_empty() && (from.is_none() || history.keeps_received()) {
                 return Err(invalid("this history is kept for the pair of sites; see `cairn standby status`"));
             }
             changes.extend((is_released && from.is_some()).then_some(HistoryChange::Configure {
