@@ -183,7 +183,8 @@ pub fn state_directory(given: Option<PathBuf>) -> PathBuf {
     let with = |file: &str| defaults.iter().find(|dir| dir.join(file).exists()).cloned();
     let only_running = || <[PathBuf; 1]>::try_from(user_state::running()).ok().map(|[dir]| dir);
     let found = with("nodes.json").or_else(only_running).or_else(|| with(NODE_FILE)).or_else(|| with(CLUSTER_FILE));
-    found.unwrap_or_else(|| defaults[0].clone())
+    let only_stopped = || <[PathBuf; 1]>::try_from(user_state::list().ok()?).ok().map(|[dir]| dir);
+    found.or_else(only_stopped).unwrap_or_else(|| defaults[0].clone())
 }
 
 /// The directory that a flag or a variable selects.

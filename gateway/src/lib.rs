@@ -57,6 +57,7 @@ pub use self::protocol::alias::{Alias, AliasBucket};
 pub use self::protocol::error::GatewayError;
 pub use self::protocol::names::check_not_reserved;
 pub use self::recording::record::{RecordedCaller, RequestObserver, RequestRecord};
+pub use self::recording::running::RunningRequests;
 pub use self::recording::sampler::{SampledRequest, TraceSampler};
 pub use self::request::admin_route::{ADMIN_PREFIX, AdminApi, AdminPermission, MINIO_ADMIN_PREFIX, diagnostics};
 pub use self::request::health::HealthCheck;

@@ -15,7 +15,6 @@ use cairn_core::clock::SystemClock;
 use cairn_core::lock::Mutex;
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::{DirState, DriveDir};
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::Value;
 use tokio::sync::Semaphore;
@@ -24,7 +23,6 @@ use tracing::field::{Field, Visit};
 
 use crate::config::node::NodeConfig;
 use crate::drives::remembered;
-use crate::metrics::listener::MetricsSource;
 
 const LINES_MAX: usize = 1000;
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -49,11 +47,7 @@ pub fn set_config(config: &NodeConfig) {
 }
 
 /// Reports include these metrics until the result is dropped.
-pub(crate) fn offer_metrics(source: impl MetricsSource) -> Arc<Scrape> {
-    let scrape: Arc<Scrape> = Arc::new(move || {
-        let source = source.clone();
-        async move { source.text().await }.boxed()
-    });
+pub(crate) fn offer_metrics(scrape: Arc<Scrape>) -> Arc<Scrape> {
     PROCESS.lock().metrics = Some(Arc::downgrade(&scrape));
     scrape
 }
@@ -65,6 +59,10 @@ impl Visit for Line {
         let text = format!("{value:?}");
         let text = if PLAIN_FIELDS.contains(&field.name()) { text } else { omitted(&text) };
         self.0 += &format!(" {field}={text}");
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.0 += &format!(" {field}={value}");
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use cairn_admin_api::client::{Trust, check_health};
-use cairn_node::config::peers_file;
+use cairn_node::config::credentials::Credentials;
 use cairn_node::config::state_dir::read_nodes;
+use cairn_node::config::{host, peers_file};
 use clap::Command;
 
 use crate::connection::{named_directory, state_directory};
@@ -26,27 +27,33 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn exported() -> Option<String> {
+pub fn exported() -> Option<String> {
     variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"))
 }
 
 /// The endpoint of `aws`, from the environment or from its current profile.
 pub fn configured() -> Option<String> {
-    let of_profile = || {
-        let file = variable("AWS_CONFIG_FILE").or_else(|| Some(variable("HOME")? + "/.aws/config"))?;
+    if variable("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        return None;
+    }
+    let profile =
+        variable("AWS_DEFAULT_PROFILE").or_else(|| variable("AWS_PROFILE")).unwrap_or_else(|| "default".to_owned());
+    let of_file = |name: &str, default: &str| {
+        let file = variable(name).or_else(|| Some(variable("HOME")? + default))?;
         let text = std::fs::read_to_string(file).ok()?;
         let setting = |section: &str, name: &str| {
-            let lines = text.lines().map(str::trim).skip_while(|line| *line != format!("[{section}]")).skip(1);
+            let lines =
+                text.lines().map(str::trim).skip_while(|line| !line.starts_with(&format!("[{section}]"))).skip(1);
             let mut pairs = lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
             pairs.find(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().to_owned())
         };
-        let profile = variable("AWS_PROFILE").filter(|name| name != "default");
-        let profile = profile.map_or_else(|| "default".to_owned(), |name| format!("profile {name}"));
-        let of_service =
-            setting(&profile, "services").and_then(|name| setting(&format!("services {name}"), "endpoint_url"));
-        of_service.or_else(|| setting(&profile, "endpoint_url"))
+        let of_profile = |name| setting(&format!("profile {profile}"), name).or_else(|| setting(&profile, name));
+        let of_service = of_profile("services").and_then(|name| setting(&format!("services {name}"), "endpoint_url"));
+        of_service.or_else(|| of_profile("endpoint_url"))
     };
-    exported().or_else(of_profile)
+    exported()
+        .or_else(|| of_file("AWS_SHARED_CREDENTIALS_FILE", "/.aws/credentials"))
+        .or_else(|| of_file("AWS_CONFIG_FILE", "/.aws/config"))
 }
 
 /// Adds `--endpoint` and `--ca` if the environment selects the server. The arguments must begin with the command's full name.
@@ -60,8 +67,9 @@ pub fn apply(definition: &mut Command, mut arguments: Vec<OsString>) -> anyhow::
     }
     let accepts = |id: &str| command.get_arguments().any(|argument| argument.get_id() == id);
     let lacks = |id: &str| accepts(id) && !matches.contains_id(id);
-    // `cairn env` replaces the variables.
-    if !lacks("dir") || !lacks("endpoint") || command.get_name() == "env" {
+    // `cairn env` replaces the variables, and a container's health check must test its own server.
+    let is_local = command.get_name() == "env" || command.get_name() == "health" && host::is_image();
+    if !lacks("dir") || !lacks("endpoint") || is_local {
         return Ok(arguments);
     }
     let dir = state_directory(None);
@@ -77,6 +85,10 @@ pub fn apply(definition: &mut Command, mut arguments: Vec<OsString>) -> anyhow::
     anyhow::ensure!(
         !accepts("s3_endpoint"),
         "AWS_ENDPOINT_URL could mean this server or the backup's: name this server with --dir or --endpoint"
+    );
+    anyhow::ensure!(
+        Credentials::from_environment()?.is_none_or(|key| Some(key.access_key) == variable("AWS_ACCESS_KEY_ID")),
+        "the root key in the environment may not be for {url}, which AWS_ENDPOINT_URL names: choose the server with --dir or --endpoint"
     );
     let bundle = variable("AWS_CA_BUNDLE").filter(|_| lacks("ca"));
     // A command may send secrets, which must not reach some other S3 server. These three send none.

@@ -271,7 +271,8 @@ fn render_contents(contents: &[BackupContents], status: &Backups) -> String {
 
 async fn verify(sample_ppm: Option<u64>, connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
     let (client, mut results, mut text) = (connection.client()?, Vec::new(), Text::default());
-    for target in enabled_targets(&client.call(endpoints::GET_BACKUPS, &Empty {}).await?)? {
+    let targets = enabled_targets(&client.call(endpoints::GET_BACKUPS, &Empty {}).await?)?;
+    for &target in &targets {
         let result = verify_one(&client, target, sample_ppm).await?;
         let verdict = match &result.failure {
             Some(_) => "INCOMPLETE",
@@ -290,6 +291,9 @@ async fn verify(sample_ppm: Option<u64>, connection: &ConnectionArgs) -> anyhow:
         });
         text.list(result.problems.iter().chain(&result.failure));
         results.push(result);
+    }
+    if !targets.contains(&BackupTarget::External) {
+        text.line("No external backup is enabled, so the objects are not backed up.");
     }
     output::print(connection.json, &results, text.into())?;
     Ok(output::exit_code(results.iter().all(|it| it.problems.is_empty() && it.failure.is_none())))

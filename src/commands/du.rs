@@ -48,6 +48,9 @@ pub async fn run(DuArgs { path, by, count, connection }: DuArgs) -> anyhow::Resu
     }
     drop(progress);
 
+    if path.is_none() && ranking.total.bytes() == 0 && !connection.json {
+        output::notice("without cairn:GetSpace, only the buckets on which you have cairn:ReadHistory are counted");
+    }
     let entries = ranking.largest(count.into());
     let mut table =
         Table::new(&["NAME", "SIZE", "CURRENT", "OLD VERSIONS", "HISTORY", "UPLOADS", "OBJECTS"]).align_right(1..=6);

@@ -41,6 +41,10 @@ pub fn server_variables(args: &ConnectionArgs, target: &Target) -> anyhow::Resul
         ("AWS_REGION", region),
         ("AWS_ENDPOINT_URL", public_url.unwrap_or_else(|| target.endpoint.clone())),
     ]);
+    // This variable takes precedence, so an old value would send the new key to another server.
+    if std::env::var_os("AWS_ENDPOINT_URL_S3").is_some() {
+        variables.insert("AWS_ENDPOINT_URL_S3", variables["AWS_ENDPOINT_URL"].clone());
+    }
     if let Some(path) = ca_bundle(target) {
         variables.insert("AWS_CA_BUNDLE", std::path::absolute(path)?.display().to_string());
     }

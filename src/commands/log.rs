@@ -55,7 +55,9 @@ pub struct TailArgs {
 
 fn parse_since(text: &str) -> Result<u64, &'static str> {
     let ago = |seconds: u64| SystemClock::start().wall().as_millis().saturating_sub(seconds.saturating_mul(1000));
-    let time = parse_timestamp(text).map(|time| time.as_millis()).or_else(|| duration::parse(text).ok().map(ago));
+    let time = parse_timestamp(text)
+        .map(|time| time.as_millis())
+        .or_else(|| duration::parse(text.trim_end_matches(" ago")).ok().map(ago));
     time.ok_or("expected an age such as 2h, or a time such as 2026-12-25T18:00:00Z")
 }
 
@@ -88,7 +90,13 @@ pub async fn run(command: LogCommand) -> anyhow::Result<()> {
     let LogCommand::Tail(TailArgs { from, since, key, user, all, follow, bucket, connection }) = command;
     let client = connection.client()?;
     anyhow::ensure!(bucket.as_deref().is_none_or(is_bucket_filter), "--bucket is not a valid bucket name or id");
+    if user.is_some() {
+        output::notice(
+            "a user's name does not match changes by deleted or temporary keys; give the key's id for those",
+        );
+    }
     let mut request = LogRequest { from, since_ms: since, key, user, hide_internal: !all, bucket, wait: 0 };
+    let mut has_printed = false;
     loop {
         let page = match request.from.or(since) {
             Some(_) => client.call(endpoints::READ_LOG, &request).await?,
@@ -105,7 +113,11 @@ pub async fn run(command: LogCommand) -> anyhow::Result<()> {
             result => result?,
         }
         let at_end = page.next > page.applied;
+        has_printed |= !page.changes.is_empty();
         if at_end && !follow {
+            if !has_printed && !connection.json {
+                output::notice("no change in the retained log matches");
+            }
             return Ok(());
         }
         request.from = Some(page.next);

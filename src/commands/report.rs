@@ -117,6 +117,7 @@ pub async fn run(ReportArgs { mut drives, output, connection }: ReportArgs) -> a
         report.ask_nodes(&client).await;
     }
     if report.files.is_empty() {
+        output::notice("no node has responded, so the report describes only this machine");
         let dir = connection.directory();
         let file = dir.join(NODE_FILE);
         let config = if file.exists() { Settings::from_file(&file) } else { Settings::from_environment() }.resolve();
@@ -128,10 +129,9 @@ pub async fn run(ReportArgs { mut drives, output, connection }: ReportArgs) -> a
                     .chain(user_state::read_paths(&dir).into_iter().flatten()),
             );
         }
-        anyhow::ensure!(
-            config.is_some() || !drives.is_empty(),
-            "nothing to report: name the drives, as in `cairn report /mnt/disk-1`"
-        );
+        if config.is_none() && drives.is_empty() {
+            report.check::<()>("the drives", Err("name them, as in `cairn report /mnt/disk-1`"));
+        }
         report.add_directory("this-machine", machine_files(config, drives).await);
     }
     report.files.insert("missing.txt".to_owned(), report.missing.join("\n"));

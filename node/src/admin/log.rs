@@ -61,7 +61,22 @@ fn is_match(change: &LogChange, LogRequest { key, user, hide_internal, .. }: &Lo
     let mut names = [&change.user, &change.access_key].into_iter().flatten();
     user.as_ref().is_none_or(|user| names.any(|name| name.eq_ignore_ascii_case(user)))
         && key.as_ref().is_none_or(|prefix| change.object.as_ref().is_some_and(|key| key.starts_with(prefix)))
-        && (!hide_internal || change.access_key.is_some() || change.object.is_some())
+        && !(*hide_internal && is_internal(change))
+}
+
+/// Whether a change is housekeeping, or only one step of a client's request.
+fn is_internal(change: &LogChange) -> bool {
+    const STEPS: [&str; 8] = [
+        "CreateStripe",
+        "FinalizeStripe",
+        "AddManifestPage",
+        "AbandonManifest",
+        "AddPartsPage",
+        "AddSharedPage",
+        "Atomic",
+        "CheckObject",
+    ];
+    STEPS.contains(&&*change.operation) || change.access_key.is_none() && change.object.is_none()
 }
 
 /// Finds the first entry at or after a time by binary search.

@@ -80,7 +80,10 @@ impl Scan {
         };
         let from = parse(self.request.after.as_deref().unwrap_or("0.")).ok_or_else(|| invalid("invalid `after`"))?;
         let next = match &self.request.bucket {
-            Some(name) if self.is_operator => self.rows(bucket::find(&self.scope.view, name)?.0, None, &from.1)?,
+            // `cairn:GetSpace` discloses only totals. The names of objects need the permission to list them.
+            Some(name) if self.scope.caller.principal.is_root() => {
+                self.rows(bucket::find(&self.scope.view, name)?.0, None, &from.1)?
+            }
             Some(name) => self.rows(self.scope.listable_bucket(name, &self.request.prefix)?.0, None, &from.1)?,
             None => self.buckets(from)?,
         };

@@ -11,7 +11,7 @@ use cairn_admin_api::api::trace::{StatusFilter, TraceNode, TracePage, TraceRecor
 use cairn_cluster::Liveness;
 use cairn_core::{Clock, NodeId};
 use cairn_gateway::RequestRecord;
-use cairn_gateway::recording::running::RunningRequests;
+use cairn_gateway::RunningRequests;
 use cairn_metadata::Client;
 use cairn_state_machine::rows::topology::NodeRow;
 use futures::future::join_all;

@@ -56,7 +56,7 @@ fn root() -> Option<PathBuf> {
 }
 
 /// This user's state directories, beginning with the one whose paths were recorded last.
-fn list() -> Result<Vec<PathBuf>, StateFileError> {
+pub fn list() -> Result<Vec<PathBuf>, StateFileError> {
     let Some(root) = root().filter(|root| root.is_dir()) else { return Ok(Vec::new()) };
     let listed = root.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut states: Vec<PathBuf> = listed.map_err(|source| StateFileError { path: root, source })?;

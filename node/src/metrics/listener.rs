@@ -4,6 +4,7 @@
 //! reveals drive names and usage, but no object key or secret.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,7 +48,11 @@ const CONTENT_TYPE: HeaderValue =
 
 /// Serves until dropped. Without a listener it only waits.
 pub async fn serve_if_enabled(listener: Option<&TcpListener>, metrics: impl MetricsSource) -> Infallible {
-    let _offered = crate::report::offer_metrics(metrics.clone());
+    let source = metrics.clone();
+    let _offered = crate::report::offer_metrics(Arc::new(move || {
+        let source = source.clone();
+        Box::pin(async move { source.text().await })
+    }));
     match listener {
         Some(listener) => serve(listener, metrics).await,
         None => std::future::pending().await,

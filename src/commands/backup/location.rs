@@ -69,6 +69,13 @@ impl LocationArgs {
                 "`aws` uses {other} in this shell, so it is not clear where {url} is. Name its server with --s3-endpoint, which for AWS is https://s3.REGION.amazonaws.com"
             );
         }
+        if let Some((exported, named)) = crate::commands::aws_endpoint::exported().zip(endpoint.as_deref()) {
+            anyhow::ensure!(
+                self.s3_access_key_file.is_some() || exported.trim_end_matches('/') == named.trim_end_matches('/'),
+                "the AWS variables of this shell are for {exported}: give the key for {named} with --s3-access-key-file and \
+                 --s3-secret-key-file, or unset AWS_ENDPOINT_URL"
+            );
+        }
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let ((access_key, secret_key), session_token) = match (&self.s3_access_key_file, &self.s3_secret_key_file) {
             (Some(access_key), Some(secret_key)) => ((read(access_key)?, read(secret_key)?), None),

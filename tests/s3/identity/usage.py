@@ -65,6 +65,9 @@ def test_tenants_see_only_their_own_space():
     assert [name.split("/")[1] for name in du("--by user", tenant)] == [user.name]
     assert run(f"du {other}", tenant).returncode == run(f"du {other}", new_user()).returncode == 1
     assert du("", new_user()) == {}
+    monitor = new_user(allow("cairn:Get*"))
+    assert bucket in du("--count 200", monitor)
+    assert run(f"du {bucket}", monitor).returncode == run(f"du {other}/secret/", monitor).returncode == 1
 
 
 def test_top_shows_a_download_that_began_earlier_only_to_its_user_and_operators():
@@ -100,6 +103,10 @@ def test_no_request_of_a_command_reaches_another_kind_of_server():
     paths = []
 
     class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(200)
+            self.end_headers()
+
         def log_request(self, *_):
             paths.append(self.path)
 
@@ -113,6 +120,14 @@ def test_backup_refuses_an_ambiguous_endpoint():
     line = "backup enable s3://backups/cairn --key-file unused.key"
     assert "--dir or --endpoint" in run(line).stderr
     assert "--s3-endpoint" in run(f"{line} --endpoint {ENDPOINT}").stderr
+    assert "of this shell" in run(f"{line} --endpoint {ENDPOINT} --s3-endpoint http://127.0.0.1:1").stderr
+
+
+def test_endpoint_of_a_profile_is_not_ignored_silently():
+    for file, section in [("AWS_CONFIG_FILE", "[profile b] # note"), ("AWS_SHARED_CREDENTIALS_FILE", "[b]")]:
+        variables, text = {file: "/dev/stdin", "AWS_DEFAULT_PROFILE": "b"}, f"{section}\nendpoint_url = http://b.example\n"
+        done = subprocess.run([os.environ["CAIRN"], "health"], env=variables, input=text, capture_output=True, text=True)
+        assert "`aws` uses http://b.example" in done.stderr, done
 
 
 run_tests(globals())

@@ -52,7 +52,7 @@ impl Catalog<'_> {
             Err(timeout) => timeout.to_string(),
         };
         let bucket = self.store.bucket;
-        tracing::info!(failure, %bucket, %directory, "a purge has left files; `cairn tables purge BUCKET DIRECTORY` deletes them");
+        tracing::info!(failure, %bucket, %directory, "a purge has left files; see `cairn tables purge --help`");
         Ok(())
     }
 
