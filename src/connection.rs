@@ -79,10 +79,11 @@ impl ConnectionArgs {
         Ok(Client::new(targets, SystemClock::start()))
     }
 
-    /// The local targets, followed (without `--endpoint`) by the cluster's other nodes as fallbacks. They have the site key, if there is one.
+    /// The local targets. Without `--endpoint`, the cluster's other nodes follow as fallbacks, and all targets use the site key
+    /// if there is one.
     pub fn targets(&self) -> Result<Vec<Target>, DiscoveryError> {
         let mut targets = self.local_targets()?;
-        // An operator who may not read the file keeps their own key.
+        // If the site key's file is unreadable, keep the operator's own credentials.
         if self.endpoint.is_none()
             && let Ok(Some(key)) = Credentials::read_file(Credentials::site_path_in(&self.directory()))
         {
@@ -190,7 +191,7 @@ pub fn state_directory(given: Option<PathBuf>) -> PathBuf {
 /// The directory that a flag or a variable selects.
 pub fn named_directory(given: Option<PathBuf>) -> Option<PathBuf> {
     let variable = |name| std::env::var_os(name).filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    // A file that cannot be used is the server's problem; the defaults may still be right.
+    // Ignore an unusable configuration file here, because the default directory may still be right.
     let configured = || Some(Settings::from_file(&variable("CAIRN_CONFIG")?).resolve().ok()?.state);
     given.or_else(|| variable("CAIRN_DIR")).or_else(|| variable("CAIRN_STATE")).or_else(configured)
 }

@@ -26,7 +26,7 @@ pub fn prepare(args: &mut DevArgs) -> anyhow::Result<(NodeConfig, DevOptions, Op
         lose_writes_on: args.lose_writes_on.clone(),
         json: args.json,
     };
-    // The variables may be those of a real installation.
+    // `--temp` ignores environment variables, because they may configure a real installation.
     let ignored = if args.temp { args.settings.ignore_environment() } else { Vec::new() };
     if !ignored.is_empty() {
         output::notice(format_args!("--temp ignores {}: use flags instead", ignored.join(", ")));

@@ -24,7 +24,7 @@ const FORM_BYTES_MAX: u64 = 512 * 1024;
 /// The limit of all fields together, except [`LIST_PARAMETERS`]. Parsing and showing text can multiply its size.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
 
-/// A row number may follow these names.
+/// The fields that carry lists. A field's name may have a row number as a suffix.
 const LIST_PARAMETERS: [&str; 4] = ["object", "folder", "etags", "pending"];
 
 /// Anyone can send a login form, so it is much smaller.
@@ -36,7 +36,8 @@ const FIELDS_MAX: usize = 1100;
 /// Enough for a few object keys with every byte escaped.
 const QUERY_BYTES_MAX: usize = 16 * 1024;
 
-/// The parameters that are part of the name of an object. Pages repeat them for each row or each folder, so they have the limit of a key.
+/// The parameters that are part of an object's name. Pages repeat them for each row or folder, so they may be no longer than an
+/// object key.
 const KEY_PARAMETERS: [&str; 5] = ["bucket", "key", "prefix", "search", "at"];
 pub const KEY_BYTES_MAX: usize = 1024;
 

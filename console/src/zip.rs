@@ -112,7 +112,7 @@ impl Writer {
         self.report.left_out(key, reason);
     }
 
-    /// The memory that grows with the number of entries. The directory needs no more than this.
+    /// The memory that grows with the number of entries. Writing the central directory needs no more than this.
     pub fn memory_bytes(&self) -> usize {
         self.records.memory_bytes() + self.layout.names.peak_bytes()
     }
@@ -157,7 +157,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Ignores a key that is not that of the next entry: it was left out, or has been created since.
+    /// Adds the directory entry for `key`. Ignores a key that the first pass left out, or that has been created since.
     pub fn add(&mut self, key: &str, out: &mut Vec<u8>) {
         let Some(record) = self.next.take_if(|record| record.key_crc == crc_of(key)) else { return };
         let entry = Entry { crc: record.crc, ..self.layout.add(key, record.size, record.modified) };

@@ -86,8 +86,9 @@ fn redirect(principal: &Principal, operation: &str) -> Result<Option<String>, Ga
 }
 
 impl Authorizer {
-    /// Authorizes `principal` for a request whose operation has been validated. If its body is a document, it is authorized
-    /// again after its body has arrived. `throttle` gets its rate limits before the source of a migration is contacted.
+    /// Authorizes `principal` for a request whose operation has been validated. A request with a document as its body is
+    /// authorized again once the body has arrived. `throttle` is called with the request's rate limits before the source of a
+    /// migration is contacted.
     pub async fn authorize(
         &self,
         principal: Principal,
@@ -110,11 +111,11 @@ impl Authorizer {
             return Ok(Authorization::Account(access));
         }
         let path = (path.get_bucket_name().ok_or_else(|| s3_error!(AccessDenied))?, path.get_object_key());
-        // The name is replaced before the decision, so a redirect grants nothing.
+        // The bucket name is replaced before the request is authorized, so a redirect grants no extra access.
         let redirect = redirect(&principal, operation)?;
         let path = (redirect.as_deref().unwrap_or(path.0), path.1);
         let mut request_context = RequestContext::new(operation, uri, headers, &principal, peer, received);
-        // Conditions can test the bodies of these operations.
+        // Policy conditions can test the bodies of these operations, so the check is provisional until the body arrives.
         request_context.provisional =
             matches!(operation, "PutObjectTagging" | "PutObjectRetention" | "PutObjectLegalHold");
         let provisional = self.decide_provisionally(path, &request_context);
@@ -174,7 +175,7 @@ impl Authorizer {
         request_context: &RequestContext<'_>,
     ) -> Option<Decision> {
         let RequestContext { operation, principal, headers, .. } = request_context;
-        // Authentication has bounded the age of the local rows only if the request is signed.
+        // Exclude anonymous requests: authentication bounds the age of the local rows only for signed ones.
         if *operation != "PutObject" || principal.account().is_none() {
             return None;
         }
@@ -182,7 +183,7 @@ impl Authorizer {
         // Exclude other storage classes and grant headers: the guard does not detect stale profiles or grantee accounts.
         let is_guarded = text(headers, "x-amz-storage-class").is_none_or(|class| class == "STANDARD")
             && !headers.keys().any(|name| name.as_str().starts_with("x-amz-grant-"));
-        // A condition on the ETag needs a confirmed read anyway.
+        // `If-Match` needs a linearizable read anyway, so a provisional decision would save nothing.
         if length > BATCHED_BYTES_MAX || !is_guarded || headers.contains_key("if-match") {
             return None;
         }

@@ -69,7 +69,8 @@ impl Client {
     /// or is that of the client's own request.
     pub async fn call(&self, request: Request<Body>, bytes_max: u64) -> Result<Response<Bytes>, BodyError> {
         let is_read = request.method() == Method::GET;
-        // The record of a request takes the length of its response from its transfer.
+        // Give the subrequest its own transfer if possible, because a request's record takes the response length from the
+        // transfer.
         let is_in_memory = request.body().bytes().is_some();
         let transfer = if is_in_memory { Arc::new(self.transfer.subrequest()) } else { Arc::clone(&self.transfer) };
         let (head, body) = self.respond(request, Arc::clone(&transfer)).await.into_parts();
@@ -105,8 +106,8 @@ impl Client {
         })
     }
 
-    /// A client for the producer of a [stream](Self::stream). Its responses do not count until the end of the request, so the
-    /// producer must reserve what it keeps.
+    /// A client for the producer of a [stream](Self::stream). It keeps no memory reserved for the responses that it returns, so
+    /// the producer must reserve what it keeps.
     pub fn detach(&self) -> Self {
         Self { service: Arc::clone(&self.service), transfer: Arc::clone(&self.transfer), unreserved: None, ..*self }
     }
@@ -238,7 +239,7 @@ impl Handler for FrontendHandler {
         &self.metrics
     }
 
-    /// Requests reserve memory from the gateway's budgets, which its own watchdog reclaims.
+    /// `None`, because requests use the gateway's budgets, and the gateway's own watchdog reclaims that memory.
     fn budgets(&self) -> Option<&Budgets> {
         None
     }

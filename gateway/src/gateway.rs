@@ -90,7 +90,7 @@ pub struct GatewayConfig {
     pub memory_timeout: Duration,
     /// The most client connections at a time. A quarter as many requests may wait for changes.
     pub connections_max: usize,
-    /// How many of them get large receive buffers.
+    /// How many connections get large receive buffers.
     pub large_connections_max: usize,
     /// How long a connection may stay open without a request in progress.
     pub idle_timeout: Duration,

@@ -54,7 +54,7 @@ fn main() {
     ] {
         println!("{name}");
         let (node, client) = runtime.block_on(start(&files, mode, NO_FLUSH_BYTES));
-        // Indexes and filters stay cached in a running server.
+        // Warm up the indexes and filters, because a running server has them cached.
         (0..OBJECTS).step_by(4).for_each(|number| look_up(&client, bucket, number));
         files.set_plan(FaultPlan { cache_miss: 1.0, ..FaultPlan::default() });
         files.before_each(|operation, path| {

@@ -49,7 +49,7 @@ pub(crate) use store::RunStore;
 /// Delay before retrying. A full or failing drive does not recover quickly.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a stop waits for the repair of a damaged log, and how often it looks.
+/// How long a shutdown waits for the repair of a damaged log, and how often it checks.
 const STOP_REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 const STOP_REPAIR_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -158,7 +158,7 @@ impl MaintenanceReport {
         self.damage().or_else(unrepaired).or_else(|| self.last_error.lock().clone())
     }
 
-    /// Corruption in every copy of a run.
+    /// The error of a run that is corrupt in every copy, if there is such a run.
     pub(crate) fn damage(&self) -> Option<String> {
         self.unrepaired.lock().values().find(|error| error.lacks_intact_copy()).map(ToString::to_string)
     }

@@ -111,8 +111,8 @@ impl Client {
         self.inner.node.applied.version()
     }
 
-    /// Refuses the operations of an upgrade that is not finalized. A leader with the previous release cannot decode them, and
-    /// would reject all proposals that are forwarded in the same request.
+    /// Refuses operations that need an upgrade which is not finalized yet. A leader on the previous release cannot decode them,
+    /// and would reject every proposal that is forwarded in the same request.
     async fn check_version(&self, operations: &[Operation]) -> Result<(), ProposeError> {
         let active = self.machine_version();
         if active >= STATE_MACHINE_VERSION || matches!(operations, [Operation::UpgradeStateMachine { .. }]) {
@@ -122,7 +122,7 @@ impl Client {
         if required <= active {
             return Ok(());
         }
-        // The upgrade may be committed, but not yet applied on this node.
+        // Check again with a linearizable read: the upgrade may be committed, but not yet applied on this node.
         let view = self.read().await.map_err(|error| ProposeError::Unavailable(error.to_string()))?;
         let cluster = ClusterRow::get(&view, &()).map_err(|error| ProposeError::Unavailable(error.to_string()))?;
         if cluster.is_some_and(|cluster| cluster.machine_version < required) {
@@ -145,8 +145,8 @@ impl Client {
         View::open(&self.inner.node, &self.inner.current())
     }
 
-    /// Like [`Self::read_stale`], for a write whose guard covers everything that it reads. Returns `None` if the guard cannot be relied
-    /// on, or if [`Self::read`] is as fast.
+    /// Like [`Self::read_stale`], for a write whose guard covers everything that the write reads. Returns `None` if guards are
+    /// unreliable on this node, or if [`Self::read`] would be just as fast.
     pub fn read_provisional(&self) -> Option<View> {
         let node = &self.inner.node;
         let is_useful = !node.raft.is_sole_member() && node.raft.leadership().borrow().leader.is_some();
@@ -161,7 +161,8 @@ impl Client {
         self.inner.node.applied.confirmed_time()
     }
 
-    /// The date of the last entry applied on this node. Session renewals advance it, on an idle standalone server once an hour.
+    /// The date of the last entry applied on this node. Session renewals advance it, but only hourly on an idle standalone
+    /// server.
     pub fn applied_time(&self) -> WallTime {
         self.inner.node.applied.times().date
     }

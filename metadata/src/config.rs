@@ -64,9 +64,9 @@ pub struct MetadataConfig {
     pub is_standalone: bool,
     /// May be enabled only if no other member can join while this node runs.
     pub idle: IdleTracker,
-    /// Replays the log only up to the entry before this one, and takes no part in Raft. The log must be read-only.
+    /// If set, the member stops its replay before the entry that panicked, and takes no part in Raft. The log must be read-only.
     pub halted: Option<ApplyPanic>,
-    /// No earlier run of this member has applied a later entry.
+    /// An upper bound on the indexes that this member applied before the current start.
     pub applied_earlier_max: LogIndex,
     /// Fault injection: applying an entry that writes an object with this key panics.
     pub panic_on_key: Option<String>,

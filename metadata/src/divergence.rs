@@ -32,12 +32,12 @@ use crate::wire::Message;
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A process that was paused for longer must compare again: the others may have been restored meanwhile.
+/// An older comparison is repeated, because the other members may have been restored while this process was paused.
 const COMPARISON_AGE_MAX: Duration = Duration::from_secs(5);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A slow drive must not hold up an election. The next comparison tries the entry again.
+/// Limits the read of a log entry, so that a slow drive does not delay an election. The next comparison retries the read.
 const ENTRY_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, Encode, Decode)]
@@ -126,7 +126,8 @@ impl HistoryComparer {
         relations.iter().filter_map(|(member, (relation, _))| relation.difference().map(|_| *member)).collect()
     }
 
-    /// Sends a Raft message or a request to the leader, unless it could mix two histories or replace one.
+    /// Sends a Raft message, or a request for the leader, to `member`. Refuses if the two histories differ and the call could mix
+    /// them or overwrite either.
     pub(crate) async fn call(
         &self,
         member: u64,
@@ -135,7 +136,7 @@ impl HistoryComparer {
         body: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, PeerError> {
-        // A leader that has diverged must not prevent an election while its node shuts down.
+        // A diverged member sends nothing, so that as a leader it does not prevent an election while it shuts down.
         if let Some(cause @ NodeFailure::Diverged { .. }) = self.failure.cause() {
             return Err(PeerError::Rejected(cause.to_string()));
         }
@@ -205,7 +206,7 @@ impl HistoryComparer {
             entry: None,
             term: self.applied.term_at(index),
         };
-        // Below a snapshot, the log can hold entries that were never committed, until it is purged.
+        // Hash only entries after the last snapshot. Until the log is purged, earlier entries may be uncommitted ones.
         if with_entry && index > self.applied.snapshot_index() {
             match timeout(ENTRY_TIMEOUT, self.log.read(index.0..index.0 + 1, 1)).await {
                 Ok(Ok(frames)) => fingerprint.entry = Some((*blake3::hash(&frames[0]).as_bytes()).into()),
@@ -217,7 +218,7 @@ impl HistoryComparer {
 }
 
 impl MetadataNode {
-    /// Stops this member if its history differs from that of another, which need not be in its membership.
+    /// Stops this member if its history differs from that of `member`, which need not be in the local Raft membership.
     pub async fn stop_if_different(&self, member: u64, node: NodeId) -> Result<(), PeerError> {
         if let Some(index) = self.inner.histories.compare(member, node).await?.difference() {
             self.inner.failure.fail(NodeFailure::Diverged { index: index.0 });
@@ -232,7 +233,8 @@ pub(crate) async fn handle_compare(node: &Node, body: &Bytes) -> Result<Bytes, P
     Ok(node.histories.fingerprint(request.index, request.with_entry).await.to_body())
 }
 
-/// The index at which this member differs from the leader. Its rows must not be served then, whichever of the two is wrong.
+/// The index at which this member differs from the leader, if any. This member must then not serve its rows, even if the leader
+/// is the one that is wrong.
 pub(crate) fn difference_from_leader(node: &Node) -> Option<LogIndex> {
     let leader = node.raft.leadership().borrow().leader?;
     node.histories.relations.lock().get(&leader)?.0.difference()

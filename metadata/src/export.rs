@@ -178,7 +178,7 @@ impl MetadataNode {
         AppliedPoint { last, last_change: LogIndex(state.last_change.unwrap_or(0)), hash: state.effects_hash }
     }
 
-    /// This member has never applied a later entry, in this run or an earlier one.
+    /// An upper bound on the indexes that this member has ever applied, including before a restart.
     pub fn applied_max(&self) -> LogIndex {
         self.inner.applied.index().max(self.inner.config.applied_earlier_max)
     }

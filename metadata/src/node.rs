@@ -241,7 +241,7 @@ impl MetadataNode {
         self.inner.read_only.as_deref()
     }
 
-    /// The entry before which this member was told to stop. It can then only be read and exported.
+    /// If this member is halted, the entry before which it stopped. A halted member can only be read and exported.
     pub fn halted(&self) -> Option<&ApplyPanic> {
         self.inner.config.halted.as_ref()
     }
@@ -598,7 +598,7 @@ fn open_rows(
             "checkpoint and run set must be at the same index"
         );
     }
-    // Backpressure must not begin before a flush is due.
+    // Raise the memtable limit to the flush threshold, so that backpressure does not begin before a flush is due.
     options.sizes.memtable_bytes = options.sizes.memtable_bytes.max(config.flush.memtable_bytes);
     let rows = LsmStore::open(options, &set, &config.run_locations().all());
     let rows = rows.map_err(|error| StartError::Rows(error.into()))?;

@@ -166,7 +166,7 @@ impl Raft {
         };
         // With a read-only log, this voter's vote and entries are kept only in memory.
         let read_only = recovered.report.read_only;
-        // Dropped when this function returns, which is before another member can be added.
+        // The log store gets only a weak reference, which expires when this function returns, before any member can be added.
         let checkpointed = config.is_log_committed.then(|| Arc::new(applied.state()));
         let during_start = checkpointed.as_ref().map(Arc::downgrade).unwrap_or_default();
         let log_store =
@@ -353,8 +353,9 @@ fn raft_config(config: &MetadataConfig) -> Result<Config, openraft::ConfigError>
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_elect: config.halted.is_none(),
         enable_pre_vote: Some(true),
-        // A member that detects a loss in its log takes a new id. A disk that loses the last writes leaves no trace, however, and
-        // that member can already vote. Refusing to send it the entries again would only keep it behind until the next election.
+        // Resend entries that a member has acknowledged and then lost. A member that detects such a loss takes a new id, but a
+        // disk can lose its last writes without a trace. That member can vote anyway, so refusing would only keep it behind until
+        // the next election.
         allow_log_reversion: Some(true),
         // This applies to each offer. A member that is still fetching runs responds immediately with its progress.
         install_snapshot_timeout: INSTALL_TIMEOUT_MS,

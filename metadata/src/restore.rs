@@ -301,7 +301,7 @@ impl Restored {
                 machine_version: self.applied.version(),
                 time: before.time.max(now),
                 proposals: vec![Proposal { request, operations, authors: None }],
-                // One machine's clock must not expire object locks.
+                // Keep the previous confirmed time, so that one machine's clock cannot expire object locks.
                 confirmed_time: Some(before.confirmed_time()),
             };
             let outcomes = self.apply(position, EntryContent::Batch(&batch.encode())).await?;

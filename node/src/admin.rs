@@ -76,7 +76,7 @@ use crate::status::{StatusService, quorum};
 /// The components from which the handlers' dependencies are built.
 #[derive(Debug)]
 pub struct AdminDeps {
-    /// Its metadata client has the gateway's session.
+    /// The metadata client of this service uses the gateway's session.
     pub status: Arc<StatusService>,
     pub directory: Arc<Directory>,
     /// Adds drives; `None` if this node has no storage role.

@@ -42,7 +42,7 @@ use crate::peers::rpc::ALERT_STATE;
 use crate::status::delays::Delays;
 use crate::status::{StatusService, backup, quorum};
 
-/// The interval of the backup applies if it is shorter.
+/// The time between two checks. The backup's interval is used instead if that is shorter.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The number of checks between two heartbeats, and between two attempts to deliver a message.
@@ -61,7 +61,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Keeps a message below the limits of ntfy and chat servers.
 const DETAILS_MAX: usize = 6;
 
-/// Its JSON is what the row holds in encrypted form.
+/// The destination of an alert. The alert settings row stores it as encrypted JSON.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Receiver {
     pub format: AlertFormat,
@@ -102,7 +102,7 @@ impl Monitor {
         status: Arc<StatusService>,
         targets: Arc<Targets>,
     ) -> Self {
-        // Several nodes can share a state directory.
+        // The file name includes the node, because several nodes can share a state directory.
         let path = env.state_dir.as_ref().map(|dir| dir.join(format!("alerts-{node}.json")));
         let Saved { sent, delays } = match path.as_ref().map(|path| checksum::read(&*env.files, path, FILE_BYTES_MAX)) {
             Some(Ok(saved)) => saved,
@@ -152,7 +152,7 @@ impl Monitor {
             *self.deliveries.lock() = Deliveries::default();
             self.describe(&settings);
             status.check_copies(&rows, &mut backup::read(&rows, &status.node, status.clock.wall())?.backups)?;
-            // A standby reports to its primary whether it can read its data.
+            // A standby refreshes its status at every check, because it reports to the primary whether its data is readable.
             let is_standby = Site::read(&rows)?.is_some_and(|site| site.state.role.receives());
             drop(rows);
             return if is_standby || number.is_multiple_of(CHECKS_PER_SURVEY) {
@@ -323,7 +323,8 @@ impl Monitor {
         Saved { sent: self.deliveries().sent, delays: self.status.delays.lock().notable() }
     }
 
-    /// Delays that have merely grown are saved only if `is_due`. A healthy server thus writes nothing.
+    /// Saves the state if it has changed, so a healthy server writes nothing. If existing delays have merely grown, saves only
+    /// when `is_due`.
     async fn save(&self, saved: &mut Saved, is_due: bool) {
         let current = self.to_save();
         let is_urgent = current.sent != saved.sent || current.delays.count() != saved.delays.count();

@@ -52,7 +52,7 @@ impl ExternalSettings {
         Ok((location, BackupKey::from_hex(&self.key).ok_or(InvalidSettings::Key)?))
     }
 
-    /// It has no window and no options yet.
+    /// Builds a destination with these settings encrypted. The restore window and the options are left unset.
     pub(crate) fn destination(
         &self,
         location: &Location,
@@ -191,7 +191,7 @@ impl BackupAccess {
         settings.destination(location, &self.settings_key, &*self.entropy)
     }
 
-    /// `None` if they were encrypted with another cluster secret.
+    /// Decrypts the destination's settings. `None` if they were encrypted with another cluster secret.
     pub(crate) fn settings(&self, destination: &BackupDestination) -> Option<ExternalSettings> {
         let plaintext =
             secrets::decrypt(&self.settings_key, destination.url.as_bytes(), &destination.encrypted_secrets);

@@ -160,8 +160,8 @@ impl FaultRecord {
             .insert(drive, OpenDir { counter: dir.errors().clone(), has_write_failure: false, copy: Arc::default() });
     }
 
-    /// Takes the drives that have failed repeatedly out of the log and of placement, if at least half of the data drives remain.
-    /// The data drives can always take the place of a metadata drive.
+    /// Removes repeatedly failing drives from the log and from placement. Data drives are removed only if at least half of them
+    /// remain. A metadata drive is always removed, because the data drives can take its place.
     pub(crate) fn drop_failing_drives(&self, dirs: &[Arc<DriveDir>], data_drives: usize) {
         let errors = self.errors();
         let is_failed = |dir: &DriveDir, can_be_dropped: bool| {

@@ -3,7 +3,7 @@
 use cairn_gateway::frontend;
 use rustix::process::{Resource, getrlimit};
 
-/// Drives that are added later get the same share, so each start leaves room for this many.
+/// Each start reserves file descriptors for this many more drives, because a drive added later gets a full share.
 const SPARE_DRIVES: usize = 2;
 
 /// The fewest and the most segments that a drive keeps open. The latter cover 2 TiB.

@@ -22,7 +22,8 @@ use crate::config::{ranges, takeover};
 /// The target of a takeover.
 pub const TAKEOVER_TARGET: &str = "minio";
 
-/// Stands for the directories on which the server was started, so that they can be mounted elsewhere.
+/// A target address that means the directories on which the server was started. It contains no paths, so that the directories can
+/// be mounted elsewhere.
 pub const TAKEOVER_ADDRESS: &str = "takeover";
 
 const RESERVE_PERCENT_DEFAULT: u8 = 10;
@@ -127,7 +128,8 @@ impl Imports {
         }
     }
 
-    /// Refuses an overlap that the paths show. The reader also recognizes one through another mount or a hard link.
+    /// Refuses a path that overlaps with Cairn's own files, judging by the paths alone. The reader of the source also detects an
+    /// overlap through another mount or a hard link.
     fn require_no_own_files(path: &Path, own: &BTreeSet<PathBuf>) -> Result<(), String> {
         let mut own = own.iter().map(|own| resolve(own));
         let overlaps = |own: &PathBuf| {

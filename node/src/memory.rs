@@ -91,7 +91,7 @@ impl MemoryPlan {
             repair: up_to(160 * MIB, 9).max(total / 64).min(GIB),
             log_cache: up_to(32 * MIB, 48),
             log_queue: up_to(64 * MIB, 24),
-            // A larger one would take longer to replay at a start.
+            // A larger memtable would take longer to replay at a start.
             memtable: up_to(LsmSizes::default().memtable_bytes, 96),
             block_cache: up_to(16 * MIB, 96).max(total / 256),
             head_cache: up_to(4 * MIB, 384).max(total / 4096),

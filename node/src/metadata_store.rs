@@ -153,7 +153,7 @@ impl MetadataStore {
         config.checkpoints_at_stop =
             member.standalone && config.start_mode == StartMode::Bootstrap && !env.is_temporary;
         config.is_standalone = member.standalone;
-        // Damage in a run must not disappear from the verdict after a restart.
+        // Scrub at once if errors are on record, so that damage in a run does not disappear from the verdict after a restart.
         if env.faults.errors().values().any(|errors| errors.read + errors.metadata_checksum > 0) {
             config.scrub_delay = Duration::ZERO;
         }
@@ -223,7 +223,8 @@ impl MetadataStore {
         if is_log_missing && (directives.accept_loss || !directives.declared_lost.is_empty()) {
             return Err(log_missing());
         }
-        // Without directives the log itself refuses an outdated history, and still opens if the move never began.
+        // Without directives it is safe to try: the log itself refuses an outdated history, and still opens if the move to
+        // metadata drives never began.
         let started = Self::start(env, locked, member, directives).await;
         started.map_err(|error| if is_log_missing && error.is_log_lost() { log_missing() } else { error })
     }
@@ -252,7 +253,7 @@ impl MetadataStore {
             ))
         };
         match start(false).await {
-            // A member's log that is damaged or has lost its end may still be the best copy that the cluster has.
+            // Retry and accept the loss: a damaged or shortened log may still be the best copy that the cluster has.
             Err(error)
                 if record.is_cluster_node()
                     && matches!(
@@ -300,7 +301,7 @@ impl MetadataStore {
             Err(cause @ NodeFailure::Diverged { index }) => {
                 return self.mark(LogMarker::Diverged, index).await.context(cause);
             }
-            // The log is intact, and the next start reports the panic.
+            // After a panic the log is intact, so continue with the clean shutdown. The next start reports the panic.
             Err(NodeFailure::Panicked(_)) => {}
             closed => closed?,
         }
@@ -387,7 +388,8 @@ async fn mark_closed(markers: &RecordWriter, member: u64, log: &OpLog, applied_m
     }
 }
 
-/// Applying leaves no trace in the log. After a crash, any entry may have been applied.
+/// The highest index that may have been applied before this start. Only a clean shutdown records it, so after a crash it is the
+/// log's last index.
 fn applied_earlier_max(recovered: &Recovered, closed: Option<u64>, applied: Option<u64>) -> LogIndex {
     let recorded = applied.filter(|_| closed == Some(recovered.report.last.0));
     LogIndex(recorded.or(recovered.last_index).unwrap_or(0))

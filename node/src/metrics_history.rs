@@ -117,7 +117,7 @@ impl History {
         }
         let series = series.await.unwrap_or_default();
         let mut history = NodeHistory { series, used_bytes: self.used_bytes(), ..NodeHistory::default() };
-        // Device numbers are unique within one running kernel.
+        // Device numbers are unique only within one running kernel, so qualify them with the kernel's id.
         let kernel = cairn_platform::device::kernel_id();
         for drive in self.drives.opened() {
             let (health, Ok(directory)) = (drive.health(), std::fs::metadata(drive.dir().path())) else { continue };

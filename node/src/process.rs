@@ -213,7 +213,8 @@ impl Process {
         Ok(Box::pin(applying).await?.map(Box::new))
     }
 
-    /// Record the address in `nodes.json` first: a client that gets a response may run a command next.
+    /// Starts the S3 endpoint and the console. The caller must write `nodes.json` first, because a client that gets a response
+    /// may next run a command that needs the file.
     pub fn start_servers(&self, runtime: &NodeRuntime) -> io::Result<Servers> {
         let listener = self.listeners.s3.as_ref().map(restart::duplicate_listener).transpose()?;
         Ok(Servers {

@@ -82,7 +82,8 @@ impl RecoveryOptions {
     }
 }
 
-/// The directories that a server would open for the `listed` ones. A drill changes only the copies that it is given.
+/// The directories that a server would open, given the `listed` ones. A drill gets only `listed`, because it must change nothing
+/// but those copies.
 pub fn with_remembered(config: &NodeConfig, listed: &[PathBuf], is_drill: bool) -> anyhow::Result<Vec<PathBuf>> {
     Ok(if is_drill { listed.to_vec() } else { remembered::resolve(&RealFs, config, listed)? })
 }
@@ -108,7 +109,7 @@ impl PointChoice {
 pub enum Source<'a> {
     /// The most advanced copy on this node and its running peers.
     Survivors,
-    /// Like [`Self::Survivors`], without an entry that panics and those after it. Also for a standalone server.
+    /// Like [`Self::Survivors`], but drops the entry that panics and all later ones. Also works for a standalone server.
     Before { index: LogIndex, accept_loss: bool },
     /// The backup in the stripes on this node's drives, in these directories, and on the running peers.
     Scan { dirs: Vec<PathBuf>, point: PointChoice },

@@ -27,7 +27,8 @@ use crate::drives::remembered;
 const LINES_MAX: usize = 1000;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The fields of log events whose text is an id or a name of Cairn's own. A test in `tests/tidy` keeps messages constant.
+/// The log fields that a report may show as they are, because they hold only Cairn's own ids and names. `message` is safe because
+/// a test in `tests/tidy` requires log messages to be constants.
 const PLAIN_FIELDS: [&str; 12] =
     ["message", "drive", "node", "member", "session", "stripe", "chunk", "segment", "run", "index", "job", "task"];
 
@@ -144,7 +145,7 @@ fn shorten_urls(value: &mut Value) {
 fn describe_drive(path: &Path) -> String {
     let location = cairn_platform::device::locate_directory(path);
     let mut lines = vec![path.display().to_string()];
-    // The value of a mount option can be a credential.
+    // List only the names of the mount options, because a value can be a credential.
     lines.extend(location.mount.map(|mount| {
         let options = Vec::from_iter(mount.options.iter().filter_map(|option| option.split('=').next()));
         format!("filesystem: {} ({})", mount.filesystem, options.join(","))

@@ -177,7 +177,7 @@ impl NodeDir {
     }
 }
 
-/// Replaces `node.toml` atomically and durably. With an empty one, the node could neither start nor be set up again.
+/// Replaces `node.toml` atomically and durably. If a crash left it empty, the node could neither start nor be set up again.
 fn write_node_file(path: &Path, text: &str) -> std::io::Result<()> {
     let temporary = path.with_extension("new");
     let mut file = std::fs::File::create(&temporary)?;

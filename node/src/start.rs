@@ -271,7 +271,7 @@ impl NodeRuntime {
         if let Some(log_drive_task) = self.log_drive_task {
             shutdown.wait_for("the log drive reconciler", log_drive_task.stop()).await;
         }
-        // The backup ships its last entries with the repair daemon's session, so it stops before that is closed.
+        // Stop the backup before the repair daemon's session is closed, because it ships its last entries with that session.
         if let Some(backup) = self.backup {
             shutdown.wait_for("the backup", backup.stop()).await;
         }

@@ -94,7 +94,7 @@ pub struct StatusService {
     pub alerts: Mutex<Vec<Alert>>,
 }
 
-/// What a status keeps for the next one.
+/// Findings that one status request keeps for the next.
 #[derive(Debug, Default)]
 pub struct EarlierFindings {
     known_damage: Mutex<Damage>,
@@ -113,7 +113,7 @@ pub async fn for_operator(service: &StatusService) -> Result<ClusterStatus> {
     service.wait_for_slow_log().await;
     let cluster = service.cluster_view.as_ref();
     let (mut status, probes) = service.assessed(forward::remote_repair_leader(&service.repair_status, cluster)).await?;
-    // What an operator has seen must survive a crash.
+    // Store the faults now, so that errors that an operator has seen survive a crash.
     service.local_drives.store_faults().await;
     let is_local = |node: &Node| cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id);
     status.advice.extend(status.nodes.iter().filter_map(|node| {
@@ -187,7 +187,7 @@ impl StatusService {
         let waking = async {
             let Err(error) = self.client.resume().await else { return Ok(()) };
             tracing::warn!(%error, "cannot wake the drives");
-            // The entry may still be written after its proposal has timed out.
+            // Keep waiting, because the entry that wakes the drives may still be written after its proposal has timed out.
             let mut applied = self.client.watch_applied();
             tokio::select! {
                 biased;

@@ -51,7 +51,7 @@ pub(crate) fn estimate(ring: &Ring, requested: Geometry, mut drives: BTreeMap<Dr
         // Only a drive of weight 0 is missing from the ring. A real write fails in the same way.
         let Ok(chosen) = ring.place(stripe, geometry.positions(), &|drive| drives.contains_key(&drive)) else { break };
         let chunks = count_by_filesystem(chosen.iter().map(|drive| &drives[drive]));
-        // If the ring's choice makes no difference, one stripe can stand for all until a filesystem is full.
+        // If every stripe uses the same drives or the same filesystem, simulate one huge stripe that fills a filesystem.
         let limit = if chosen.len() == drives.len() || free.len() == 1 { u64::MAX } else { step };
         let chunk_bytes = chunks.iter().map(|(filesystem, count)| free[filesystem] / count).fold(limit, u64::min);
         usable_bytes = usable_bytes.saturating_add(chunk_bytes.saturating_mul(geometry.k() as u64));
@@ -68,8 +68,9 @@ pub(crate) fn estimate(ring: &Ring, requested: Geometry, mut drives: BTreeMap<Dr
     UsableCapacity { usable_bytes, stranded_bytes: total(free.into_values()), free_bytes }
 }
 
-/// The size of an imaginary chunk. Every stripe has a chunk outside the `tolerance` largest drives, so the space of the others
-/// bounds the number of stripes, and a few huge drives do not make the chunks too coarse for the small ones.
+/// The chunk size for the simulated writes. Every stripe needs a chunk outside the `tolerance` largest drives, so those drives
+/// count only with the space of the next largest. Otherwise a few huge drives would make the chunks too coarse for the small
+/// drives.
 fn chunk_bytes_max(geometry: Geometry, drives: &BTreeMap<DriveId, DriveSpace>, free: &BTreeMap<DriveId, u64>) -> u64 {
     let counts = count_by_filesystem(drives.values());
     let mut shares: Vec<u64> = drives.values().map(|it| free[&it.filesystem] / counts[&it.filesystem]).collect();

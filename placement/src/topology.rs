@@ -42,7 +42,7 @@ pub struct Layout {
     confined: BTreeSet<ProfileId>,
     /// The result of [`Topology::usable`], and its time.
     last_check: Mutex<Option<(UsableDrives, Instant)>>,
-    /// Writes that share a check also share the result of [`Self::targets`], which visits every drive while some are impaired.
+    /// Caches [`Self::targets`] for writes with the same usable drives. Computing it visits every drive if some are impaired.
     last_targets: Mutex<BTreeMap<ProfileId, CachedTargets>>,
 }
 
@@ -193,8 +193,8 @@ impl Layout {
         self.profiles.get(&profile).map_or(self.standard, |row| row.geometry)
     }
 
-    /// What a standalone server writes if it has too few active drives for the tolerance of `requested`: a copy on each. That is
-    /// the exception to invariant 9. A drive that is merely full or failing is still active, and does not cause it.
+    /// The fallback geometry of a standalone server with too few active drives for the tolerance of `requested`: a copy on each
+    /// drive. That is the exception to invariant 9. A drive that is merely full or failing still counts as active.
     pub fn plain_copies(&self, client: &Client, requested: Geometry) -> Option<Geometry> {
         let active = self.active.drives.len();
         if !(1..=requested.tolerance()).contains(&active) || !client.allows_plain_copies() {
@@ -263,7 +263,7 @@ impl Layout {
         {
             return (last.ring.clone(), last.targets.clone());
         }
-        // Full drives are excluded after the selection, so that a full class does not fill the others.
+        // Exclude full drives only after the selection, so that writes to a full class do not spill into other classes.
         let (ring, selected) = self.select(profile, usable.clone().without(&impaired.failed), 0);
         let selected = selected.without(&impaired.full);
         // An earlier refusal never fails a write: if the drive is needed, it is tried again.

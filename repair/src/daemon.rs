@@ -236,7 +236,7 @@ struct MainLoop {
     has_more_orphans: bool,
     /// Lost stripes of the last scan, with their numbers of live extents.
     watched: Vec<(StripeId, u32)>,
-    /// The chunks on lost drives that the verifier has been given. A failing disk should not be read again at each scan.
+    /// The chunks on lost drives that were already sent to the verifier, so that not every scan rereads a failing disk.
     relied_on: BTreeSet<Position>,
 }
 
@@ -252,7 +252,7 @@ enum Next {
 
 impl MainLoop {
     async fn run(mut self) {
-        // If every scan panics, the findings of an earlier one must not stay published.
+        // Reset the status, so that old findings do not stay published if every later scan panics.
         self.deps.status.set_leadership(Leadership::Unknown);
         let mut next = Next::Again;
         let mut interval = self.config.scan_interval_min;
@@ -310,7 +310,7 @@ impl MainLoop {
         loop {
             client.idle().sleep(self.config.retry_delay.max(self.scan_duration * RETRY_BACKOFF_FACTOR)).await;
             let rows = client.read_stale();
-            // If the rows cannot be read, the scan reports that.
+            // A read error counts as a change. It starts a scan, which reports the error.
             let extents = |stripe| Some(StripeLiveRow::get(&rows, stripe).ok()??.extents);
             if self.watched.iter().any(|(stripe, before)| extents(stripe) != Some(*before)) {
                 return;
@@ -370,7 +370,7 @@ impl MainLoop {
         })
     }
 
-    /// Scans from `view` on. Returns `None` if the daemon is stopping.
+    /// Runs a scan on rows that are at least as new as `view`. Returns `None` if the daemon is stopping.
     async fn scan(
         &mut self,
         view: View,
@@ -453,7 +453,7 @@ impl MainLoop {
         PassStats::default()
     }
 
-    /// Executes a plan, and then those of the cursor until the next scan is due.
+    /// Executes `plan`, and then further plans from the cursor `more` until the next scan is due.
     async fn execute(&self, mut plan: Plan, mut more: Option<Box<ReshapeCursor>>) -> Result<PassStats, RepairError> {
         let RepairDeps { client, drives, status, .. } = &self.deps;
         let started = Instant::now();
@@ -485,7 +485,7 @@ impl MainLoop {
         }
     }
 
-    /// After an interruption no further batch starts, and the others finish.
+    /// Runs the rescues and re-encodings. After an interruption no new batch starts, but the running batches finish.
     async fn reshape(
         &self,
         rescues: Vec<Rescue>,

@@ -78,7 +78,7 @@ impl MarginTracker {
 
     /// The margins of the locally applied stripes under these conditions. `None` until a walk has finished.
     pub async fn margins(&self, conditions: &Conditions) -> Result<Option<Margins>, RowError> {
-        // After the timeout the walk continues, for a later request.
+        // After the timeout the walk continues in the background, so that a later request can use its result.
         tokio::time::timeout(WALK_TIMEOUT, self.refresh(conditions)).await.unwrap_or(Ok(()))?;
         let summary = self.shared.state().complete.clone();
         Ok(summary.map(|summary| summary.margins(conditions)))
@@ -107,7 +107,7 @@ async fn finish(walk: &mut Option<Walk>) -> Result<(), RowError> {
 
 impl State {
     fn is_walk_due(&self, conditions: &Conditions) -> bool {
-        // A walk that failed has left its partial summary.
+        // A walk is due if none has completed, or if the last one failed and left a partial summary.
         let (Some(summary), None) = (&self.complete, &self.partial) else { return true };
         let factor = match summary.conditions() == conditions {
             true if self.is_exact => return false,
@@ -138,7 +138,7 @@ impl Shared {
             for (id, row) in &page {
                 let mut state = self.state();
                 let Some(summary) = &mut state.partial else { return Ok(()) };
-                // As in the scan, the loss of the backup from before a recovery does not count.
+                // Like the scan, ignore unreadable stripes that hold the backup from before a recovery.
                 if !backup.contains(id) || summary.conditions().is_readable(*id, row) {
                     summary.add(*id, row);
                 }

@@ -58,7 +58,8 @@ impl Reshape {
         usize::from(self.margin) < self.row.shape.geometry.tolerance()
     }
 
-    /// Whether it has lost chunks, or is about to get its first parity. Any usable drives are then better than waiting.
+    /// Whether the stripe has lost chunks, or is about to get its first parity. It then takes any usable drives instead of
+    /// waiting.
     pub(crate) fn is_endangered(&self) -> bool {
         self.is_degraded() || (self.margin == 0 && self.gains_redundancy())
     }
@@ -82,7 +83,7 @@ pub struct Plan {
     /// The time until the next delayed re-encoding is due, if any.
     pub reshape_due: Option<Duration>,
     pub orphans: Vec<Orphan>,
-    /// Whether more work was found than fits.
+    /// Whether more work was found than fits into one plan.
     pub truncated: bool,
 }
 

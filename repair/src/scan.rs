@@ -211,7 +211,7 @@ where
         }
         let state = match &mut known {
             Some(state) if state.states == states => state,
-            // A drive may have been added or have returned, and hold positions of this range.
+            // Rebuild the scanners when drive states change: an added or returned drive may hold positions of this range.
             slot => {
                 (scanners, policy) = (scanners_for(&states, &scanners), None);
                 result.unavailable.attached_drives = readable_lost_drives(&states, &input).await;
@@ -478,7 +478,7 @@ impl ScanResult {
         let (rebalance, is_misplaced) = (rebalances.then_some(layout), layout.is_misplaced(row));
         self.redundancy.stripes_misplaced += u64::from(is_misplaced);
         let action = match policy.action(row, &missing, &unreachable, is_misplaced && *rebalances) {
-            // Too few chunks are intact, but every row has enough intact blocks.
+            // Too few whole chunks are intact, but every row of blocks can be decoded, so the stripe can still be rebuilt.
             StripeAction::Keep if !missing.is_empty() && health.is_readable() => StripeAction::Rebuild,
             action => action,
         };
@@ -546,7 +546,7 @@ impl ScanResult {
         }
     }
 
-    /// Counts the work on a stripe and plans its re-encoding. Returns whether it needs that or a rebuild now.
+    /// Counts the work on a stripe and plans its re-encoding. Returns whether it needs a re-encoding or a rebuild now.
     fn plan_repair(
         &mut self,
         policy: &GeometryPolicy,
@@ -588,7 +588,7 @@ impl ScanResult {
                 *rebuildable += if rebuild { missing.len() as u64 } else { 0 };
             }
         }
-        // Re-encoding waits for the end of a recovery, but a drain must not.
+        // A re-encoding waits for the end of a recovery. It does not count until then, so that the stripe can still be drained.
         !missing.is_empty() || (matches!(action, StripeAction::Reshape(_)) && !self.is_recovering)
     }
 }

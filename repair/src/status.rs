@@ -47,7 +47,7 @@ pub struct Redundancy {
     pub backup_stripes_lost: u64,
     /// Stripes with fewer than k chunks left, whose extents can all be read from the external backup.
     pub stripes_in_backup: u64,
-    /// Their live data, less what has been fetched since the scan.
+    /// The live bytes of `stripes_in_backup`, less what has been fetched since the scan.
     pub bytes_in_backup: u64,
     /// Stripes that are unreadable because drives do not respond, but are not lost.
     pub stripes_unreachable: u64,

@@ -213,8 +213,8 @@ impl RepairStream {
         let unavailable = status.unavailable();
         situation.unresponsive =
             situation.states.keys().copied().filter(|&it| unavailable.is_unresponsive(it)).collect();
-        // An unresponsive drive will soon return or be declared lost, so no data is moved to suit the interim layout. During a
-        // recovery nodes are still joining, and no old copy would be freed.
+        // Do not rebalance while a drive is unresponsive: it will soon return or be declared lost. Nor during a recovery: nodes
+        // are still joining, and no old copy would be freed.
         let (scan, RepairSettingsRow { rebalance, .. }) = (status.redundancy(), settings.repair);
         if rebalance.is_some() && scan.as_of_index >= rebalance && scan.drives_unlisted == 0 && !settings.is_recovering
         {

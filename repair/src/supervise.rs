@@ -176,7 +176,8 @@ pub fn decide(cluster: &ClusterState<'_>) -> Decision {
         .map(|(&drive, row)| DriveStateChange { drive, from: row.state, to: DriveState::Lost })
         .collect();
     let Some(first) = dead.first().map(|change| change.drive) else { return decision };
-    // The margin may not reflect the other failures yet, because a dead drive still lists its chunks from memory.
+    // Keep read-only drives if losing them too would exceed the margin. Count the other failures explicitly: the margin may not
+    // reflect them yet, because a dead drive still lists its chunks from memory.
     let drives = cluster.failing.len() + cluster.rebuilding;
     if cluster.read_only.len() + drives > cluster.margin {
         dead.retain(|change| !cluster.read_only.contains(&change.drive));
@@ -318,7 +319,7 @@ impl Supervisor {
         let liveness = self.fill_liveness(&rows, observed, own, started);
         let times = (self.config.drive_timeout, self.grace(&view, &rows)?);
         let routes = (own, self.deps.peers.as_deref());
-        // A failure of a cable or a controller may have hit other drives that have seen no I/O since.
+        // When one drive fails, suspect all: a failed cable or controller may have hit drives that have seen no I/O since.
         let suspect_all = self.deps.liveness.is_none() && failing.any();
         let unavailable = self.deps.status.unavailable();
         let is_suspect = |drive: DriveId| suspect_all || unavailable.is_unresponsive(drive);
@@ -337,7 +338,7 @@ impl Supervisor {
             .status
             .update(|progress| progress.hold_reason = decision.hold_reason.as_ref().map(HoldReason::to_string));
         let full_nodes = cluster.iter().flat_map(ClusterRow::full_nodes);
-        // `liveness` lacks the nodes without the storage role.
+        // Use `observed` here, because `liveness` lacks the nodes without the storage role.
         let is_past_grace = self.deps.clock.elapsed().since(started) >= self.config.unseen_node_grace;
         let is_dead = |node: NodeId| observed.get(&node).map_or(is_past_grace, |state| *state == NodeLiveness::Dead);
         for &node in full_nodes.filter(|node| **node != own && is_dead(**node)) {
@@ -436,7 +437,8 @@ impl Supervisor {
         Ok(if self.too_few_working(rows, drives)?.is_some() { grace.min(BLOCKED_WRITES_GRACE) } else { grace })
     }
 
-    /// The working drives, if failures have left too few for a stripe, but plain copies on them are allowed. A full drive works.
+    /// Returns the working drives if failures have left too few for a stripe and plain copies are allowed. Full drives count as
+    /// working.
     fn too_few_working(
         &self,
         rows: &impl RowSource,
@@ -445,7 +447,7 @@ impl Supervisor {
         let works = |drive: &DriveId| self.deps.drives.get(*drive).is_ok_and(|store| !store.has_failed());
         let used = drives.iter().filter(|(_, row)| matches!(row.state, DriveState::Active | DriveState::Draining));
         let (working, failed): (BTreeSet<DriveId>, BTreeSet<DriveId>) = used.map(|(drive, _)| *drive).partition(works);
-        // A drive that was only slow must return as quickly as it was declared lost.
+        // Also shorten the grace period if a lost drive works again, so that it returns as quickly as it was declared lost.
         let may_return = drives.iter().any(|(drive, row)| row.state == DriveState::Lost && works(drive));
         let is_blocked = (may_return || !failed.is_empty())
             && self.deps.client.allows_plain_copies()

@@ -146,7 +146,7 @@ impl RateLimiter {
         time.is_some_and(|time| self.clock.elapsed().since(time) < CLIENT_MEMORY)
     }
 
-    /// The inverse of the share that work of this urgency has now.
+    /// The factor by which work of this urgency is now reduced in favor of clients. 1 means no reduction.
     pub fn share_divisor(&self, urgency: Urgency) -> u32 {
         match (self.status().yielding, urgency) {
             (false, _) | (true, Urgency::Critical) => 1,

@@ -91,7 +91,7 @@ pub fn apply(definition: &mut Command, mut arguments: Vec<OsString>) -> anyhow::
         "the root key in the environment may not be for {url}, which AWS_ENDPOINT_URL names: choose the server with --dir or --endpoint"
     );
     let bundle = variable("AWS_CA_BUNDLE").filter(|_| lacks("ca"));
-    // A command may send secrets, which must not reach some other S3 server. These three send none.
+    // Check that the endpoint is a Cairn server before a command sends it secrets. These three commands send none.
     if !["health", "report", "bench"].contains(&command.get_name()) {
         let ca = matches.get_one::<PathBuf>("ca").cloned().or(bundle.clone().map(PathBuf::from));
         let trust = ca.map_or(Trust::System, Trust::Authorities);

@@ -180,7 +180,8 @@ async fn status(wait: Option<Duration>, connection: &ConnectionArgs) -> anyhow::
     Ok(output::exit_code(!gave_up && !status.backups.iter().any(backup::needs_action)))
 }
 
-/// The status is up to a round old, so this asks the location itself. If that fails, the next round reports why.
+/// Checks whether the backup location has `index`, because the status can be one backup round old. An error counts as false; the
+/// next round reports its cause.
 async fn location_has(client: &Client, external: &BackupStatus, index: u64) -> bool {
     let Ok(contents) = client.call(endpoints::LIST_BACKUP, &BackupRequest { target: external.target }).await else {
         return false;

@@ -128,7 +128,7 @@ async fn exists(client: &Client, bucket: &BucketName) -> Result<bool, ClientErro
 
 async fn add(bucket: &BucketName, connection: &ConnectionArgs) -> anyhow::Result<()> {
     let client = connection.client()?;
-    // In the default region, CreateBucket does not reveal that the caller has the bucket already.
+    // Check first: in the default region, CreateBucket also succeeds if the caller already owns the bucket.
     let existed = exists(&client, bucket).await?;
     let created = match send(&client, Method::PUT, bucket).await {
         Err(error) if error.has_s3_code("BucketAlreadyOwnedByYou") => false,

@@ -77,7 +77,8 @@ pub async fn abandon(drive: String, yes: bool, connection: &ConnectionArgs) -> a
     output::print(connection.json, &plan, format!("abandoned {}: {outlook}\n", drive_names(&plan)))
 }
 
-/// Fails if metadata without an intact copy would keep a job from ending. The listing of unreadable objects reports that.
+/// Fails if some metadata has no intact copy, which would keep a job from ending. The request for the list of unreadable objects
+/// is sent only to get that error.
 pub async fn require_readable_metadata(client: &Client, status: &ClusterStatus) -> anyhow::Result<()> {
     if status.data.as_of_index.is_some() && matches!(&status.nodes[..], [only] if only.metadata_error.is_some()) {
         client.call(endpoints::LIST_UNREADABLE, &Default::default()).await?;

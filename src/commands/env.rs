@@ -21,7 +21,7 @@ pub fn run(args: &ConnectionArgs) -> anyhow::Result<()> {
     variables.extend(target.session_token.map(|token| ("AWS_SESSION_TOKEN", token)));
     let mut script = exports(&variables);
     if !variables.contains_key("AWS_SESSION_TOKEN") {
-        // Clients would send the token of an earlier login with this key, and be refused.
+        // Otherwise clients would combine this key with the token of an earlier login, and be refused.
         script.push_str("unset AWS_SESSION_TOKEN\n");
     }
     output::print(args.json, &variables, script)
@@ -31,7 +31,7 @@ pub fn run(args: &ConnectionArgs) -> anyhow::Result<()> {
 pub fn server_variables(args: &ConnectionArgs, target: &Target) -> anyhow::Result<BTreeMap<&'static str, String>> {
     let nodes = if args.endpoint.is_some() { Vec::new() } else { read_nodes(&args.directory())? };
     let region = nodes.into_iter().find_map(|node| node.region).unwrap_or_else(|| REGION.to_owned());
-    // The image has no client, so the variables are for use outside of it.
+    // In the container image, prefer the public URL: the image has no S3 client, so the variables are used outside.
     let public_url = std::env::var("CAIRN_S3_URL")
         .ok()
         .filter(|url| !url.is_empty() && cairn_node::config::host::is_image() && args.endpoint.is_none());

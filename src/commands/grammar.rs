@@ -49,8 +49,8 @@ fn has_argument(command: &Command, id: &str) -> bool {
     command.get_arguments().any(|argument| argument.get_id() == id)
 }
 
-/// Moves the shared options that precede a subcommand behind the last one. They cannot be global options of clap, because some
-/// commands lack them or define them differently.
+/// Moves shared options such as `--json` behind the last subcommand. They cannot be global options of clap, because some commands
+/// lack them or define them differently.
 pub fn move_shared_options(mut command: &Command, arguments: Vec<OsString>) -> Vec<OsString> {
     let mut arguments = arguments.into_iter().peekable();
     let mut path = Vec::from_iter(arguments.next());
@@ -70,7 +70,7 @@ pub fn move_shared_options(mut command: &Command, arguments: Vec<OsString>) -> V
         };
         shared.extend(arguments.by_ref().take(count));
     }
-    // The subcommand is missing or unknown, and the error should say that.
+    // If the subcommand is missing or unknown, drop the shared options, so that the error is about the subcommand.
     if command.is_subcommand_required_set() {
         shared.clear();
     }

@@ -56,7 +56,7 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<()> {
 async fn check(HealthArgs { live, connection, .. }: &HealthArgs) -> anyhow::Result<()> {
     let (endpoints, trust) = match &connection.endpoint {
         Some(endpoint) => (vec![endpoint.clone()], Trust::System),
-        // The certificate need not name a local address, and the request carries no secret.
+        // Skip TLS verification: the certificate may not name a local address, and the request carries no secret.
         None => (local_endpoints(connection)?, Trust::Insecure),
     };
     let (trust, mut unreachable) = (connection.ca.clone().map_or(trust, Trust::Authorities), None);
@@ -85,7 +85,8 @@ fn local_endpoints(connection: &ConnectionArgs) -> anyhow::Result<Vec<String>> {
     if connection.dir.is_none() && std::env::var_os("CAIRN_DIR").is_none_or(|dir| dir.is_empty()) {
         let config = match Settings::from_environment().resolve() {
             Ok(config) => config,
-            // The settings may be complete only with the server's flags, or name a file that only the server can read.
+            // Use the endpoints found so far. Valid settings can fail here if they need the server's flags, or a file that only
+            // the server can read.
             Err(_) if !endpoints.is_empty() => return Ok(endpoints),
             Err(error) => return Err(error.into()),
         };

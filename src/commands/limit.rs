@@ -153,7 +153,7 @@ pub async fn run(command: LimitCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Prints how many buckets an account, or else every account without a limit of its own, may own after the change.
+/// Applies the change, if any, and prints the account's bucket limit. Without an account, uses the default limit.
 async fn bucket_limit(connection: &ConnectionArgs, account: Option<String>, change: Change) -> anyhow::Result<()> {
     let client = connection.client()?;
     let response = match change {

@@ -161,7 +161,7 @@ async fn change(args: ControlArgs, action: MigrationAction) -> anyhow::Result<Ex
     let ControlArgs { buckets, yes, wait, connection } = args;
     let client = connection.client()?;
     let is_named = !buckets.is_empty();
-    // An empty shell variable must not give up the data of every migration.
+    // Destructive actions need bucket names, so that an empty shell variable cannot select every migration.
     let can_lose_data =
         matches!(action, MigrationAction::Cancel | MigrationAction::ForceFinish | MigrationAction::RepairAndDelete);
     anyhow::ensure!(
@@ -191,7 +191,7 @@ async fn change(args: ControlArgs, action: MigrationAction) -> anyhow::Result<Ex
     Ok(output::exit_code(follow(&connection, &buckets, wait).await? || !wait))
 }
 
-/// The buckets whose migration has not ended. Fails if one is not ready for the action, so that it is not applied to only some.
+/// The buckets whose migration has not ended. Fails unless all are ready, so that the action applies to all or none.
 async fn open_migrations(client: &Client, action: MigrationAction) -> anyhow::Result<Vec<String>> {
     let mut buckets = Vec::new();
     for Migration { bucket, state, .. } in list(client, &[]).await? {

@@ -108,7 +108,7 @@ async fn print_plan(client: &Client, json: bool) -> anyhow::Result<RebalancePlan
     }
 }
 
-/// An operator who has added a drive may expect redundancy from a rebalance.
+/// Suggests a geometry with more parity, because operators may wrongly expect a rebalance to add redundancy.
 async fn suggest_more_parity(client: &Client) {
     // Ignore errors: this is only a hint, and the plan needs a different permission than the rebalance.
     let Ok(Some(change)) = super::profile::standard::plan(client, None).await else { return };

@@ -162,7 +162,7 @@ pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         && config.taken_over.is_empty()
         && args.offline.settings.allows_user_state()
     {
-        // A user's state directories are found by the cluster id, which a drill shares with production.
+        // The user's state directory is chosen by cluster id, so a drill would get the directory of production.
         anyhow::ensure!(!args.drill, "a drill needs a state directory of its own: add --state, with a new directory");
         config.state = user_state::choose(&config.drives, false)?;
         env = Environment::real(&config)?;

@@ -123,7 +123,7 @@ fn render(repair: &RepairStatus) -> String {
         text.line(&job.message);
     }
     if repair.jobs.is_empty() {
-        // A paused job does not count its work.
+        // A paused job does not count its remaining work, so an empty list does not prove that there is none.
         text.line(if repair.stalled_jobs.is_empty() { "Nothing to do" } else { "No data is being moved" });
         return text.into();
     }

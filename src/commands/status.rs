@@ -79,7 +79,7 @@ fn render(status: &ClusterStatus) -> String {
     let active = jobs::active(&status.repair.jobs);
     let mut remedies = advice::for_lapses(status);
     if verdict.level.is_healthy() {
-        // Complete stripes may wait a day to be re-encoded.
+        // Hide a blocked re-encoding job: complete stripes may wait a day to be re-encoded.
         let is_deferred = |job: &RepairJob| job.kind == RepairJobKind::Recode && job.blocked_by.is_some();
         let running = active.filter(|job| !is_deferred(job)).map(jobs::summary);
         text.field(label, running.fold(members, |line, job| format!("{line}; {job}")));
@@ -114,7 +114,7 @@ fn add_standby(text: &mut Text, status: &ClusterStatus) {
     }
 }
 
-/// The worst limitation of the installation. Its remedy can wait while something has failed.
+/// Describes the worst limitation of the installation. Includes the remedy only if the cluster is healthy.
 fn first_caveat(verdict: &Verdict) -> Option<String> {
     let mut caveats = verdict.caveats().filter(|it| it.kind != FindingKind::WeakFilesystem);
     let first = caveats.next()?;

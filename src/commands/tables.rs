@@ -96,7 +96,7 @@ pub async fn run(command: TablesCommand) -> anyhow::Result<ExitCode> {
         TablesCommand::Restore(args) => restore::run(args).await,
         TablesCommand::Purge(args) => purge(args).await,
     };
-    // An error of the catalog can quote keys and stored documents.
+    // Escape catalog errors, because they can quote object keys and stored documents.
     result.map_err(|error| if error.is::<Error>() { anyhow!(output::escape(&format!("{error:#}"))) } else { error })
 }
 
@@ -118,7 +118,7 @@ async fn list(ListArgs { bucket, connection, .. }: ListArgs) -> anyhow::Result<E
     Ok(output::exit_code(entries.iter().all(|entry| entry.damage.is_none())))
 }
 
-/// Returns `None` if it has been dropped since the listing.
+/// Returns `None` if the table or view has been dropped since the listing.
 async fn read_entry(catalog: Catalog<'_>, kind: Kind, identifier: Identifier) -> Result<Option<ListedEntry>, Error> {
     let mut entry = ListedEntry {
         kind,

@@ -212,7 +212,7 @@ async fn add(args: AddArgs) -> anyhow::Result<()> {
     output::print(args.connection.json, &target, text)
 }
 
-/// What to do after a successful test, which writes nothing where the data would stay.
+/// The next steps to print after a successful test. The test does not write to targets that would keep the data.
 fn advice(target: &Target) -> String {
     let name = &target.name;
     let mut text = Text::default();

@@ -42,7 +42,7 @@ pub async fn run(UnreadableArgs { bucket, connection }: UnreadableArgs) -> anyho
         (_, false) => writeln!(out, "{} cannot be read", counted(count, "version"))?,
         (_, true) => writeln!(out, "at least {} cannot be read", counted(count, "version"))?,
     }
-    // The caller may lack the permission for this request, which only adds a caution.
+    // Ignore errors: the caller may not be allowed to read the backup status, which is needed only for a warning.
     if count > 0
         && let Ok(status) = client.call(endpoints::GET_BACKUPS, &cairn_admin_api::Empty {}).await
         && status.backups.iter().any(|backup| backup.data.is_some_and(|data| data.lost_bytes > 0))

@@ -76,7 +76,7 @@ pub async fn run(args: DevArgs, config: NodeConfig, processes: u16) -> anyhow::R
     let mut terminate = signal(SignalKind::terminate())?;
     config.console.validate()?;
     anyhow::ensure!(config.tls.is_none(), "--processes does not support TLS");
-    // The nodes apply the setup. An invalid one is reported once, before their directories are created.
+    // The nodes apply the setup. Validate it here, to report an error once and before their directories are created.
     cairn_node::process::startup_setup::load(&config)?;
     let layout = Layout::prepare(&args.dir, processes, config.s3_address(), &config)?;
     let mut exits = tokio::select! {

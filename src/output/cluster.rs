@@ -62,7 +62,7 @@ pub fn drive_table(drives: &[Drive]) -> String {
     // In a cluster, paths are unique only together with the node.
     let in_cluster = drives.iter().any(|drive| drive.address.is_some());
     let mut header = vec!["DRIVE", "ID", "STATE", "CHUNKS", "DATA", "GARBAGE", "FREE", "PROBLEM"];
-    // A table of healthy drives stays narrow.
+    // Omit the error columns while all drives are healthy, to keep the table narrow.
     let has_errors =
         drives.iter().any(|drive| error_summary(drive).is_some() || drive.condition == Some(DriveCondition::Returning));
     if has_errors {

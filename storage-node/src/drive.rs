@@ -68,7 +68,7 @@ struct DriveInner {
     quota_probe: Mutex<()>,
     heads: HeadCache,
     cache_policy: Mutex<CachePolicy>,
-    /// Whether a read without waiting has ever succeeded. Some filesystems fail them all, even for cached data.
+    /// Whether a non-blocking read has ever succeeded. Some filesystems fail all such reads, even for cached data.
     has_cache_hits: AtomicBool,
     names: NameLocks,
     faults: FaultTracker,

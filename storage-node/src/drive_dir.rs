@@ -46,9 +46,9 @@ pub(crate) const CACHE: &str = "cache";
 
 /// An empty file that a data drive has while metadata drives hold its node's log or durable runs.
 pub const METADATA_ELSEWHERE: &str = "metadata.elsewhere";
-/// An empty file on each drive of the drill of a cluster.
+/// An empty file that marks each drive used in a cluster's restore drill.
 pub const DRILL_MARKER: &str = "cairn-drill";
-/// An empty file on each drive that a restore formats, until that is committed.
+/// An empty file on each drive that a restore formats. It exists until the restore is committed.
 pub const RESTORE_MARKER: &str = "cairn-restore";
 /// An empty file that is created and removed to test whether a disk responds.
 pub const WRITE_PROBE: &str = "write.probe";

@@ -84,7 +84,7 @@ enum Cause {
     Overwritten,
 }
 
-/// An open file's inode number is not used again, so the creation time need not be trusted here.
+/// Ignores the creation time: an inode number cannot be reused while its file is open.
 fn is_same(found: Option<FileIdentity>, open: FileIdentity) -> bool {
     found.is_some_and(|found| (found.device, found.inode) == (open.device, open.inode))
 }
@@ -135,7 +135,7 @@ impl DriveFiles {
         let subdirs: Vec<_> = self.subdirs.lock().values().cloned().collect();
         for dir in [&self.root].into_iter().chain(&subdirs) {
             if let Err(error) = self.verify_in_turn(dir) {
-                // Either the drive is detached, or reads and writes will report the error.
+                // Logging is enough: either the drive is now detached, or reads and writes will report the error.
                 tracing::debug!(path = %dir.path.display(), %error, "a directory of a drive failed its check");
             }
         }
@@ -186,7 +186,7 @@ impl DriveFiles {
         let lock_path = self.root.path.join(LOCK);
         let mut is_copy = false;
         for (path, expected) in [(path, *expected), (&lock_path, Some(*self.lock_file))] {
-            // A disk that is attached again may have another device number.
+            // Ignore the device number, which may change when a disk is attached again.
             let differs = |(found, expected): (FileIdentity, FileIdentity)| {
                 FileIdentity { device: expected.device, ..found } != expected
             };
@@ -375,7 +375,7 @@ impl FileSystem for DriveFiles {
         self.ensure_attached(io::ErrorKind::Other)?;
         let dir = self.parent(from)?;
         let mut names = dir.names.lock();
-        // A call that fails may still have taken effect.
+        // Forget both names first, because a rename that fails may still have taken effect.
         let known = names.remove(from);
         names.remove(to);
         dir.files.rename(from, to)?;

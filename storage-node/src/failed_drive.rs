@@ -35,7 +35,7 @@ impl FailedDrive {
         &self.path
     }
 
-    /// Its message includes the causes of the error.
+    /// Why the drive failed. The fault's message includes the causes of the error.
     pub fn reason(&self) -> &Fault {
         &self.reason
     }

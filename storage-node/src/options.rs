@@ -24,7 +24,7 @@ pub struct DriveOptions {
     /// The segment size. `None` derives it from the drive's size, with smaller segments while the drive is nearly
     /// empty.
     pub segment_bytes: Option<u64>,
-    /// The size of those smaller segments. A segment is longer if its first chunk needs that.
+    /// The segment size while the drive is nearly empty. A segment is longer if its first chunk would not fit.
     pub initial_segment_bytes: u64,
     /// The space that the chunk journal leaves free for metadata and its reserve. `None` means one segment plus 5% of
     /// the drive, with the latter capped at 1 GiB.

@@ -51,7 +51,7 @@ async fn report_has_no_secret_and_no_object_name() {
     s3.delete("photos", "planted/a").await.ok();
     assert_eq!(s3.request("GET", "/photos/planted/a", "", &[], Bytes::new()).await.status(), Some(404));
 
-    // The errors of the collector quote its URL.
+    // Wait for a logged error from the trace export. Such errors quote the collector's URL, so the report omits them.
     let deadline = Instant::now() + Duration::from_secs(60);
     while count(&report(&dir), "log.txt", "error=(omitted)") == 0 {
         assert!(Instant::now() < deadline, "no error was logged");

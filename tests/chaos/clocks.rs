@@ -58,7 +58,7 @@ impl Machine {
             .start()
     }
 
-    /// Checks that the status and the doctor name the command, runs it, and checks that they are content.
+    /// Checks that the status reports and `cairn doctor` advise `command`, runs it, and checks that the advice is gone.
     fn follow_advice(&mut self, command: &str) {
         let reports = ["cairn status", "cairn doctor", "cairn raft status"];
         self.testbed.run_ok("one", &format!("{command} --dry-run"));

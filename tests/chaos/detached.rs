@@ -104,7 +104,7 @@ async fn outdated_copies_of_all_drives_take_no_write_and_are_refused_at_the_next
 async fn name_of_a_directory_does_not_change_the_kind_of_its_fault() {
     let names = ["disk full", "d2", "d3", "d4", "d5"];
     let (machine, server) = Machine::start_on(names.into_iter().map(str::to_owned)).await;
-    // In the arguments of the server, a colon separates drives.
+    // Add this drive by command, because the server's arguments treat a colon as a separator between drives.
     machine.shell("mkdir 'detached: x'");
     cli_ok(&server, &["drive", "add", machine.home.path().join("detached: x").to_str().unwrap()]);
     let assert_fault = |server: &Server, name: &str, fault: &str| {
@@ -181,7 +181,7 @@ async fn three_deleted_directories_of_six_count_as_missing_and_are_copied_out() 
     let (mut machine, server) = Machine::start(6).await;
     assert_eq!(server.cli(&["repair", "pause"]).1, 0);
     machine.while_paused(&server, "rm -r d1");
-    // This stripe is 3+2. It stays readable without the deleted files, but must leave their drives too.
+    // This stripe is 3+2, so it survives the next two losses. Its chunks must still be moved off those drives.
     assert!(machine.put(&server, 300_000).await);
     machine.while_paused(&server, "rm -r d3 d5");
     machine.put(&server, 300_000).await;

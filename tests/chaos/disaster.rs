@@ -18,8 +18,8 @@ async fn form(testbed: &mut Testbed, machines: &[&str], disks: usize) -> ObjectM
     }
     testbed.form(machines, &format!("'/srv/disk-{{1..{disks}}}' --master-keys /var/lib/keys/master"), FAST_BACKUPS);
     if machines.len() * disks > 6 {
-        // Leaves room for a drain, once the backup on the drives has rewritten its wider stripes. That must precede any point that
-        // is restored, because backup files do not change during a recovery.
+        // Narrow the geometry, and wait until a drain is possible, which requires the backup on the drives to rewrite its wider
+        // stripes. Do this before any restore point, because backup files do not change during a recovery.
         testbed.run_until_ok("one", "cairn backup status --wait");
         testbed.run_ok("one", "cairn profile set-default 4+2 --yes");
         testbed.run_until_ok("one", "cairn drive drain 10.0.0.1:7000:/srv/disk-3 --json | grep drives_remaining");
@@ -56,7 +56,7 @@ async fn three_of_five_voters_are_lost() {
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
     let mix = form(&mut testbed, &["one", "two", "three", "four", "five"], 1).await;
     wait_for("there are five voters", || testbed.run("one", "cairn status --json").0.contains("\"voters\": 5"));
-    // A read through a survivor shows that it has every entry.
+    // Read through `two`, which will survive, to make sure that it has every log entry.
     mix.verify(&s3(&testbed, "two")).await;
     testbed.kill("three");
     ["one", "four"].into_iter().for_each(|machine| kill_and_destroy_metadata(&mut testbed, machine));

@@ -128,7 +128,7 @@ async fn cluster_forms_once_grows_and_is_not_formed_again() {
     machines.start(1, THREE, SECRET);
     machines.wait_for_message(1, "waiting for 10.0.0.2:7000, 10.0.0.3:7000 to start");
     machines.assert_untouched(1);
-    // Another loses only its state directory, which the secret replaces.
+    // A second node loses only its state directory. The cluster secret is enough to start it again.
     destroy(machines.path(2, "etc"));
     (2..=4).for_each(|machine| machines.start(machine, THREE, SECRET));
     assert!((1..=4).all(|machine| machines.serving(machine).0 == cluster));

@@ -93,7 +93,7 @@ async fn prove_survival(server: Server, survivors: &[&PathBuf], model: &mut Mode
         Launch::server(CAIRN, &copy(&launch.dir, "state"), &copies).args(&["--without", &lost.join(",")]).start();
     model.verify(&clone.s3()).await;
     read_back(&clone.s3(), 0..3).await;
-    // This fails if the clone has locked a drive that its copy of the state directory remembers.
+    // Start the original while the clone runs, to check that the clone has not locked any of the original's drives.
     launch.start()
 }
 
@@ -196,7 +196,7 @@ async fn live(home: &Path) {
     paste(&server, "cairn audit --physical").await;
 }
 
-/// Writes objects from number `first` on until the server is full, deletes them, and writes that number again.
+/// Writes objects numbered from `first` until the server is full, deletes them, and writes object `first` again.
 async fn fill_and_free(server: &Server, first: u64) {
     let s3 = server.s3();
     let started = Instant::now();
@@ -205,7 +205,7 @@ async fn fill_and_free(server: &Server, first: u64) {
         while put(&s3, end).await {
             end += 1;
         }
-        // Garbage collection may still free the chunks that were re-encoded.
+        // Repeat until the status is `FULL`, because garbage collection may still free the old chunks of re-encoded data.
         let (text, code) = server.cli(&["status"]);
         if text.starts_with("FULL") {
             assert!(code == 3 && text.to_lowercase().contains("delete objects"), "{text}");
@@ -303,7 +303,7 @@ fn full_survivor_is_mirrored_again_after_the_printed_remedy() {
         while put(&server.s3(), end).await {
             end += 1;
         }
-        // Repair would keep trying to use a remainder of more than one chunk.
+        // Use up the remaining space. With room for more than one chunk, repair would keep trying to use it.
         fs::write(home.join("first/ballast"), vec![1; 2 * OBJECT_BYTES as usize]).unwrap();
         paste(&server, &advised(&server, "cairn drive replace", &new_disk(home, "new", 400))).await;
         let cause = format!("{} has too little free space", disks[0].display());
@@ -340,7 +340,7 @@ fn disk_that_is_mostly_full_is_mirrored_in_several_rounds() {
     }
     run("growing::disk_that_is_mostly_full_is_mirrored_in_several_rounds", async |home| {
         let server = start_with_objects(home, 400, 10).await;
-        // Less than the margin of background jobs is left for chunks.
+        // Fill the disk until less space is left for chunks than the margin that background jobs keep free.
         let ballast = status(&server)["drives"][0]["available_bytes"].as_u64().unwrap() - 40 * MIB;
         fs::write(home.join("first/ballast"), vec![1; ballast as usize]).unwrap();
         let add = format!("cairn drive add {} --yes", new_disk(home, "second", 600).display());

@@ -49,7 +49,8 @@ fn advice(testbed: &mut Testbed, machine: &str) -> String {
     status
 }
 
-/// While a node replays its log, `cairn status` is answered by another one, and a stop counts as a crash.
+/// Waits until the node has replayed its log. Before that, another node serves `cairn status`, and stopping the node counts as a
+/// crash.
 fn wait_for_replay(testbed: &mut Testbed, machine: &str) {
     wait_for("the node has replayed its log", || {
         let (health, _) = testbed.run(machine, "cairn health");

@@ -198,7 +198,7 @@ async fn every_history_endpoint_needs_its_actions_on_the_bucket() {
         assert_eq!(call(&user, route, fields).await.0, 403, "{} reads the past", route.name);
     }
 
-    // A fork reads every key, so a `Deny` in an identity policy applies to it unless it exempts all of them.
+    // A fork reads every key, so a `Deny` in an identity policy blocks the fork unless `NotResource` covers all keys.
     for (exempt, status) in [("live/open/*", 403), ("live/", 403), ("li*", 202)] {
         let deny = json!({"Effect": "Deny", "Action": "s3:GetObject", "NotResource": format!("arn:aws:s3:::{exempt}")});
         set_policy(json!([statement("Allow", "*", "*"), deny])).await;

@@ -163,7 +163,8 @@ async fn admin_api_rejects_other_accounts_and_unsigned_requests() {
             user.request(method, &path, "", &[], bytes::Bytes::new()).await,
             unsigned(method, &format!("{endpoint}{path}"), bytes::Bytes::new()).await,
         ];
-        // An account manages its own identities and the history of its buckets; `history.rs` checks those routes.
+        // Skip the user's response on routes that an account may use for its own identities and bucket history. `history.rs`
+        // checks those routes.
         for response in responses.iter().skip(usize::from(route.is_authorized_by_handler())) {
             assert_eq!(response.status(), Some(403), "{method} {path}: {response:?}");
         }

@@ -138,7 +138,7 @@ async fn cache_drive_can_be_deleted_at_any_time() {
     other.launch(1).start().stop();
     assert_refused(&swapped(&machine.drives, &other.flash(1)), "flash-1 belongs to");
 
-    // A cache needs no procedure to be removed.
+    // A drive that is only a cache can simply be left out at the next start.
     model.verify(&machine.launch(0).start().s3()).await;
 }
 

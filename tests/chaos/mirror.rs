@@ -237,7 +237,7 @@ async fn witness_from_a_backup_does_not_confirm_a_drive() {
     copy_dir(&backup, &machine.state);
     let error = assert_start_fails(&machine.only(1), &["may have continued", "The last change"]);
     put(&machine.only(1).args(&["--without", word_after(&error, "--without ")]).start(), "second").await;
-    // Each drive now has a write quorum of its own.
+    // Each drive has now accepted writes without the other, as a write quorum of one.
     assert_start_fails(&machine.only(0), &["are stale"]);
     assert_start_fails(&machine.all(), &["divergent histories", "disk-1"]);
 }
@@ -373,7 +373,7 @@ fn witness_on_the_disk_of_one_drive_does_not_count() {
             assert_start_fails(&machine.all(), &["may have continued"]);
             fs::rename(&aside, &machine.drives[1]).unwrap();
 
-            // A process that has seen the failure knows which drive is current.
+            // A server that is running when a drive fails knows that the other drive is current, so it keeps serving reads.
             let server = machine.all().start();
             destroy(&machine.drives[1]);
             until_node("it is read-only", async || finding(&server, "read_only").is_some()).await;
@@ -394,7 +394,7 @@ async fn damaged_last_write_is_given_up_only_on_request() {
     fs::hard_link(machine.witness(), &earlier_witness).unwrap();
     server.s3().put(BUCKET, KEY, Bytes::new()).await.ok();
     server.kill();
-    // As if the server had crashed right after that write, whatever its background tasks have added.
+    // Simulate a crash right after that write: restore the earlier witness, and erase what background tasks logged later.
     fs::rename(&earlier_witness, machine.witness()).unwrap();
     for drive in &machine.drives {
         for segment in fs::read_dir(drive.join("log")).unwrap().map(|entry| entry.unwrap().path()) {

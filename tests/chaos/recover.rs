@@ -96,7 +96,7 @@ async fn lost_majority_is_recovered_from_the_best_survivor_and_an_old_voter_is_f
     assert_eq!(rejoined["generation"], done["generation"]);
     testbed.start("three");
 
-    // `two` has consented, and has joined without a new process.
+    // `two` consented to the recovery, so it has rejoined without a restart of its process.
     testbed.run_until_ok("two", "cairn recover status --wait");
     for (machine, (key, fill)) in [("two", ("early", 1)), ("three", ("late", 2))] {
         assert_eq!(s3(&testbed, machine).get("films", key).await.ok(), body(fill));

@@ -31,7 +31,7 @@ const DRIVES: usize = 8;
 
 const REFUSED_ARCHIVE: &str = "0.1.0.tar.xz";
 
-/// Its log and its backup still have entries of 0.1.0.
+/// An archive whose log and backup still have entries that release 0.1.0 wrote.
 const FINALIZED_ARCHIVE: &str = "0.1.0-finalized.tar.xz";
 
 /// The responses expected from a release's archive. They must not depend on the date, the directory or the user.
@@ -41,7 +41,7 @@ struct Expected {
     reads: Vec<Exchange>,
     /// Requests that change what the release wrote, and their reads, in order.
     writes: Vec<Exchange>,
-    /// Reads after a restore of the backup with data.
+    /// Requests to check after restoring the backup that includes object data.
     #[serde(default)]
     offsite: Vec<Exchange>,
 }

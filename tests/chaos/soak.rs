@@ -129,7 +129,7 @@ async fn resources_stay_flat_under_mixed_load() {
     let seed = Seed::take("soak");
     let (directory, home) = (report::directory("soak", seed.0), tempfile::tempdir().unwrap());
     let drives: Vec<_> = (1..=6).map(|number| home.path().join(format!("disk-{number}"))).collect();
-    // The caches and the retained log grow to their limits by design. Small limits are reached in the first third.
+    // Use small limits, so that the caches and the retained log stop growing within the first third of the run.
     let launch = Launch::server(CAIRN, &home.path().join("state"), &drives).env(RARE_BACKUPS.0, "");
     let server = launch.args(&["--form", "--memory", "512MiB", "--log-retention-mib", "16"]).start();
     server.s3().make_bucket(BUCKET).await.ok();

@@ -234,7 +234,7 @@ fn invalid_drives_fail_startup_with_one_line() {
     let drives = disks(home.path(), 1..=4);
     let server = |drives: &[PathBuf]| Launch::server(CAIRN, &at("state"), drives);
     server(&drives).start().stop();
-    // Once the server has had drives, empty directories may be unmounted disks.
+    // A server that has had drives refuses empty directories, because they may be unmounted disks.
     let unmounted = disks(&at("unmounted"), 1..=4);
     assert_start_fails(&server(&unmounted), &["disk-1", "--form"]);
     assert!(!unmounted[0].exists(), "a failed start must not create directories");
@@ -281,8 +281,8 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     let server = Launch::server(CAIRN, &state, &drives).start();
     model.verify(&server.s3()).await;
     server.stop();
-    // Hedged writes may have left a group only on the last three drives. A start that finds a blank log copies every group to
-    // three drives, and any three of these five include one of the first three.
+    // Make sure that the first three drives together have every log group; hedged writes may have put one only on the last three.
+    // A start with a blank log copies each group to three of these five drives, so to at least one of the first three.
     for segment in fs::read_dir(drives[4].join("log")).unwrap() {
         fs::remove_file(segment.unwrap().path()).unwrap();
     }
@@ -301,7 +301,7 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     assert!(applied_index(&server) > 1 << 36, "invariant 22 (no index is issued twice)");
     server.stop();
     assert_start_fails(&Launch::server(CAIRN, &state, &drives[3..]), &["has continued on other drives"]);
-    // Drives that return after all bring their chunks back, but do not undo the rollback.
+    // If the lost drives return, their chunks are usable again, but the rollback is not undone.
     let server = Launch::server(CAIRN, &state, &drives).start();
     until_node("all drives are in service", async || {
         let text = cli_unchecked(&server, &["status", "--verbose"]);

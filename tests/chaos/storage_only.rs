@@ -190,7 +190,7 @@ async fn node_deletes_its_log_only_after_its_vote_has_moved() {
     set_roles(&testbed, "two", &[Role::Storage]);
     let log = testbed.path("two", "log");
     testbed.launch("two", fs::File::create(&log).unwrap().into());
-    // A node that was storage-only before starts all the same.
+    // A node that was already storage-only starts even without a quorum.
     restart_as(&mut testbed, "three", &[Role::Storage]);
     testbed.run_until_ok("two", "grep -q 'start it with its previous roles' log");
     assert!(testbed.run("one", "cairn status").0.contains("10.0.0.2:7000 is down: it runs as a storage-only node"));

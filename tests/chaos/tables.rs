@@ -66,7 +66,7 @@ impl Writers {
         self.rng.borrow_mut().random_range(0..end)
     }
 
-    /// Ends at some point within a typical commit.
+    /// A random delay of up to the duration of a typical commit.
     fn random_delay(&self) -> Duration {
         Duration::from_micros(self.below(40_000) as u64)
     }
@@ -166,7 +166,7 @@ impl Writers {
     }
 
     async fn verify(&self) {
-        // One more commit makes the requirements of all abandoned requests fail.
+        // Commit once more, so that no abandoned request can still take effect: its requirements no longer hold.
         while self.acknowledged.borrow().last() != Some(&self.last_snapshot.get()) {
             Box::pin(self.append()).await;
         }

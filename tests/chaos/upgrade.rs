@@ -91,7 +91,7 @@ async fn every_node_must_run_the_new_release_before_and_after_finalizing() {
     s3.make_bucket("photos").await.ok();
     s3.put("photos", "mixed", body("mixed")).await.ok();
 
-    // Gossip may not have reported a node that has just started.
+    // Poll for the reason, because gossip may not yet have reported a node that has just started.
     let blocked_by = |testbed: &mut Testbed, reason: &str| {
         testbed.run_until_ok("two", &format!("cairn upgrade status | grep '{reason}'"));
         testbed.assert_fails("two", "cairn upgrade finalize --yes", &[reason]);

@@ -31,7 +31,7 @@ fn handshake(cluster: &ClusterFile, version: u16, (kind, detail): (u8, u8), befo
         bytes[24..32].copy_from_slice(sender);
     }
     bytes[32] = 7;
-    // The key is the same in all releases, or they could not report each other's version.
+    // The handshake key must be the same in all releases, so that nodes can report each other's version.
     let material = [&cluster.peer_secrets.newest().expose()[..], &cluster.cluster.to_bytes()].concat();
     let root = blake3::derive_key("cairn 2026 node connections v1", &material);
     let mut tag = blake3::Hasher::new_keyed(&blake3::derive_key("cairn 2026 node handshake v1", &root));

@@ -196,7 +196,7 @@ impl Sites {
     }
 }
 
-/// With 16 keys at a time and two requests for each, release 0.1.0 cannot exceed 200 objects a second.
+/// For comparison, release 0.1.0 was limited to 200 objects a second: 16 keys at a time, with two requests each.
 #[tokio::test(start_paused = true)]
 async fn small_objects_replicate_in_a_wide_window_and_are_verified_by_listings() {
     const KEYS: usize = 5000;
@@ -287,7 +287,7 @@ async fn backlog_spares_what_clients_wrote_at_the_replica_after_a_failover() {
     sites.pause(catalog::REPLICATION).await;
     write(&sites.data, "k0", "unsent").await;
     sites.data.delete("k1", Vec::new()).await.unwrap();
-    // The target reports its dates in whole seconds.
+    // Wait so that the next writes get later dates: the target reports dates in whole seconds.
     sleep(Duration::from_secs(2)).await;
     for key in ["k0", "k1"] {
         write(&sites.copy, key, "only copy").await;
@@ -372,7 +372,7 @@ async fn buckets_that_replicate_to_each_other_are_stopped_or_refused() {
     configure(Method::PUT, reverse.clone()).await.unwrap();
     write(&sites.data, "key", "first").await;
     sites.stopped("data").await;
-    // If the object had arrived, it could return after it is deleted at its source.
+    // The object must not be replicated, or the reverse rule could bring it back after its deletion at the source.
     assert!(sites.copy.head(ObjectRef::current("key")).await.is_err_and(|error| error.status == 404));
     write(&sites.copy, "key", "second").await;
     write(&sites.data, "key", "third").await;
@@ -463,7 +463,7 @@ async fn next_migration_worker_resumes_an_upload_unless_the_object_has_changed()
     }
 }
 
-/// With 64 keys at a time, release 0.1.0 cannot exceed 1,600 objects a second.
+/// For comparison, release 0.1.0 was limited to 1,600 objects a second, because it copied 64 keys at a time.
 #[tokio::test(start_paused = true)]
 async fn small_objects_migrate_in_a_wide_window() {
     let sites = Sites::start().await;

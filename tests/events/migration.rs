@@ -277,7 +277,7 @@ async fn version_that_the_source_adds_is_not_taken_for_one_that_a_client_removed
     assert_eq!(versions(&s3, "data").await, before);
     assert_refused(&server, "migrate finish data", "resolved by hand");
 
-    // The source's later version is copied beneath the client's.
+    // The source's version is written later, but its copy is inserted as older than the client's version.
     s3.put("data", "new", "client".into()).await.ok();
     migrate(&server, "verify data --wait", 3).await;
     put("/data/new").await;

@@ -276,7 +276,7 @@ async fn trimmed_events_are_reported_as_a_gap() {
     let (_home, server, s3) = start();
     let receiver = Receiver::of_new_bucket(&s3, "small").await;
     receiver.set(Behavior::Fail(Reply::Status(503)));
-    // The limit of history also bounds the change rows, and is the only bound that a test can reach quickly.
+    // Use the history's size limit to trim the change rows, because a test cannot reach their other limits quickly.
     let limit = ["bucket", "history", "small", "--window", "1h", "--guaranteed", "0s", "--limit", "16KiB"];
     assert_eq!(server.cli_async(&limit).await.1, 0);
     let mut written = Vec::new();

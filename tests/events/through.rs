@@ -187,7 +187,7 @@ async fn check_reads(alice: &S3, large: &Bytes) {
     }
 }
 
-/// The ids that an application has stored work before the job has reached their key.
+/// Checks that the source's version ids are usable even before the migration has copied their key.
 async fn check_version_ids(alice: &S3, source: &S3) {
     let listing = document(source, "GET /locked prefix=versions&versions=").await;
     let ids = Vec::from_iter(listing.all("Version").map(|entry| entry.text("VersionId").unwrap()));

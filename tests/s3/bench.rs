@@ -150,7 +150,7 @@ async fn comparison_of_two_servers_writes_a_table_and_a_page() {
     }
     assert!(!html.contains("NaN") && !html.contains("inf"), "{html}");
 
-    // A failure keeps the earlier page, and leaves nothing on the server that worked.
+    // If one server fails, the earlier report is kept, and no benchmark bucket remains on either server.
     let refused = compare("a wrong secret");
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains(second.endpoint()));
     assert_eq!(std::fs::read_to_string(&page).unwrap(), html);

@@ -226,7 +226,7 @@ fn mc_cannot_exceed_the_permissions_of_its_key() {
     ];
     app.fails("admin accesskey create s", DENIED);
 
-    // With permissions on itself, the user passes the check that precedes decryption.
+    // Give the user permissions on itself, so that its requests pass the first check, made before the body is decrypted.
     let own = ["iam:*AccessKey*", "iam:DetachUserPolicy"];
     fixture.write_policy("own.json", &own, "arn:aws:iam:::user/${aws:username}");
     root.ok("admin policy create s own-keys own.json");

@@ -192,7 +192,7 @@ async fn trace_names_remote_drives_and_failed_reads() {
     let leader = cluster.leader();
     let s3 = cluster.s3(&leader);
     s3.make_bucket("photos").await.ok();
-    // Each stripe is placed independently. One is needed whose first data chunk is not on the leader.
+    // Repeat the PUT until the stripe's first data chunk is placed on a node other than the leader.
     let remote = loop {
         let put = Trace::receive(&collector, &traced(&s3, "PUT", "/photos/large", LARGE).await);
         assert_eq!(put.server.attributes["service.instance.id"], leader.id);
@@ -204,7 +204,7 @@ async fn trace_names_remote_drives_and_failed_reads() {
         }
     };
     cluster.kill(&remote);
-    // A hedged read may finish before the failure is noticed.
+    // Repeat until a trace shows the failed chunk read, because a hedged read may finish before the failure is noticed.
     for round in 0.. {
         let get = Trace::receive(&collector, &traced(&s3, "GET", "/photos/large", 0).await);
         if get.named("chunk read").any(|read| read.error.is_some() && read.attributes["cairn.node.id"] == remote.id) {

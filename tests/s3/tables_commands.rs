@@ -209,7 +209,7 @@ async fn restore_keeps_a_commit_that_follows_its_plan() {
 async fn restore_does_not_repeat_a_commit_without_a_response_and_can_be_completed() {
     let lake = Warehouse::with_tables(&["orders"]).await;
     let monday = lake.snapshot("monday").await;
-    // The commits claim the directory, copy the files, and add the entry.
+    // Interrupt each of the restore's three commits in turn: claiming the directory, copying the files, adding the entry.
     for completed_commits in 0..3 {
         lake.drop_and_purge("orders").await;
         let (endpoint, mut commits) = proxy::start(lake.server.endpoint()).await;

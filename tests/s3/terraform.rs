@@ -50,7 +50,7 @@ fn second_plan_is_empty() {
         let mut command = with_key(Command::new(bin.join("tofu")), &server);
         command.current_dir(home.path()).args(arguments).args(["-no-color", "-input=false"]);
         command.env("TF_VAR_endpoint", server.endpoint().replace("127.0.0.1", "localhost"));
-        // Not every resolver knows `000000000000.localhost`. A request through a proxy needs no lookup.
+        // Use the server as the proxy, to avoid a lookup of `000000000000.localhost`, which some resolvers do not know.
         run(command.env("HTTP_PROXY", server.endpoint()).env("NO_PROXY", "").env("no_proxy", ""))
     };
     tofu(&["init", &format!("-plugin-dir={}", bin.join("../plugins").display())]);

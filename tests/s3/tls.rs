@@ -18,7 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub fn certify(home: &Path, authority: &str) {
     let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // OpenSSL takes a certificate with the name of its issuer for a self-signed one, and Python requires the extensions.
+    // Give the CA a distinct name, or OpenSSL treats the server's certificate as self-signed. Python requires the key usage and
+    // authority key identifier extensions.
     params.distinguished_name.push(DnType::CommonName, "Test authority");
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let key = KeyPair::generate().unwrap();

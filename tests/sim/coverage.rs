@@ -45,7 +45,7 @@ struct Coverage {
     features: BTreeSet<String>,
     /// The reasons for which Cairn refuses pairs of features.
     refused: BTreeMap<(String, String), &'static str>,
-    /// Counts by a feature, and a later feature or a fault.
+    /// How often each feature was combined with a later feature or with a fault.
     meetings: BTreeMap<(String, String), u64>,
     /// Counts by file and line.
     log_statements: BTreeMap<(&'static str, u32), u64>,

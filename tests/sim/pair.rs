@@ -30,7 +30,7 @@ const COMPLIANCE: [(&str, &str); 2] =
 
 struct Pair {
     sites: [Site; 2],
-    /// The first site's root key, which is copied.
+    /// The first site's root key, which is copied to the standby.
     root: Credentials,
     token: String,
 }
@@ -216,7 +216,7 @@ impl Driver<'_> {
         self.note(format!("{at}: follow: {result:?}"));
     }
 
-    /// Crashes a site, and may copy its disk or replace that with an earlier copy.
+    /// Crashes a site. May also save a copy of its disk, or roll the disk back to a saved copy.
     async fn restart(&mut self, at: usize) {
         let site = &mut self.pair.sites[at];
         site.cut_power().await;

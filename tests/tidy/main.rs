@@ -391,7 +391,8 @@ fn bodies_are_read_in_one_place() {
     assert!(wrong.is_empty(), "read bodies with {DOCUMENT}: {wrong:#?}");
 }
 
-/// A message may be reworded, and may quote a path. Errors have types for decisions, and `legacy_text` reads those of 0.2.0.
+/// Code must decide by an error's type, because its message may be reworded or quote a path. `legacy_text` is the exception for
+/// the errors of release 0.2.0.
 #[test]
 fn no_decision_searches_a_message() {
     // These read the errors of sled, s3s, serde and other servers, which have no types for the cases.

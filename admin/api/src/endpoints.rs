@@ -21,7 +21,7 @@ pub const IDENTITY: &str = "identity";
 /// The endpoints below this path require their action on the bucket that the request names, instead of on the cluster.
 const BUCKET_SCOPE: &str = "history/";
 
-/// Below this path, a caller who lacks the action gets a response that covers only their own usage.
+/// For endpoints below this path, a caller who lacks permission for the action sees only their own usage.
 const OWN_SCOPE: &str = "usage/";
 
 /// The client's timeout for a read.
@@ -277,7 +277,7 @@ endpoints! {
     PROMOTE_STANDBY: POST "standby/promote", standby::PromoteRequest => OK standby::StandbyStatus, LONG, "cairn:ManageStandby";
     /// Changes the address of the other site, or how long received history is kept. Needs a site key.
     SET_STANDBY: POST "standby/settings", standby::StandbySettings => OK standby::StandbyStatus, SHORT, "cairn:ManageStandby";
-    /// Makes a primary stop serving and obeying the other site.
+    /// Ends the pairing at the primary, which then no longer serves the other site or acts on its requests.
     REMOVE_STANDBY: POST "standby/remove", Empty => OK standby::StandbyStatus, SHORT, "cairn:ManageStandby";
 
     /// Lists the alerts, without their URLs, and the thresholds of the protections.
@@ -354,9 +354,11 @@ endpoints! {
     READ_LOG: GET "log", log::LogRequest => OK log::LogPage, SHORT, "cairn:ReadLog";
     /// Returns the requests that all nodes have served since a cursor, and waits up to two seconds for one.
     GET_TRACE: GET "trace", trace::TraceRequest => OK trace::TracePage, SHORT, "cairn:GetTrace";
-    /// Counts requests for two seconds, and lists the running ones. Without the action, callers see only their own.
+    /// Counts requests for two seconds, and lists the running ones. Callers without permission for this action see only their own
+    /// requests.
     GET_CLIENTS: GET "usage/clients", clients::ClientsRequest => OK clients::Clients, SHORT, "cairn:GetTrace";
-    /// Returns a page of a scan of the used space. Without the action, callers see the buckets whose history they may list.
+    /// Returns a page of a scan of the used space. Callers without permission for this action see only the buckets whose history
+    /// they may list.
     GET_SPACE: GET "usage/space", space::SpaceRequest => OK space::SpacePage, SHORT, "cairn:GetSpace";
     /// Returns the settings, drives, recent log lines and metrics of one node, without secrets and object names.
     GET_REPORT: GET "report", report::ReportRequest => OK report::ReportFiles, SHORT, "cairn:GetReport";

@@ -126,7 +126,7 @@ impl Scope {
         let (bucket, prefix) = parse_resource(&policy["Statement"][0]["Resource"])?;
         let scope = Self::parse(&format!("{bucket}/{prefix}")).ok().filter(|scope| scope.policy_name() == name)?;
         let is_equal = |document: String| document.parse::<Value>().is_ok_and(|it| it == *policy);
-        // A policy that release 0.1.0 stored lacks `cairn:Commit`.
+        // Also accept the policy without `cairn:Commit`, which is how release 0.1.0 stored it.
         let generates = |access: &_| is_equal(scope.policy(*access)) || is_equal(scope.policy_with(*access, &[]));
         let access = [BucketAccess::ReadOnly, BucketAccess::ReadWrite, BucketAccess::WriteOnly, BucketAccess::Replica]
             .into_iter()

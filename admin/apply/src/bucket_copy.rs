@@ -169,7 +169,7 @@ impl BucketCopy {
         let versions = transport::get(server, name, "versions").await?.map(|body| transport::xml(&body)).transpose()?;
         match &versions {
             None => drop(server.send(&bucket_request(Method::PUT, name, "", String::new())).await?),
-            // The source's lifecycle rules and policy must not apply to other data.
+            // Refuse a bucket that has objects: the source's lifecycle rules and policy must not apply to them.
             Some(versions) if versions.get("Version").or(versions.get("DeleteMarker")).is_some() => {
                 return Err(ServerError::Impossible(format!("bucket {name} exists and is not empty")));
             }
@@ -205,7 +205,8 @@ impl BucketCopy {
     }
 }
 
-/// MinIO enforces a quota with a delay, so a bucket can exceed it, and a copied quota could stop the migration.
+/// The note for a quota, which is never copied. MinIO enforces quotas with a delay, so a bucket can exceed its quota, and copying
+/// the quota could stop the migration.
 pub fn omitted_quota(document: &str, bucket: &str) -> Option<String> {
     let Ok(quota) = serde_json::from_str::<serde_json::Value>(document) else {
         return Some(

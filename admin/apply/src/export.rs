@@ -32,7 +32,7 @@ pub async fn export(server: &dyn Transport) -> Result<String, ServerError> {
         let mut request = ListRequest { kind, account: None, after: None, limit: None };
         loop {
             let page = transport::admin(server, endpoints::LIST_IDENTITIES, &request).await?;
-            // A built-in policy has no creation time.
+            // Skip the built-in policies, which have no creation time.
             for listed in page.identities.iter().filter(|listed| listed.created_ms.is_some()) {
                 if let Some(lines) = identity::export(server, (kind, &listed.name), &names).await? {
                     append(&mut file, table, &listed.name, &lines)?;

@@ -59,7 +59,7 @@ pub struct WantedIdentity {
     pub has_access: bool,
     pub has_inline_policies: bool,
     pub keys: Vec<ImportedKey>,
-    /// For the id of a service account, the other user to which an earlier import may have given its key.
+    /// Maps the id of a service account to another user, to whom an earlier import may have given the account's key.
     pub former_holders: BTreeMap<String, String>,
     /// What a plan shows in place of a secret that it sets.
     pub secret_label: &'static str,

@@ -266,12 +266,13 @@ impl Importer {
             return Ok(());
         }
         require(statements.iter().any(|it| it["Effect"] == "Allow"), "it has no permission that its parent has too")?;
-        // In the policies of a service account, the user is the parent.
+        // In the policies of a service account, `${aws:username}` means the parent user.
         let text = policy::document(&statements)?.to_string().replace("${aws:username}", parent);
         require(!text.to_lowercase().contains("\"aws:user"), "a condition tests the name of its parent")?;
         let document = text.parse().map_err(|_| "the name of its parent is invalid")?;
         let mut identity = WantedIdentity { keys: vec![key], ..WantedIdentity::named(Kind::User, &user_name) };
-        // MinIO's root is not imported, so a user with its name is someone else.
+        // If the parent is MinIO's root, it cannot be a former holder: root is not imported, so a user with its name is someone
+        // else.
         identity.former_holders.insert(id.to_owned(), if user.is_some() { parent.to_owned() } else { user_name });
         let name = SERVICE_ACCOUNT_POLICY.to_owned();
         identity.inline.insert(name.clone(), Inline { name, document });

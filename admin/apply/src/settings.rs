@@ -178,7 +178,7 @@ fn form_in_file(kind: BucketSetting) -> Option<Setting> {
             encode: |value| value.is_object().then(|| json!({"LoggingEnabled": value})),
             decode: |root| {
                 let mut logging = root["LoggingEnabled"].clone();
-                // The simple format is the default, so naming it is no difference.
+                // Remove the simple format, which is the default, so that naming it does not count as a difference.
                 if let Some(members) = logging.as_object_mut() {
                     members.retain(|_, value| value.get("SimplePrefix").is_none());
                 }

@@ -149,7 +149,7 @@ impl Setup {
         Self { resources: identities.map(Resource::Identity).collect() }
     }
 
-    /// Lets an import treat existing identities with its names as its own, and mark them.
+    /// Lets an import take over existing identities that have the same names, and mark them as imported.
     pub fn adopt_identities(&mut self) {
         for resource in &mut self.resources {
             if let Resource::Identity(identity) = resource {

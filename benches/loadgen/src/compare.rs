@@ -50,7 +50,7 @@ pub struct Row {
     pub workload: Workload,
     pub size_bytes: u64,
     pub concurrency: usize,
-    /// Which read of the objects this is, if each was read once.
+    /// Which pass over the objects this row measures (see `READS`), if a pass reads each object once.
     pub read: Option<&'static str>,
     /// The median of the turns. A listing counts each listed key as an object.
     pub objects_per_second: [f64; 2],
@@ -137,11 +137,11 @@ fn spread(values: impl Iterator<Item = f64>) -> [f64; 3] {
 #[derive(Debug)]
 pub struct Comparer {
     pub servers: [Server; 2],
-    /// The measured turns of each server, at least one. One more comes first, to open the connections and fill the caches.
+    /// The number of measured turns for each server, at least one. A warm-up turn first opens connections and fills caches.
     pub turns: usize,
     pub clock: Arc<dyn Clock>,
     pub progress: ProgressOutput,
-    /// Ends the comparison with the loads that are complete.
+    /// Cancelling this token ends the comparison, which keeps the results of the completed loads.
     pub stop: CancellationToken,
 }
 

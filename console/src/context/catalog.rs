@@ -14,7 +14,7 @@ impl Detached {
     /// Opens the catalog of `bucket`. Each page or table that it returns holds reserved memory, so drop the result before the
     /// next call, which may wait for that memory.
     pub fn catalog<'a>(&'a self, bucket: &'a str) -> cairn_tables::Result<Catalog<'a>> {
-        // Reads use randomness only for the pause before a retry.
+        // System entropy is enough here, because reads use randomness only for the pause before a retry.
         Catalog::new(self, bucket, &*self.visit.site.clock, &SystemEntropy)
     }
 }

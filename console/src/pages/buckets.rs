@@ -120,7 +120,7 @@ fn editor(setting: BucketSetting) -> Option<(Card, Editor)> {
         BucketSetting::Cors => (Card::Access, Editor::List(&cors::RULES)),
         BucketSetting::Notification => (Card::Transfers, Editor::List(&notifications::RULES)),
         BucketSetting::Replication => (Card::Transfers, Editor::List(&replication::RULES)),
-        // The page puts these first in their card, because they decide whether the bucket is public.
+        // The page renders these two itself, at the top of their card, because they decide whether the bucket is public.
         BucketSetting::Policy | BucketSetting::PublicAccess => return None,
         BucketSetting::Website | BucketSetting::Ownership | BucketSetting::Acl | BucketSetting::Logging => return None,
     })

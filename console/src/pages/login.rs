@@ -149,7 +149,7 @@ async fn begin_oidc(visit: &Visit) -> Result<Reply> {
 async fn finish_oidc(visit: &Visit) -> Result<Reply> {
     let (client, flow) = (&visit.client, visit.cookie(CookieKind::CodeFlow)?);
     visit.set_cookie(CookieKind::CodeFlow, "")?;
-    // Any site can link here, so the provider's description of an error is not shown.
+    // Do not show the error description from the URL: any site can link here and choose that text.
     let rejected =
         || Error::new(StatusCode::UNAUTHORIZED, "the login was canceled or rejected at the identity provider");
     let state_and_code = visit.optional("state").zip(visit.optional("code")).ok_or_else(rejected)?;

@@ -50,7 +50,7 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
     let mut request =
         SpaceRequest { bucket: bucket.map(str::to_owned), prefix: prefix.to_owned(), by_user, after: None };
     let (mut ranking, deadline) = (Ranking::default(), Instant::now() + SCAN_TIME_MAX);
-    // The request's own context would keep the memory of every page reserved until the end.
+    // Use a detached context: the request's own would keep memory reserved for every page until the request ends.
     let detached = cx.detach();
     loop {
         let page = detached.context().admin(endpoints::GET_SPACE, &request).await?;

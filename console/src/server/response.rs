@@ -75,7 +75,7 @@ pub fn render(visit: &Visit, context: Option<&Context<'_>>, reply: Result<Reply>
         let mut response = compressed(visit, "text/html; charset=utf-8", &layout::render(&page, context).0);
         // A PDF is previewed in a frame on the S3 origin.
         let policy = visit.s3_endpoint().map(|s3| format!("{CONTENT_SECURITY_POLICY}; frame-src {}", s3.origin()));
-        // A policy cannot name an IPv6 address.
+        // A content security policy cannot name an IPv6 address, so omit `frame-src` for such an endpoint.
         if let Some(Ok(policy)) = policy.filter(|policy| !policy.contains('[')).map(HeaderValue::try_from) {
             response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, policy);
         }

@@ -70,7 +70,7 @@ impl Command {
         self.push(html! { span data-flag=(flag) data-template={ "{" (name) "}" } data-lines {} })
     }
 
-    /// Like [`Self::field`], for a positional URL. Its query may be a secret, so the command reads that from a file.
+    /// Like [`Self::field`], for a positional URL. The URL's query may be a secret, so the command reads the query from a file.
     pub fn url_field(self, name: &str) -> Self {
         self.push(html! { span data-flag="" data-template={ "{" (name) "}" } data-secret-query {} })
     }

@@ -127,7 +127,7 @@ impl Field {
         Self::new(name, label, Control::Input("password"))
     }
 
-    /// A password for another server. Browsers must not fill in the one of the console's login.
+    /// A password for another server. Browsers must not autofill the console's login password here.
     pub fn secret(name: &'static str, label: &str) -> Self {
         Self::password(name, label).autocomplete("new-password")
     }

@@ -29,7 +29,7 @@ impl Visit {
     fn cookie_parts(&self, kind: CookieKind, part: usize) -> Vec<&[u8]> {
         let name = self.cookie_name(kind, part) + "=";
         let lines = self.head.headers.get_all(header::COOKIE).iter();
-        // Another application on this host may have set a cookie that is not UTF-8.
+        // Parse bytes, because another application on this host may have set a cookie that is not UTF-8.
         let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
         pairs.filter_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())).collect()
     }

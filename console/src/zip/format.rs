@@ -27,7 +27,7 @@ pub fn seconds(milliseconds: u64) -> u32 {
     saturated(milliseconds / 1000).max(SECONDS_MIN)
 }
 
-/// In a size or an offset, the largest value refers to the ZIP64 field.
+/// Clamps to `u32::MAX`. In a size or an offset, that value means that the real one is in the ZIP64 field.
 fn saturated(value: u64) -> u32 {
     u32::try_from(value).unwrap_or(u32::MAX)
 }
@@ -38,7 +38,7 @@ fn needs_zip64(value: u64) -> bool {
 
 #[derive(Debug)]
 pub struct Entry {
-    /// That of a folder ends with a slash.
+    /// The path of a folder ends with a slash.
     pub path: String,
     pub size: u64,
     /// A result of [`seconds`].
@@ -57,7 +57,7 @@ impl Entry {
     }
 
     pub fn write_header(&self, out: &mut Vec<u8>) {
-        // A reader of a stream needs the size here to find the end of stored data.
+        // Write the size here too: a streaming reader needs it to find the end of uncompressed data.
         let sizes = [self.size; 2];
         let extra = self.extra_fields(if needs_zip64(self.size) { &sizes } else { &[] });
         out.put_slice(b"PK\x03\x04");
@@ -114,7 +114,7 @@ impl Entry {
             extra.put_u16_le(size_of_val(zip64) as u16);
             zip64.iter().for_each(|value| extra.put_u64_le(*value));
         }
-        // The time of DOS has no zone. This field has five bytes: a flag for the modification time, and that time in UTC.
+        // A DOS timestamp has no time zone, so add a five-byte field: a flag for the modification time, and that time in UTC.
         extra.put_u16_le(EXTRA_TIMESTAMP);
         extra.put_u16_le(5);
         extra.put_u8(1);

@@ -11,7 +11,7 @@ use unicode_normalization::UnicodeNormalization as _;
 /// The limit of common filesystems.
 const NAME_BYTES_MAX: usize = 255;
 
-/// A longer ending is not kept when a name is shortened or numbered.
+/// The longest file extension that is preserved when a name is shortened or numbered.
 const EXTENSION_BYTES_MAX: usize = 16;
 
 /// What Windows forbids, and what its conversion to a legacy code page turns into a slash or a backslash.
@@ -53,7 +53,7 @@ impl Folder {
     }
 
     fn memory_bytes(&self) -> usize {
-        // The first node of a tree has 11 places.
+        // Add 11, because a B-tree allocates its first node with 11 slots.
         let tree = (self.recent.len() + 11) * TREE_BYTES_PER_HASH;
         size_of::<Self>() + tree + self.runs.len() * RUN_HASHES * size_of::<u64>()
     }
@@ -61,7 +61,7 @@ impl Folder {
 
 #[derive(Debug)]
 pub struct Names {
-    /// The top folder, and those down to the last key.
+    /// The folders on the path of the latest key, beginning with the top folder.
     open: Vec<Folder>,
     peak_bytes: usize,
 }
@@ -105,7 +105,7 @@ impl Names {
 
 fn sanitize(segment: &str) -> String {
     let mut name = segment.replace(|character: char| is_hidden(character) || FORBIDDEN.contains(character), "_");
-    // Windows removes final dots and spaces. This also covers `.` and `..`.
+    // Windows removes final dots and spaces, so append `_`. This also makes `.` and `..` safe.
     if name.is_empty() || name.ends_with(['.', ' ', '\u{FF0E}']) {
         name.push('_');
     }

@@ -64,7 +64,7 @@ const KEYS: &str = "aws:currenttime aws:epochtime aws:multifactorauthpresent aws
     s3:versionid sts:externalid sts:rolesessionname sts:transitivetagkeys \
     jwt:aud jwt:email jwt:groups jwt:iss jwt:preferred_username jwt:sub ldap:groups ldap:user ldap:username";
 
-/// The keys that release 0.2.0 does not know, in lower case. It does not know [`ALWAYS_ABSENT_KEYS`] either.
+/// The keys that release 0.2.0 does not know, in lower case, in addition to [`ALWAYS_ABSENT_KEYS`].
 const RELEASE_0_3_KEYS: &str = "aws:principalisawsservice aws:principalservicename aws:viaawsservice s3:authtype s3:if-match \
     s3:if-none-match s3:object-lock-legal-hold s3:object-lock-mode s3:object-lock-remaining-retention-days \
     s3:object-lock-retain-until-date s3:objectcreationoperation s3:signatureage s3:signatureversion s3:tlsversion";

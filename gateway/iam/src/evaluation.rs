@@ -139,7 +139,8 @@ impl ConditionContext for Context<'_> {
     fn get(&self, key: &str) -> ConditionValue {
         match key.to_ascii_lowercase().as_str() {
             "aws:resourceaccount" | "s3:resourceaccount" => Some(self.1.account.to_string()).into(),
-            // The only service is the delivery of access logs. It has no account, and sets these keys in its request.
+            // A caller with an account is never a service. The only service, access log delivery, has no account and sets these
+            // keys itself.
             "aws:principalisawsservice" | "aws:viaawsservice" if self.0.account().is_some() => {
                 Some("false".to_owned()).into()
             }

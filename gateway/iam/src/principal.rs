@@ -378,7 +378,7 @@ impl Principal {
         self.0.as_ref().is_some_and(|it| it.entity.id == EntityId::DEFAULT_ACCOUNT && it.session_policies.is_empty())
     }
 
-    /// Whether it has all permissions of its entity, because neither its key nor its session has a policy.
+    /// Whether the principal has all permissions of its entity, because neither its key nor its session has a policy.
     pub fn is_unrestricted(&self) -> bool {
         self.0.as_ref().is_some_and(|it| it.session_policies.is_empty())
     }

@@ -207,7 +207,7 @@ impl Logins {
         self.throttled(source, async { self.check_key(&self.read().await?, access_key, secret_key) }).await
     }
 
-    /// Returns a bearer token for the catalog. It leaves no row behind, so only failures are limited.
+    /// Returns a bearer token for the catalog. Issuing a token stores no row, so only failed attempts are rate-limited.
     pub async fn catalog_token(
         &self,
         source: IpAddr,
@@ -322,7 +322,7 @@ impl Logins {
 
     /// Ends a login on all nodes.
     pub async fn log_out(&self, Cookie(ticket): Cookie) -> Result<(), LoginError> {
-        // A replayed cookie must not cause a proposal each time.
+        // Skip a login that is already revoked, so that replaying its cookie does not cause a proposal each time.
         if RevokedLoginRow::get(&self.directory.client.read_stale(), &ticket.id)?.is_none() {
             self.revoke(&ticket).await?;
         }

@@ -86,7 +86,8 @@ impl Access<'_> {
         self.issue(session)
     }
 
-    /// Issues credentials for the caller itself, which `policy` restricts further. They end no later than the caller's own.
+    /// Issues temporary credentials with the caller's permissions, restricted by `policy`. They expire no later than the caller's
+    /// own.
     pub fn vend(&mut self, policy: String, redirect: Option<String>) -> Result<Issued> {
         let mut session = match self.principal().session() {
             Some(session) => session.clone(),

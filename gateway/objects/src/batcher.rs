@@ -60,7 +60,8 @@ pub const BATCHED_BYTES_MAX: u64 = MIB;
 /// Concurrent flushes of one profile: one that syncs its chunks, and one that commits.
 const FLUSHES_MAX: usize = 2;
 
-/// A batch of this size takes longer to hash and encode than to sync, so it may use a further core. Smaller ones would only add syncs.
+/// A batch of this size takes longer to hash and encode than to sync, so it may get an extra flush on another core. For smaller
+/// batches, that would only add syncs.
 const PARALLEL_FLUSH_BYTES_MIN: usize = 2 * MIB as usize;
 
 /// The queue holds two stripes' worth of objects. Their memory is already reserved, so this only bounds its length;
@@ -124,7 +125,8 @@ impl QueuedWrite {
     }
 }
 
-/// A batch that is too large fails the writes of all its clients, so this must count everything that a client can enlarge.
+/// Estimates the size of a write's operation. It must count everything that a client can enlarge, because an oversized batch
+/// fails the writes of all its clients.
 fn operation_weight(to: &Destination) -> usize {
     let acl = to.acl.as_ref().map_or(0, Acl::weight);
     OPERATION_WEIGHT + to.weight + to.guard.weight() + acl + 2 * to.key.as_str().len()
@@ -133,7 +135,7 @@ fn operation_weight(to: &Destination) -> usize {
 /// A handle to the batcher's tasks, which exit when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Batcher {
-    /// Started by the first write with each profile. There are at most as many as a cluster has profile ids.
+    /// One lane for each profile, started by the profile's first write. The number of profile ids bounds the map.
     lanes: Arc<RwLock<BTreeMap<ProfileId, Lane>>>,
     parallel_permits: Arc<Semaphore>,
     stripes: Arc<StripePlacer>,

@@ -94,8 +94,8 @@ impl MemoryBudget {
         Self { state: Arc::new(Mutex::new(State::new(total.max(BUDGET_BYTES_MIN), timeout))), timeout }
     }
 
-    /// Reserves bytes, waiting if necessary. More than the limit of a user or role is cut down to that limit, or it could never
-    /// be granted.
+    /// Reserves bytes, waiting if necessary. An amount above the limit of a user or role could never be granted, so it is reduced
+    /// to that limit.
     pub async fn reserve(&self, bytes: u64) -> Result<Reservation, OutOfMemory> {
         self.reserve_within(bytes, self.timeout).await
     }
@@ -151,7 +151,7 @@ impl MemoryBudget {
         self.timeout
     }
 
-    /// The largest reservation of the current request.
+    /// The most bytes that the current request can reserve.
     pub(crate) fn share(&self) -> u64 {
         lock(&self.state).usage.entity_limit(transfer::share())
     }

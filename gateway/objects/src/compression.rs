@@ -26,7 +26,8 @@ const BYTES_PER_SAMPLE: usize = 1024 * 1024;
 /// Compression is kept only if it saves this fraction (1/n).
 const SAVING_DIVISOR: usize = 8;
 
-/// zstd's contexts take longer to create than a small extent takes to compress. There are at most as many as threads use at once.
+/// Pools of zstd contexts, because creating one takes longer than compressing a small extent. A pool grows only to the number of
+/// threads that use it at once.
 static COMPRESSORS: Mutex<Vec<Compressor<'static>>> = Mutex::new(Vec::new());
 static DECOMPRESSORS: Mutex<Vec<Decompressor<'static>>> = Mutex::new(Vec::new());
 
@@ -34,7 +35,7 @@ static DECOMPRESSORS: Mutex<Vec<Decompressor<'static>>> = Mutex::new(Vec::new())
 #[derive(Debug, Clone)]
 pub struct ExtentData {
     pub bytes: Bytes,
-    /// `None` if the bytes are those of the object.
+    /// `None` if the bytes are not compressed.
     pub frames: Option<Frames>,
 }
 
@@ -97,7 +98,7 @@ fn compress(data: &[u8]) -> Option<ExtentData> {
     Some(ExtentData { bytes: buffer.into_bytes().slice(..end), frames: Some(frames) })
 }
 
-/// Decodes a logical range from the frames that overlap it, which are `stored`.
+/// Decodes a logical range. `stored` holds the compressed frames that overlap the range.
 pub(crate) fn decode_range(frames: &Frames, range: Range<u32>, mut stored: &[u8]) -> Result<Bytes, InvalidFrame> {
     let mut buffer = Buffers::shared().take(range.len());
     let mut output = buffer.as_full_slice();

@@ -153,7 +153,8 @@ fn next_extent(
     length_max: u64,
     left: u64,
 ) -> Result<(u64, u64), ObjectError> {
-    // Data chunks are slices of the extent, so it needs memory for its bytes and the parity. Compression and encryption need a copy each.
+    // Reserve for the extent and its parity; data chunks are only slices of the extent. Compression and encryption each need
+    // another copy.
     let copies = u64::from(compresses) + u64::from(to.cipher.is_some());
     let memory = |length| store.stripes.memory_footprint(to.profile, length).map(|coded| coded + copies * length);
     let budget = &store.stream_budget;
@@ -176,7 +177,7 @@ async fn receive(
     memory.set_evictable(false);
     let stop = |cx: &mut Context<'_>, taken: Option<u64>| loop {
         ready!(check.as_mut().poll(cx));
-        // A sender that cannot be cut short is treated like any other holder of memory.
+        // If the extent cannot be ended early (`taken` is `None`), its reservation can be evicted like any other.
         memory.set_evictable(taken.is_none());
         is_cut = taken.is_some_and(|taken| pace::is_too_slow(memory.contention(), taken, checked_from.elapsed()));
         if is_cut {

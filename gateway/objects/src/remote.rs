@@ -24,7 +24,7 @@ pub struct RemoteError(pub String);
 #[derive(Debug, Clone, Copy)]
 pub struct RemoteRef<'a> {
     pub key: &'a ObjectKey,
-    /// Only a source of files reads other versions than the current one.
+    /// The version to read. Only a file-based source can read a noncurrent version.
     pub version: Option<&'a str>,
 }
 
@@ -111,6 +111,7 @@ pub trait MigrationSource: Debug + Send + Sync {
     /// Copies a key ahead of the job, if the source has it. The copy continues if the future is dropped.
     fn import(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> RemoteResult<'_, ()>;
 
-    /// Whether a target is known to replicate its objects below `prefix` itself. The gateway has no other way to reach a target.
+    /// Whether a target is known to replicate its own objects below `prefix`. The method is in this trait because the gateway has
+    /// no other way to reach a target.
     fn is_replication_source<'a>(&'a self, target: &'a str, prefix: &'a str) -> RemoteResult<'a, bool>;
 }

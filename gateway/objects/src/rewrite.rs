@@ -42,7 +42,7 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     let required = ProfileRow::require(rows, &profile)?.geometry;
     let fits = |place: &LocatedRange| {
         let has_enough_parity = match &place.place {
-            // Inline extents are later moved into stripes according to their profile.
+            // An inline extent gets the parity of its profile later, when it is moved into a stripe.
             LocatedPlace::Inline(_) => true,
             LocatedPlace::Remote => false,
             LocatedPlace::Stripe { row, .. } => row.shape.geometry.tolerance() >= required.tolerance(),
@@ -61,8 +61,8 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     Ok(true)
 }
 
-/// Whether a range has many short extent ranges, or more inline data than one part may reference. Each copy could otherwise double
-/// their number, while reads, quotas and background jobs bound their work by the size of an object.
+/// Whether a range has many short extent ranges, or more inline data than one part may reference. Without this check, each copy
+/// could double the number of ranges, but reads, quotas and background jobs bound their work only by an object's size.
 pub fn is_fragmented<S: RowSource + ?Sized>(rows: &S, content: &Content, range: Range<u64>) -> Result<bool, RowError> {
     let mut inline_bytes = 0;
     let mut at = range.start;

@@ -20,7 +20,7 @@ const CELLS: usize = 16_384;
 /// For how many rounds of the watchdog a source stays throttled: 30 seconds.
 const THROTTLED_ROUNDS: u64 = 120;
 
-/// With fewer threads for long computations, one account could hold them all.
+/// The minimum number of threads for long computations. With fewer, one account could occupy them all.
 const THREADS_MIN: usize = 8;
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub struct Throttle {
     gate: tokio::sync::Mutex<()>,
     /// One permit for each thread of the runtime, so that listings can use all idle cores.
     turns: FairSemaphore,
-    /// For computations that run outside the workers, and still compete with them for the cores.
+    /// Permits for long computations, which run outside the runtime's workers but compete with them for cores.
     threads: FairSemaphore,
 }
 

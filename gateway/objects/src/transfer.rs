@@ -120,15 +120,16 @@ pub async fn take_turn() {
     }
 }
 
-/// Waits until the current request may [run a long computation](cairn_core::task::run_long). The holder must wait for nothing.
+/// Waits until the current request may [run a long computation](cairn_core::task::run_long). The caller must not wait for
+/// anything while it holds the permit.
 pub async fn reserve_thread() -> Option<FairPermit> {
     let transfer = current()?;
     let throttle = transfer.throttle.as_ref()?;
     Some(throttle.reserve_thread(transfer.share()).await)
 }
 
-/// [Takes a turn](take_turn) whenever `read` resumes. It must not take turns itself, and must not write: a delayed proposal would
-/// stall the request window that all accounts share.
+/// [Takes a turn](take_turn) whenever `read` resumes. `read` must not take turns itself, and must not write: a delayed proposal
+/// would stall the request window that all accounts share.
 pub async fn in_turns<F: Future + Unpin>(mut read: F) -> F::Output {
     loop {
         take_turn().await;
@@ -194,7 +195,8 @@ impl Transfer {
         }
     }
 
-    /// The transfer that has the connection. Its client decides how long memory is held, so an eviction must cancel it.
+    /// The transfer that owns the connection. An eviction must cancel that transfer, because its client determines how long
+    /// memory is held.
     pub(crate) fn owner(self: &Arc<Self>) -> Weak<Self> {
         self.parent.clone().unwrap_or_else(|| Arc::downgrade(self))
     }

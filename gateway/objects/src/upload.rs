@@ -171,7 +171,8 @@ impl UploadBody {
             if left == 0 {
                 break;
             }
-            // The part of a signed chunk that s3s holds back must not stay in memory without a reservation.
+            // Allow an early stop only while s3s has buffered little of a signed chunk, because those bytes would stay in memory
+            // without a reservation.
             let (taken, held_max) = ((length - left) as u64, received() + 2 * UNRESERVED_BYTES);
             match self.next_or_stop(|cx| stop(cx, (received() <= held_max).then_some(taken))).await? {
                 Next::Piece(next) => part = next,

@@ -66,7 +66,7 @@ struct SmallBody<'a> {
     checksum: (ChecksumKind, Vec<u8>),
     expected: FinishedUpload,
     memory: Arc<Reservation>,
-    /// The bucket's setting when the memory was reserved. Attempts after the first read it again.
+    /// The bucket's compression setting when the memory was reserved. Later attempts read the setting again.
     compresses: Option<bool>,
 }
 
@@ -143,7 +143,7 @@ pub async fn store(
     upload: UploadBody,
     mut plan: WritePlan,
 ) -> Result<Stored, ObjectError> {
-    // A full cluster refuses a write before its body is read, but only after a provisional authorization has been confirmed.
+    // A full cluster refuses a write before reading its body. If the authorization is provisional, confirm it first.
     while store.stripes.client.is_full() {
         if !should_repeat(Err(&ObjectError::Full), authorization.is_plan_provisional()) {
             return Err(ObjectError::Full);
@@ -193,7 +193,7 @@ async fn receive_small<'a>(
     let compresses = store.compresses(to, size)?;
     let copies = 1 + u64::from(compresses) + u64::from(to.cipher.is_some());
     let bytes = copies * size + store.stripes.memory_footprint(to.profile, size)?;
-    // Small objects never wait behind large ones, but may use memory that those leave.
+    // Small objects never wait behind large ones, but may use spare memory from the budget for large ones.
     let at_once = store.write_budget.try_reserve(bytes).or_else(|| store.stream_budget.try_reserve_optional(bytes));
     let memory = Arc::new(match at_once {
         Some(memory) => memory,

@@ -159,7 +159,7 @@ impl AccessKeyCache {
         if self.sessions.is_temporary(id) { Ok(None) } else { self.principal(id, None).await.map(Some) }
     }
 
-    /// Whether the local rows confirm a signature. If not, they may lack the key's new secret.
+    /// Whether a signature is valid according to the local rows. `false` is not final: the rows may lack the key's new secret.
     pub async fn verify_signature(&self, signature: &SigV4Signature<'_>) -> S3Result<bool> {
         let SigV4Signature { access_key: id, day, region, .. } = *signature;
         let owner = match self.secret_owner(id).await {

@@ -63,7 +63,7 @@ fn signed_headers<'r>(head: &'r request::Parts, names: &[&'r str]) -> Result<Vec
 }
 
 impl<'r> QuerySignature<'r> {
-    /// Returns `None` for an unsigned request. `query` is its decoded query. Its scope must name one of `services`.
+    /// Returns `None` for an unsigned request. `query` is the decoded query. The signature's scope must name one of `services`.
     pub fn from_request(
         head: &'r request::Parts,
         query: &'r [(&'r str, &'r str)],

@@ -22,7 +22,8 @@ pub fn build(region: Option<&str>) -> Option<S3Config> {
     config.custom_route_max_body_size = None;
     config.aws_chunked_stream_max_chunk_size = SIGNED_CHUNK_BYTES_MAX as usize;
     config.sig_v4_allowed_services = vec!["s3".to_owned()];
-    // The gateway adds these if they are missing, after `sigv4::resolve_unsigned_headers` has checked those of the client.
+    // Allow these headers unsigned, because the gateway adds them if they are missing. By then, `sigv4::resolve_unsigned_headers`
+    // has checked the client's own headers.
     config.unsigned_amz_header_allowlist = vec![sigv4::DATE_HEADER.to_owned(), sigv4::TRAILER_HEADER.to_owned()];
     // The gateway verifies POST forms and SigV2 itself.
     config.allow_post_signature = false;

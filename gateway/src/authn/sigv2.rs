@@ -233,7 +233,8 @@ fn strings_to_sign(
     Ok(strings_to_sign)
 }
 
-/// Whether a parameter stands for a header that SigV2 never signs, such as `Cache-Control`. It allows nothing that the header does not.
+/// Whether a parameter stands for a header that SigV2 never signs, such as `Cache-Control`. Such a parameter is harmless, because
+/// the client could send the header instead.
 fn is_unsigned_header(method: &Method, Pair { name, value, .. }: &Pair<'_>) -> bool {
     name != EXPIRES && !is_hoisted(&name.to_ascii_lowercase()) && parameters::role(method, name, value) == Role::Header
 }
@@ -244,7 +245,7 @@ fn reads_object(head: &request::Parts, bucket: Option<&str>) -> bool {
     matches!(head.method, Method::GET | Method::HEAD) && !key.is_empty()
 }
 
-/// A read of an object ignores all other parameters, so it does not matter that they are unsigned.
+/// Whether a parameter affects a read of an object. The read ignores all others, so they may be unsigned.
 fn is_meaningful_for_object(name: &str) -> bool {
     [SIGNED, UNSIGNED_ALLOWED, &[ACCESS_KEY, EXPIRES, SIGNATURE]].iter().any(|names| names.contains(&name))
         || is_hoisted(name)
@@ -282,7 +283,7 @@ fn hoist(pair: &Pair<'_>, headers: &HeaderMap) -> S3Result<(HeaderName, HeaderVa
     let malformed = || s3_error!(InvalidArgument, "The parameter {} is not a valid header.", pair.name);
     let name = HeaderName::try_from(&*pair.name).map_err(|_| malformed())?;
     let value = HeaderValue::try_from(&*pair.value).map_err(|_| malformed())?;
-    // As with SigV4, the type that the signer chose takes precedence over that of a browser.
+    // As with SigV4, the `Content-Type` that the signer chose takes precedence over the one that a browser sends.
     if name != header::CONTENT_TYPE && headers.contains_key(&name) && headers.get_all(&name).iter().ne([&value]) {
         return Err(s3_error!(InvalidArgument, "{name} was sent with two values."));
     }

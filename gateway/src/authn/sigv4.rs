@@ -184,7 +184,8 @@ fn validate_query(pairs: &[Pair<'_>], server_region: &str) -> S3Result<()> {
     }
 }
 
-/// s3s copies a header into the canonical request each time that it is named, which can add up to hundreds of megabytes.
+/// Repeats are limited because s3s copies a header into the canonical request each time that it is named, which can add up to
+/// hundreds of megabytes.
 fn repeats_too_many_names(signed_headers: &str) -> bool {
     /// Some clients name a header such as `host` twice.
     const REPEATS_MAX: usize = 4;
@@ -253,7 +254,8 @@ pub fn fill_date_header(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes each unsigned `x-amz-*` header that only repeats a parameter, which is signed, and refuses any other by name.
+/// Removes each unsigned `x-amz-*` header that only repeats a signed query parameter. Any other unsigned `x-amz-*` header is
+/// refused with an error that names it.
 pub fn resolve_unsigned_headers(headers: &mut HeaderMap, pairs: &[Pair<'_>]) -> S3Result<()> {
     let signed = signed_headers(headers).or(parameter(pairs, "X-Amz-SignedHeaders")).unwrap_or_default();
     let signed: BTreeSet<String> = signed.split(';').map(str::to_ascii_lowercase).collect();

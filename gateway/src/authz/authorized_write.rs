@@ -48,13 +48,13 @@ pub struct AuthorizedWrite {
     bucket: BucketId,
     /// The first decision, unless a body had to be received after it.
     first: Option<Decision>,
-    /// While the decision rests on local rows: what is needed to confirm it, including the name of the bucket.
+    /// Set while the decision is based on possibly stale local rows: the authorizer and bucket name needed to confirm it.
     provisional: Option<Box<(Authorizer, String)>>,
     decisions: usize,
     rate_limits: Vec<(LimitScope, RateLimit)>,
     /// The tags in the body of PutObjectTagging. Until they are set, conditions on them allow nothing.
     pub body_tags: Option<Tags>,
-    /// The same for the body of PutObjectRetention or PutObjectLegalHold.
+    /// Like `body_tags`, for the lock in the body of PutObjectRetention or PutObjectLegalHold.
     pub body_lock: Option<VersionLock>,
 }
 
@@ -140,7 +140,8 @@ impl AuthorizedWrite {
         Ok(self.first.insert(decision))
     }
 
-    /// What has to be imported from the source of a migration for one of the request's objects, or why the caller may not use it.
+    /// What has to be imported from the source of a migration for one of the request's objects. Fails if the caller may not use
+    /// that object.
     pub async fn import_for(&mut self, dependency: Dependency<'_>) -> Result<Option<Import>, GatewayError> {
         let decision = self.decide().await?;
         let import = decision.import_for(dependency, self.request_context()).await;
@@ -201,8 +202,8 @@ impl AuthorizedWrite {
             .await
     }
 
-    /// Stores a configuration that has no effect, and that clients only expect to read back. Until an upgrade is finalized, the request
-    /// succeeds without it, as it did in the earlier release.
+    /// Stores a configuration that has no effect, and that clients only expect to read back. Until an upgrade is finalized, the
+    /// request succeeds but stores nothing, as in the earlier release.
     pub async fn put_inert_config(&mut self, config: BucketConfig) -> Result<(), GatewayError> {
         if self.peek().await?.machine_version()? < config.min_version() {
             return Ok(());

@@ -263,7 +263,7 @@ impl BucketAccess {
         Ok((last.is_some() || inputs == ObjectInputs::Acl).then(|| vec![attributes, private]))
     }
 
-    /// For a request that is allowed as it is spelled, evaluates the direct requests that reach the same version (ADR 0109).
+    /// After a request is allowed as sent, also evaluates the equivalent direct requests for the same version (ADR 0109).
     fn require_equivalents(
         &self,
         requirement: &Requirement,

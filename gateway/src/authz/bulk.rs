@@ -20,7 +20,7 @@ use crate::protocol::error::GatewayError;
 
 #[derive(Debug, Clone, Copy)]
 pub enum BulkAccess<'a> {
-    /// Puts every version under the policies of this bucket name.
+    /// Forks the bucket under this name. The policies for the new name then apply to every version.
     Fork(&'a BucketName),
     /// Restores the keys with this prefix, with their earlier tags and ACLs.
     Rewind(&'a str),

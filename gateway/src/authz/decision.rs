@@ -156,8 +156,8 @@ impl Target {
         principal.rate_limits().iter().copied().chain(of_buckets).collect()
     }
 
-    /// The values of `s3:x-amz-copy-source`, with the bucket in place of an alias: for the version as it is named, for the key alone,
-    /// and for the version that is reached.
+    /// The values of `s3:x-amz-copy-source`: with the requested version id, without a version id, and with the resolved version
+    /// id. An alias is replaced by the name of its bucket.
     fn names_as_copy_source(&self, bucket_access: &BucketAccess) -> Result<Vec<String>, GatewayError> {
         let Some(object_ref) = self.object_ref() else { return Ok(Vec::new()) };
         let path = format!("{}/{}", self.row.name, object_ref.key);
@@ -171,7 +171,7 @@ impl Target {
         self.past.as_ref()?.view.as_ref()
     }
 
-    /// The rows in which its objects are looked up.
+    /// The view in which the target's objects are looked up.
     fn view<'a>(&'a self, present: &'a View) -> &'a View {
         self.past_view().or(self.shown.as_deref()).unwrap_or(present)
     }
@@ -245,7 +245,7 @@ pub(super) enum ObjectInputs {
     AclAndTags,
 }
 
-/// Whether a name is in use, which every client may learn.
+/// Whether a bucket name is in use. This needs no authorization, because every client may learn it.
 pub fn bucket_exists(view: &View, name: &str) -> Result<bool, GatewayError> {
     Ok(query::bucket_by_name(view, &names::bucket(name)?)?.is_some())
 }
@@ -337,7 +337,7 @@ impl Decision {
             self.principal.authorize_bucket(history::READ_CHANGES, &self.target.row, request_context)?;
         }
         if requirement.action == history::COMMIT {
-            // The members are authorized one by one.
+            // Authorize only the commit itself here. Its members are authorized one by one.
             self.principal.authorize_bucket(history::COMMIT, &self.target.row, request_context)?;
             return Ok(ObjectInputs::None);
         }
@@ -559,7 +559,7 @@ impl Decision {
         self.target.version(self.view())
     }
 
-    /// The version of any key in the bucket that an id names. `None` if the id is malformed.
+    /// Resolves a version id for `key`, which may be any key in the bucket. `None` if the id is malformed.
     pub fn resolve_version(&self, key: &ObjectKey, id: Option<&str>) -> Result<Option<VersionChoice>, GatewayError> {
         Ok(query::resolve_version(self.view(), (self.bucket(), self.target.row.id_prefix), key, id)?)
     }

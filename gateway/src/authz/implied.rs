@@ -35,10 +35,11 @@ pub fn requirements(requirement: &Requirement, request_context: &RequestContext<
         (writes && tags, Requirement { grant: requirement.grant, ..PUT_OBJECT_TAGS }),
         (writes && headers.contains_key("x-amz-object-lock-mode"), PUT_RETENTION),
         (writes && headers.contains_key("x-amz-object-lock-legal-hold"), PUT_LEGAL_HOLD),
-        // The result of a condition reveals something about the existing object. `If-None-Match: *` reveals only that it exists.
+        // A condition needs read permission, because its result reveals something about the existing object. `If-None-Match: *`
+        // is exempt: it reveals only that the object exists.
         (conditional && (writes || *requirement == DELETE), GET),
         (request_context.operation == "GetObjectAttributes", GET),
-        // Events reveal what a listing with the same prefix does.
+        // Listening needs list permission, because events reveal as much as a listing with the same prefix.
         (request_context.operation == "ListenBucketNotification", LIST),
         (bypass.is_some_and(|value| value.eq_ignore_ascii_case("true")), BYPASS_GOVERNANCE),
         (headers.contains_key(Stamp::HEADER), if writes { REPLICATE_OBJECT } else { REPLICATE_DELETE }),

@@ -51,7 +51,7 @@ pub struct Import {
 /// One of several objects that a request uses.
 #[derive(Debug, Clone, Copy)]
 pub enum Dependency<'a> {
-    /// A key in the request's bucket. The use `is_blind` if it has no condition and does not read the object.
+    /// A key in the request's bucket. `is_blind` means that the request has no condition on the object and does not read it.
     Key { key: &'a str, version: Option<&'a str>, required: &'a [Requirement], is_blind: bool },
     /// The source of a copy with these headers.
     CopySource(&'a http::HeaderMap),
@@ -112,7 +112,8 @@ impl Sources {
             let remote =
                 self.with(|source| async move { Ok(source.head(*bucket, wanted, *reads_tags).await?) }).await?;
             let view = client.read().await?;
-            // The job or a client may have written the key meanwhile, and a client may have removed the version.
+            // Check again: the migration job or a client may have written the key meanwhile, or a client may have removed the
+            // version.
             let target = Target::of_request(&view, path, request)?;
             let is_pending = target.bucket == *bucket
                 && missing(&view, &target, key, target.version(&view)?, false)?.is_some()
@@ -149,7 +150,7 @@ fn missing(
     let scope = match version {
         VersionChoice::Newest => migration.is_pending(view, bucket, key)?.then_some(ImportScope::Newest),
         _ if migration.progress.settled.covers(key.as_str()) => None,
-        // The delete may uncover an older version.
+        // Import all versions, because deleting one may make an older one current.
         _ if deletes => Some(ImportScope::All),
         // This migration assigns new ids on import, so an id cannot name a version that is still at the source.
         VersionChoice::Exactly(_) if migration.keeps_ids.is_none() => None,
@@ -186,7 +187,7 @@ fn copy_source(
     view: &View,
     request: &RequestContext<'_>,
 ) -> Result<Option<Import>, GatewayError> {
-    // Authorization reports a source that is malformed or does not exist.
+    // Import nothing for a malformed or missing copy source. Authorization reports that error.
     let Ok(Some(source)) = Target::of_copy_source(view, request) else { return Ok(None) };
     import_if_admitted(configs, view, &source, &[requirements::GET], false, request)
 }

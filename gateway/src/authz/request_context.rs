@@ -51,13 +51,15 @@ pub struct RequestContext<'r> {
     pub new_tags: Option<tags::Tags>,
     /// What the body of PutObjectRetention or PutObjectLegalHold sets, once it has arrived.
     pub new_lock: Option<VersionLock>,
-    /// The names of what a copy reads, once its source is resolved. The first is `s3:x-amz-copy-source`; a `Deny` applies to all.
+    /// The equivalent names of a copy's source, once it is resolved. The first is the value of `s3:x-amz-copy-source`, but a
+    /// `Deny` is tested against all of them.
     pub copy_sources: Vec<String>,
     /// For a hypothetical request, the values that replace those of the connection, the query and the headers.
     pub given: Option<&'r KeyValues>,
     /// The attributes of the target, if it is still at the source of a migration.
     pub remote: Option<&'r Attributes>,
-    /// Whether this only checks that the request could be allowed, with some body, or with some tags on the `remote` object.
+    /// Set if the body, or the tags of the `remote` object, are not known yet. The check then asks only whether the request could
+    /// be allowed.
     pub provisional: bool,
 }
 
@@ -122,7 +124,8 @@ impl<'r> RequestContext<'r> {
                 || matches!(name, "if-match" | "if-none-match" | "objectcreationoperation"))
     }
 
-    /// A parameter that an operation ignores must not affect its authorization.
+    /// The query as policies see it. It is empty if the operation ignores unknown parameters, which must not affect
+    /// authorization.
     fn query(&self) -> &str {
         self.uri.query().filter(|_| !parameters::ignores_unknown(self.operation)).unwrap_or_default()
     }
@@ -143,7 +146,7 @@ impl<'r> RequestContext<'r> {
             (_, _, Some(signed_at)) if signed_at.as_millis() <= latest => {
                 self.now.as_millis().saturating_sub(signed_at.as_millis()).to_string()
             }
-            // A SigV2 URL or a form with a future date can have any age, so it must not pass a limit.
+            // The age of a SigV2 URL, or of a form with a future date, is unknown, so it must not satisfy an age limit.
             _ => return ConditionValue::Unknown,
         };
         Some(value).into()

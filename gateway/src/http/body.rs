@@ -37,7 +37,8 @@ use crate::http::rate_limit::Pacer;
 /// collects frames, as s3s does for a signed chunk.
 const SHARED_FRAME_BYTES_MIN: usize = 1024;
 
-/// Later frames of a signed chunk are copied whatever their length, because padding can give each its own read buffer.
+/// After this many frames of a signed chunk, even long frames are copied, because padding can make each one hold its own read
+/// buffer.
 const SHARED_CHUNK_FRAMES_MAX: u64 = 2;
 
 /// The most frames in one signed chunk, because s3s keeps about 70 bytes for each. It is about twice what the largest chunk needs
@@ -175,7 +176,7 @@ impl BodyMonitor {
 
     /// Declares that the body is parsed as a whole. Memory is reserved for it as it arrives.
     pub fn buffer(&self, document: DocumentLimits) {
-        // A read whose body has ended may be executed again (see `buffered`).
+        // A second declaration is allowed once the body has ended, because a read may be executed again (see `buffered`).
         assert!(self.has_ended() || self.document.set(document).is_ok(), "a body is declared a document once");
     }
 

@@ -54,7 +54,7 @@ pub fn repeat(head: &request::Parts, monitor: &BodyMonitor) -> Option<Request<Bo
     Some(Request::from_parts(head.clone(), body))
 }
 
-/// Attaches a large buffered response to reserved memory: to `reserved` if that is enough, or to what is free now. If there is none,
+/// Charges a large buffered response to `reserved` if that is enough, or else to memory that is free now. If neither suffices,
 /// drops the response and returns its length. Never waits.
 pub fn account(
     mut response: HttpResponse,

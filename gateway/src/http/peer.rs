@@ -22,7 +22,7 @@ pub struct Peer {
 pub struct Signature {
     pub is_version_2: bool,
     pub place: SignaturePlace,
-    /// When a URL or a form was signed. SigV2 does not say.
+    /// When a URL or a form was signed. `None` for SigV2, which has no signing time.
     pub signed_at: Option<WallTime>,
 }
 

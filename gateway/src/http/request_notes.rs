@@ -153,7 +153,7 @@ pub fn denial(reason: &dyn Display) {
     });
 }
 
-/// Like [`denial`], if policies have decided it.
+/// Like [`denial`], for a denial by policies. Also notes the action and the resource.
 pub fn policy_denial(denied: &Denial) {
     note(|notes| {
         if notes.denial.is_none() {

@@ -197,7 +197,7 @@ pub fn load_roots(path: &Path) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-/// Whether a file has a self-signed certificate, so that a client can use it as its certificate authorities.
+/// Whether a file contains a self-signed certificate, so that a client can use the file as its CA bundle.
 pub fn contains_root(path: &Path) -> Result<bool, TlsError> {
     Ok(certificates(path)?.iter().any(|certificate| validity::is_self_issued(certificate) == Some(true)))
 }

@@ -272,7 +272,8 @@ table! {
         fn get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput;
         |context, Read(decision), request| ok(object::get_attributes::attributes(context, &decision, request).await?)
     }
-    // Some clients send the conditions of an upload with each of its requests. Only the completion evaluates them.
+    // Conditional headers are accepted here, because some clients send them with every request of an upload. Only
+    // CompleteMultipartUpload evaluates them.
     CreateMultipartUpload: requires(PUT)
         .needs_signature()
         .subresource("uploads")

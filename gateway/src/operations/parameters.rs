@@ -59,7 +59,7 @@ pub enum Role {
     Signature,
     /// It stands for the header of the same name.
     Header,
-    /// It has the name of a header but does not describe this request, or is an empty number.
+    /// The parameter is dropped: it names a header that does not apply to this request, or is numeric and has an empty value.
     Discarded,
     /// It stays in the query. Validation decides whether the operation supports, ignores or refuses it.
     Parameter,
@@ -71,7 +71,7 @@ pub fn role(method: &Method, name: &str, value: &str) -> Role {
     if SIGNATURE.contains(&name) {
         return Role::Signature;
     }
-    // AWS treats these as absent, and s3s rejects them.
+    // Discard these parameters if they are empty: AWS treats them as absent, but s3s would reject them.
     if value.is_empty() && matches!(name, "max-parts" | "part-number-marker") {
         return Role::Discarded;
     }
@@ -86,7 +86,7 @@ pub fn role(method: &Method, name: &str, value: &str) -> Role {
     // Discard placeholder checksums. A presigner has no body, but the AWS SDK for JavaScript still adds the checksum of an empty
     // one.
     let is_placeholder = name == "x-amz-sdk-checksum-algorithm" || is_digest_of_empty_body(name, value);
-    // Bun adds its defaults for new objects to every URL.
+    // The S3 client of Bun adds its default ACL and storage class to every URL, even for a DELETE.
     let is_unused = *method == Method::DELETE && matches!(name, "x-amz-acl" | "x-amz-storage-class");
     if is_placeholder || is_unused { Role::Discarded } else { Role::Header }
 }

@@ -10,10 +10,10 @@ use super::spec::{CONFIGURATION, PAYER, POLICY, XML, requires};
 /// What a migration does with a setting of its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnMigration {
-    /// It is copied. The migration does not start if it cannot be read, because versions or locks would be lost.
+    /// The setting is copied. If it cannot be read, the migration does not start, because versions or locks would be lost.
     Required,
     Copied,
-    /// It is only reported, because it names other buckets, targets or accounts of the source.
+    /// The setting is reported but not copied, because it names other buckets, targets or accounts of the source.
     Reported,
 }
 

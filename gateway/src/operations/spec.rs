@@ -29,9 +29,9 @@ pub struct OperationSpec {
     pub conditions: &'static [&'static str],
     pub body: BodyKind,
     pub existing_object: ExistingObject,
-    /// An alias serves the operations that read objects, and those that clients send before they do.
+    /// Whether the operation works on an alias. True for reads of objects, and for the requests that clients send before a read.
     pub serves_alias: bool,
-    /// As on AWS, no policy or ACL can allow it to an anonymous caller.
+    /// Whether anonymous callers are refused, as on AWS, even if a policy or an ACL allows the operation.
     pub needs_signature: bool,
 }
 
@@ -62,9 +62,9 @@ pub enum BodyKind {
 pub enum ExistingObject {
     /// The result may depend on it.
     Used,
-    /// It must exist, which is checked before the request body is read.
+    /// The object must exist, which is checked before the request body is read.
     Modified,
-    /// The result is the same whether or not it exists, unless the request has a condition or a version.
+    /// The result is the same whether or not the object exists, unless the request has a condition or a version.
     Ignored,
 }
 

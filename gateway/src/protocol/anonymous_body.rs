@@ -109,7 +109,7 @@ impl Decoder {
         Ok(Some(data))
     }
 
-    /// Reads up to and including `last`, or without one, to the end of the body.
+    /// Reads up to and including the byte `last`, or to the end of the body if `last` is `None`.
     async fn read_through(&mut self, last: Option<u8>) -> Result<String, BodyError> {
         let mut read = Vec::new();
         while last.is_none() || read.last().copied() != last {

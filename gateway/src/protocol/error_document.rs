@@ -120,7 +120,7 @@ impl RequestSummary {
         }
     }
 
-    /// Explains a signature that does not match. It repeats only the request, so it is the same for a right and a wrong key.
+    /// Explains a signature mismatch. The text quotes only the request, so it is the same for a right and a wrong key.
     pub fn signature_hint(&self) -> String {
         let host = self.host.as_ref().and_then(|host| host.to_str().ok()).unwrap_or_default();
         format!(

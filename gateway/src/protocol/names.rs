@@ -16,7 +16,7 @@ pub fn bucket(name: &str) -> Result<BucketName, S3Error> {
     BucketName::new(name).map_err(|_| s3_error!(InvalidBucketName))
 }
 
-/// Refuses the name for a new bucket, with the reason. Buckets that already have it keep working.
+/// Fails, with the reason, if the name of a new bucket is reserved. An existing bucket with such a name keeps working.
 pub fn check_not_reserved(name: &BucketName) -> Result<(), &'static str> {
     match name.as_str() {
         "minio" => Err("the bucket name minio is reserved for MinIO's admin API; choose another name"),

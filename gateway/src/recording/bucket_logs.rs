@@ -29,12 +29,12 @@ pub const BUFFERED_BYTES_MAX: usize = 32 << 20;
 /// The estimated memory of a line without its text.
 pub const LINE_BYTES: usize = 256;
 
-/// Replaces a longer interval while the buffer is more than half full.
+/// The longest delivery interval while the buffer is more than half full.
 const EARLY_INTERVAL: Duration = Duration::from_secs(1);
 
 const CONCURRENT_DELIVERIES_MAX: usize = 16;
 
-/// The number of buckets of one account for which a loss is remembered until their next log object.
+/// The most buckets per account whose count of dropped lines is kept until their next log object.
 const LOSSES_MAX: usize = 10_000;
 
 /// How long the last batches may take to be delivered at shutdown. Without a quorum they never are.
@@ -65,7 +65,8 @@ impl Line {
     }
 }
 
-/// The lines of one bucket. The bucket is either in [`Buffers::open`], or it is due until [`Buffers::take`] is called for it.
+/// The buffered lines of one bucket. The bucket is either in [`Buffers::open`], or due for delivery and waiting for
+/// [`Buffers::take`].
 #[derive(Debug)]
 pub struct Backlog {
     account: EntityId,
@@ -80,7 +81,7 @@ pub struct Buffers {
     pub backlogs: BTreeMap<BucketId, Backlog>,
     /// The buckets that are not due, the oldest first.
     open: BTreeSet<(Instant, BucketId)>,
-    /// The buckets that have become due before their time.
+    /// The buckets that are due for delivery early, because their lines need more than one log object.
     full: Vec<BucketId>,
     /// The lines that each bucket has lost since its last log object.
     pub losses: BTreeMap<EntityId, BTreeMap<BucketId, u64>>,

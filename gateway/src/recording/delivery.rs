@@ -44,7 +44,7 @@ pub struct Delivery {
 impl Delivery {
     /// `lost` is the number of lines of this bucket that were dropped since its previous log object.
     pub async fn deliver(&self, batch: Batch, lost: u64) -> Result<(), GatewayError> {
-        // A standby cannot store the log of its own reads.
+        // Drop the batch if this site accepts no writes: a standby cannot store the log of its own reads.
         if Site::write_refusal(&self.context.client.read_stale())?.is_some() {
             return Ok(());
         }

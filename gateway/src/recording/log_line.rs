@@ -73,7 +73,8 @@ pub fn for_each(
 
 /// The operation as AWS names it, such as `REST.PUT.OBJECT`.
 fn operation(record: &RequestRecord, details: &LogDetails, pairs: &[Pair<'_>]) -> String {
-    // A rejected request has no operation, so the name follows from the query. Of several subresources, the first by name counts.
+    // A rejected request has no operation, so derive the logged name from the query. If there are several subresources, use the
+    // first in alphabetical order.
     let logged = operations::all().filter_map(|spec| spec.subresource.zip(spec.log_name));
     let subresource = logged.filter(|(name, _)| pairs.iter().any(|pair| pair.name == *name)).min();
     let resource = match (subresource.map(|(_, resource)| resource), record.key.is_some()) {

@@ -60,7 +60,7 @@ pub struct RequestRecord {
     pub error_code: Option<String>,
     /// Why the request, or a part of it, was denied.
     pub reason: Option<String>,
-    /// If policies have denied it, the action and the resource to which `reason` refers.
+    /// The action and the resource to which `reason` refers, if policies have denied the request.
     pub denied_action: Option<String>,
     pub denied_resource: Option<String>,
     /// Until the last byte of the response was written, or the request was aborted.

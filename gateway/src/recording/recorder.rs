@@ -37,7 +37,7 @@ use crate::recording::record::{
 use crate::recording::running::{Entry, Registration, RunningRequests};
 use crate::recording::sampler::{SampledRequest, TraceSampler};
 
-/// A shorter response fits in the buffer of its socket, so its request no longer counts as running.
+/// A response shorter than this fits in the socket buffer, so its request does not count as running while it is sent.
 const LONG_RESPONSE_BYTES: u64 = 128 * 1024;
 
 #[derive(Debug)]
@@ -153,7 +153,7 @@ impl Recording<'_> {
         let has_body = !response.body().is_end_stream() && self.summary.method != Method::HEAD;
         let declared = content_length(response.headers()).unwrap_or_else(|| response.body().size_hint().lower());
         let registration = self.registration.take().filter(|_| has_body && declared >= LONG_RESPONSE_BYTES);
-        // `end` takes the notes, but the list of running requests still needs the caller.
+        // `end` takes the notes. Put the principal back afterwards, because the list of running requests still needs it.
         let principal = registration.as_ref().and_then(|_| self.notes.lock().principal.clone());
         let mut pending = self.end(response.status().as_u16());
         self.notes.lock().principal = principal;

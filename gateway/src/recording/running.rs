@@ -14,7 +14,7 @@ use crate::http::request_notes::Notes;
 use crate::protocol::error_document::RequestSummary;
 use crate::recording::record::{KEY_BYTES_MAX, RecordedCaller, bounded};
 
-/// Concurrent requests rarely need the same lock.
+/// Enough shards that concurrent requests rarely need the same lock.
 const SHARDS: usize = 32;
 
 type Shard = Arc<Mutex<BTreeMap<u64, Entry>>>;

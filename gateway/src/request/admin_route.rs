@@ -61,7 +61,8 @@ pub trait AdminApi: Send + Sync + 'static {
         None
     }
 
-    /// If a request claims to come from the other site of a pair, whether its body may be read.
+    /// Whether the body of a request from the other site of a pair may be read. `None` if the request does not claim to come from
+    /// there.
     fn admits_site(&self, _head: &request::Parts) -> Option<bool> {
         None
     }
@@ -177,7 +178,7 @@ impl S3Route for AdminRoute {
         }
         (*forwarded.method_mut(), *forwarded.uri_mut()) = (request.method, request.uri);
         *forwarded.headers_mut() = request.headers;
-        // Administration of the cluster never waits for a turn.
+        // Only endpoints with `AdminPermission::Identity` take turns with other accounts. Cluster administration never waits.
         let takes_turns = self.api.permission(forwarded.method(), forwarded.uri().path()) == AdminPermission::Identity;
         let is_read = forwarded.method() == Method::GET;
         if takes_turns && !is_read {

@@ -107,7 +107,7 @@ impl S3Access for Admission {
         let monitor = cx.extensions_mut().get::<Arc<BodyMonitor>>().cloned();
         let token = cx.extensions_mut().get::<SessionToken>().cloned();
         let peer = cx.extensions_mut().get::<Peer>().copied();
-        // Normalization may have replaced the source of a copy.
+        // Authorize a PUT with the headers as they were sent, because normalization may have replaced the copy source.
         let original = cx.extensions_mut().get::<OriginalHeaders>().cloned().filter(|_| cx.method() == Method::PUT);
         let request = AccessRequest {
             operation: cx.s3_op().name(),
@@ -127,7 +127,7 @@ impl S3Access for Admission {
 pub fn expect_document(spec: &OperationSpec, headers: &HeaderMap, monitor: Option<&BodyMonitor>) -> S3Result<()> {
     let BodyKind::Document(limits) = spec.body else { return Ok(()) };
     let expected_digests = match spec.name {
-        // Its checksum headers describe the object and not the body.
+        // The checksum headers of this operation describe the whole object, so check only the MD5 of the body.
         "CompleteMultipartUpload" => checksum_headers::md5_only(headers)?,
         _ => checksum_headers::from_headers(headers)?,
     };

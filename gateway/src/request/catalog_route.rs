@@ -51,7 +51,7 @@ pub struct CatalogRoute {
 
 cairn_core::opaque_debug!(CatalogRoute);
 
-/// An authenticated caller, with what is needed to sign as it.
+/// An authenticated caller, with the secrets for signing subrequests on its behalf.
 struct Credentials {
     principal: Principal,
     secret: SecretKey,
@@ -182,7 +182,8 @@ async fn check_signature(service: &Service, head: &request::Parts, body: Body) -
     let signature = signature.ok_or_else(|| {
         Error::Unauthenticated("The Authorization header must have an OAuth token, or SigV4 for s3tables".into())
     })?;
-    // Clients sign the path encoded once or twice. No two names share a signature, because names have no `%` and the path no `+`.
+    // Clients sign the path encoded once or twice, so try both. That cannot make a signature valid for another name, because
+    // names have no `%` and the path has no `+`.
     let path = head.uri.path();
     let decoded = url_encoding::decode(path).filter(|_| !path.contains('+')).ok_or_else(malformed)?;
     let authenticator = &service.authenticator;

@@ -75,7 +75,7 @@ async fn remove<T: Default>(mut write: AuthorizedWrite, kind: ConfigKind) -> S3R
     empty(write.remove_config(kind).await)
 }
 
-/// A PUT that stores nothing. Like any other, it is authorized again now that its body has arrived.
+/// Handles a PUT that stores nothing. Like every PUT, it is authorized again now that its body has arrived.
 async fn validate_only<T: Default>(mut write: AuthorizedWrite, validation: S3Result<()>) -> S3Result<S3Response<T>> {
     write.decide().await?;
     validation?;

@@ -9,7 +9,7 @@ pub enum HealthCheck {
     Live,
     /// Whether it serves requests.
     Ready,
-    /// Whether it serves requests, and its site accepts writes.
+    /// Whether the node serves requests and its site accepts writes.
     Primary,
     /// Whether the node may be stopped. Deciding that reads every stripe's row, which an anonymous client must not be able to
     /// cause, so this check always fails.

@@ -58,7 +58,7 @@ use crate::web::{WebContext, cors, website};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Much longer than a busy hard disk takes for a sync.
+/// The node is not ready once its log has hung for this long. Even a busy hard disk syncs much faster.
 const LOG_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The maximum number of times that a GET is re-executed after its response did not fit in the memory budget.
@@ -310,8 +310,8 @@ impl Service {
             // header, the client would send its next request on a closing connection.
             http_response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        // hyper caches its own `Date` until the clock passes it, so after a step back it stays in the future. SDKs set
-        // their signing time by this header, and all their requests would be refused as skewed.
+        // Set `Date` here, because hyper's cached value stays in the future after the clock steps back. SDKs set their signing
+        // time by this header, so all their requests would be refused as skewed.
         http_response.headers_mut().insert(header::DATE, crate::protocol::error::http_date(self.clock.wall()));
         let latency = self.clock.elapsed().since(started);
         self.request_metrics.record(CompletedRequest {
@@ -333,8 +333,8 @@ impl Service {
         recording.finish(http_response)
     }
 
-    /// Decides both the routing and whether CORS rules apply. A request for another API than S3 can seem to name a bucket: one
-    /// for IAM by its host, and one for MinIO's admin API by its path.
+    /// The API of a request, which decides both the routing and whether CORS rules apply. A non-S3 request can seem to name a
+    /// bucket: an IAM request by its host, and a MinIO admin request by its path.
     fn api(&self, head: &request::Parts) -> Api {
         if query_route::is_match(&self.hosts, head) {
             Api::Query

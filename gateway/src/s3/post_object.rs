@@ -194,7 +194,7 @@ fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
         };
         let header = HeaderName::try_from(header)
             .map_err(|_| s3_error!(InvalidArgument, "{name} is not a valid header name."))?;
-        // Unlike a header, a field is not in RFC 2047 encoding, and may contain control characters.
+        // Encode user metadata: unlike a header, a form field is not in RFC 2047 encoding, and may contain control characters.
         let is_metadata = name.starts_with("x-amz-meta-");
         let value = if is_metadata { literal_metadata(value.as_bytes()) } else { header_value(name, value)? };
         headers.insert(header, value);

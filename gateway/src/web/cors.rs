@@ -83,7 +83,7 @@ pub fn default_rule(origins: Vec<String>) -> Option<CorsRule> {
         origins,
         methods: ["GET", "HEAD", "PUT", "POST", "DELETE"].map(String::from).into(),
         headers: vec!["*".to_owned()],
-        // A browser ignores `*` if the request has cookies, and a multipart upload needs the ETag.
+        // Name `ETag` explicitly: multipart uploads need it, and a browser ignores `*` if the request has cookies.
         exposed: vec!["ETag".to_owned(), "*".to_owned()],
         ..CorsRule::default()
     })
@@ -129,7 +129,7 @@ pub async fn preflight(
     if !headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD) {
         return Err(bad("Invalid Access-Control-Request-Method: null"));
     }
-    // The list can take much more memory than its text, so it is built after the last wait.
+    // Parse the header names only after the last `await`, because the list can take much more memory than its text.
     let named = headers.get(ACCESS_CONTROL_REQUEST_HEADERS).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let names = named.split(',').map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty());
     let request = CorsRequest { headers: names.collect(), ..request };

@@ -33,7 +33,7 @@ pub enum Action {
     Check,
 }
 
-/// A later member replaces an earlier one with the same key.
+/// The members of an atomic commit, by key. A later member replaces an earlier one with the same key.
 #[derive(Debug, Clone, Default)]
 pub struct Batch(pub BTreeMap<String, (Expected, Action)>);
 

@@ -22,13 +22,13 @@ use crate::records::{Entry, Slot};
 use crate::store::Store;
 use crate::transport::{Memory, Transport};
 
-/// How often an operation is attempted while concurrent ones change what it has read.
+/// The most attempts of an operation that fails because concurrent operations change what it has read.
 const ATTEMPTS_MAX: u64 = 16;
 
-/// The longest random pause between two attempts grows by this much with each.
+/// The limit on the random pause between attempts grows by this much with each attempt.
 const BACKOFF_STEP_MILLIS: u64 = 20;
 
-/// An alias is longer than a bucket name.
+/// The longest warehouse name. It exceeds the limit for bucket names, because a warehouse can be an alias.
 const WAREHOUSE_BYTES_MAX: usize = 160;
 
 /// One warehouse, as one user sees it. It caches nothing.
@@ -55,7 +55,7 @@ pub struct Loaded {
     pub(crate) memory: Memory,
 }
 
-/// A valid entry, with the conditions that hold while it is unchanged.
+/// A valid catalog entry, with the preconditions by which a commit checks that the entry is unchanged.
 #[derive(Debug)]
 struct Found {
     key: String,
@@ -99,7 +99,7 @@ impl<'a> Catalog<'a> {
     async fn load_found(&self, kind: Kind, found: &Found, request_bytes: u64) -> Result<Loaded> {
         let loaded = self.read_metadata(kind, &found.entry, request_bytes).await;
         if matches!(loaded, Err(Error::Damaged { .. })) {
-            // A later commit or a purge may have deleted the file.
+            // A later commit or a purge may have deleted the file, so report damage only if the entry is unchanged.
             self.store.require_unchanged(&found.key, &found.expected).await?;
         }
         loaded

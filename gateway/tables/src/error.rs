@@ -6,7 +6,7 @@ use crate::names::Kind;
 
 pub type Result<T, E = Error> = core::result::Result<T, E>;
 
-/// A message can quote a value of any length from a request or a stored document.
+/// Messages are truncated to this length, because they can quote a value of any length from a request or a stored document.
 const MESSAGE_BYTES_MAX: usize = 2048;
 
 /// Iceberg's test suites and some clients depend on how the messages begin.

@@ -26,5 +26,5 @@ pub use self::error::{Error, Result};
 pub use self::names::{Directory, Identifier, Kind, Namespace, PREFIX};
 pub use self::transport::{Memory, S3Request, Transport, TransportError};
 
-/// How many tables a command reads at a time. A request to the server reads only one.
+/// How many tables a `cairn` command reads concurrently. The server reads one table at a time for a request.
 pub const PARALLEL_REQUESTS: usize = 8;

@@ -86,7 +86,7 @@ fn is_enabled(properties: &Properties, name: &str) -> bool {
 
 /// The contents of one metadata file.
 pub struct Metadata {
-    /// Only a table of format version 1 can lack it.
+    /// `None` only for a table of format version 1, where the UUID is optional.
     uuid: Option<String>,
     location: String,
     properties: Properties,

@@ -215,7 +215,7 @@ impl Directory {
         format!("s3://{bucket}/{FILES_PREFIX}{self}")
     }
 
-    /// The owner record is outside the directory, where a vended key cannot change it.
+    /// The key of the owner record. It is outside the directory, so that vended credentials cannot change the record.
     pub(crate) fn owner_key(&self) -> String {
         format!("{FILES_PREFIX}{}", self.0.replace('/', "/owners/"))
     }

@@ -71,11 +71,12 @@ fn decode<T: DeserializeOwned>(key: &str, stored: Stored<Bytes>) -> Stored<T> {
     Stored { expected: stored.expected, content: stored.content.map(|body| parse(body?)) }
 }
 
-/// The state of one name. An entry is valid only if the owner record of its directory names it.
+/// What is stored under one table or view name. The entry is valid only if the owner record of its directory points back to the
+/// entry.
 #[derive(Debug, Clone)]
 pub struct Slot {
     pub entry: Stored<Entry>,
-    /// The condition for the owner record, if the entry is valid.
+    /// The commit condition that the owner record is unchanged. Meaningful only if the entry is valid.
     pub owner: Expected,
 }
 
@@ -85,7 +86,7 @@ impl Store<'_> {
         Ok(decode(&key, self.get(&key, RECORD_BYTES_MAX).await?))
     }
 
-    /// The condition that holds while a small object is unchanged.
+    /// Reads a small object, and returns the commit condition that the object is still unchanged.
     pub async fn expected(&self, key: &str) -> Result<Expected> {
         Ok(self.get(key, RECORD_BYTES_MAX).await?.expected)
     }
@@ -106,7 +107,7 @@ impl Store<'_> {
         let Some(Entry { directory, .. }) = entry.valid() else { return Ok(Slot { entry, owner: Expected::Absent }) };
         let owner = self.owner(directory).await?;
         if owner.valid().is_none_or(|record| record.owner != key) {
-            // A rename or a drop may have happened between the two reads.
+            // A rename or a drop between the two reads also causes a mismatch. Rule that out before reporting damage.
             self.require_unchanged(&key, &entry.expected).await?;
             let reason = format!("the owner record {} does not name it", directory.owner_key());
             entry.content = Some(Err(Error::damaged(&key, reason)));

@@ -47,7 +47,7 @@ impl core::fmt::Debug for Call<'_> {
     }
 }
 
-/// The JSON body of a successful response, with its memory. It is empty for the status 204.
+/// The JSON body of a successful response, with its memory reservation. The body is empty for status 204.
 #[derive(Default)]
 pub struct Reply {
     body: String,
@@ -69,8 +69,8 @@ impl From<Value> for Reply {
 }
 
 impl Reply {
-    /// Adds a large field, which is already serialized, to an object that has at least one other. The client decides how long the
-    /// reply is kept, so only the memory of its text stays reserved.
+    /// Builds a reply from the non-empty object `others` and one large field that is already serialized. A slow client can hold
+    /// the reply for long, so the reservation shrinks to the length of the body.
     fn with_field(others: &Value, name: &str, value: &str, memory: Memory) -> Self {
         let body = ["{\"", name, "\":", value, ",", &others.to_string()[1..]].concat();
         memory.shrink(body.len() as u64);
@@ -136,7 +136,7 @@ fn identifier_of(change: &Change<'_>) -> Result<Option<Identifier>> {
     parse(change.identifier().unwrap_or("null").as_bytes(), SHORT_DOCUMENT_BYTES_MAX)
 }
 
-/// A change has taken effect, so a failure to build its response must not look like a refusal.
+/// Turns a failure to build the response into `OutcomeUnknown`: a committed change must not look refused.
 fn after_commit(reply: Result<Reply>) -> Result<Reply> {
     reply.map_err(|error| Error::OutcomeUnknown(error.to_string()))
 }
@@ -196,7 +196,7 @@ impl Call<'_> {
     async fn config(&self) -> Result<Reply> {
         self.catalog.require_warehouse().await?;
         let endpoints = Vec::from_iter(ROUTES.iter().map(|(route, ..)| route));
-        // A token cannot be exchanged for a new one without the secret key.
+        // Turn off token exchange in the client, because getting a new token requires the secret key.
         let mut defaults = json!({ "token-exchange-enabled": "false" });
         defaults[format!("header.{DELEGATION_HEADER}")] = VENDED_CREDENTIALS.into();
         let overrides = json!({ "prefix": self.catalog.warehouse() });

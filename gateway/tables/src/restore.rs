@@ -90,9 +90,9 @@ pub struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    /// `progress` receives the number of files that were just copied. Fails with [`Error::Stale`] if a table that the plan changes
-    /// has been changed since. Otherwise returns the errors that concern only one file or namespace: any writer can cause those, so
-    /// they must not stop the restore.
+    /// Executes the plan. `progress` receives the number of files that were just copied. Fails with [`Error::Stale`] if an
+    /// affected table has changed since it was planned. Errors that concern only one file or namespace are returned in `Ok`: any
+    /// writer can cause them, so they must not stop the restore.
     pub async fn execute(&self, plan: &Plan, progress: &(dyn Fn(u64) + Sync)) -> Result<Vec<Error>> {
         let mut own_changes = BTreeMap::new();
         for (directory, owner) in &plan.unowned {

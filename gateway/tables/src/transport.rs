@@ -49,7 +49,7 @@ pub trait Transport: Sync {
     /// first attempt took effect.
     fn send(&self, request: S3Request) -> BoxFuture<'_, Result<Response<Bytes>, TransportError>>;
 
-    /// Reserves memory for documents. It may wait, because the catalog never holds two reservations.
+    /// Reserves memory for documents. Waiting here cannot deadlock, because the catalog never holds two reservations.
     fn reserve(&self, _bytes: u64) -> BoxFuture<'_, Result<Memory>> {
         Box::pin(async { Ok(Memory::new(|_| {})) })
     }

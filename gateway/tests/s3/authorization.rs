@@ -278,7 +278,7 @@ async fn conditional_write_requires_read_permission() {
     put(http.request("PUT", "/bucket?policy="), &allow("s3:*")).await.ok();
     put_if("\"x\"").send().await.assert_error(412, "PreconditionFailed");
     put_if(&tag).send().await.ok();
-    // The object was written again with the same ETag.
+    // The object was overwritten with the same ETag, but its old revision no longer matches.
     delete_if("x-cairn-if-revision", &revision).send().await.assert_error(412, "PreconditionFailed");
     delete_if("x-cairn-if-revision", "").send().await.assert_error(400, "InvalidArgument");
     delete_if("x-amz-if-match-size", "5").send().await.assert_error(412, "PreconditionFailed");

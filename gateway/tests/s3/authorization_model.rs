@@ -157,7 +157,7 @@ impl Run {
         if !served.is_empty() {
             first = oldest.load(Ordering::Relaxed);
         }
-        // If the rows show an effect that they did not show after a change, the request was applied after that change.
+        // If the request had no effect yet after some change, but has one now, it was applied after that change.
         let has_effect = !self.is_in_state(states.last().unwrap());
         let (applied, write) = (first.max(unapplied_after.get()), without_source(&states[first], request));
         let is_forbidden = states.iter().take(last + 1).skip(applied).all(|state| state.allows(&write) == Truth::No);

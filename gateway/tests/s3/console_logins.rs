@@ -25,7 +25,7 @@ struct LoggedIn {
 
 impl LoggedIn {
     async fn new() -> Self {
-        // The state machine compares the expiry of a link with the time of the log.
+        // Start the manual clock at the real time, because the state machine compares a link's expiry with the log's time.
         let (server, clock) = (Server::start().await, ManualClock::at(SystemClock::start().wall()));
         let (client, entropy, meter) =
             (server.metadata.clone(), SystemEntropy::shared(), cairn_objects::transfer::charge);

@@ -34,7 +34,7 @@ async fn copy_shares_extents_at_every_size() {
     let http = &server.http;
     http.put("/bucket", "").await.ok();
     http.put("/other", "").await.ok();
-    // Empty, batched, a few extents, and a manifest.
+    // The sizes give an empty object, batched objects, one with a few extents, and one with a manifest.
     for size in [0, 100, 64 * KIB, 5 * MIB + 7, 40 * MIB + 1] {
         let body = seeded_bytes(size, size as usize);
         let put = http.put("/bucket/source", body.clone()).await.ok();

@@ -49,7 +49,7 @@ async fn digests_of_encrypted_objects_and_their_copies_are_not_stored() {
     for sse in [PLAIN, SSE_S3, SSE_KMS, SSE_C] {
         let server = server().await;
         let (http, mut digests) = (&server.http, Vec::new());
-        // In the log, in a shared stripe, and streamed.
+        // The sizes give an object that is inline in the log, one in a shared stripe, and a streamed one.
         for size in [8, 100 * KIB, MIB + 1] {
             let body = seeded_bytes(size, size as usize);
             let (sha256, sha512) = (Sha256::digest(&body).to_vec(), sha2::Sha512::digest(&body).to_vec());

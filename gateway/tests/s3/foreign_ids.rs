@@ -20,7 +20,8 @@ const ODD: &str = r"3/L+4\k=";
 const ODD_IN_URL: &str = "3%2FL%2B4%5Ck%3D";
 const UUID: &str = "fd5fa0b1-6f0c-4b8e-9f5a-1c2d3e4f5a6b";
 
-/// A migrated bucket whose key `k` has three versions. The second one's id is the position of the third, as another cluster may issue it.
+/// A migrated bucket whose key `k` has three versions. The foreign id of the second equals the local position of the third, which
+/// can happen if another cluster issued the id.
 async fn migrated() -> (Server, HttpClient, [String; 3]) {
     let (server, user) = start().await;
     configure(&server.http, "versioning", VERSIONING).await;

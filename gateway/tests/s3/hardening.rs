@@ -66,7 +66,7 @@ async fn conditions_see_how_and_when_a_request_was_signed() {
     earlier.signer.time -= Duration::from_secs(1200);
     let path = "/bucket/denied/k";
     for (condition, expected) in [
-        // A header, a URL, an old URL, a SigV2 URL, a form and an old form.
+        // The columns of `expected`: signed header, presigned URL, old URL, SigV2 URL, POST form, old POST form.
         (json!({"StringNotEquals": {"s3:authType": "REST-HEADER"}}), [true, false, false, false, false, false]),
         (json!({"StringEquals": {"s3:authType": "REST-QUERY-STRING"}}), [true, false, false, false, true, true]),
         (json!({"StringEquals": {"s3:authType": "POST"}}), [true, true, true, true, false, false]),

@@ -41,7 +41,7 @@ const CONDITIONS: &str = r#"[{"bucket": "bucket"}, ["starts-with", "$key", "user
     ["starts-with", "$x-amz-meta-colour", ""], ["starts-with", "$tagging", ""], ["starts-with", "$success_action_status", ""],
     ["content-length-range", 0, 3000000]]"#;
 
-/// A browser would render the object as the last type of the list.
+/// Given a list of content types, a browser would render the object as the last one.
 #[tokio::test]
 async fn every_item_of_a_content_type_must_have_the_prefix() {
     let server = Server::start().await.with_bucket().await;

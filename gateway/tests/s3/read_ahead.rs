@@ -139,7 +139,7 @@ async fn one_stream_uses_all_drives_despite_network_latency() {
     assert!(local >= 3.0 * 80.0 && remote >= 0.7 * local);
 }
 
-/// A step takes 62 ms, so that a queue of them takes longer than the initial hedge delay.
+/// One read-ahead step takes 62 ms here, so a queue of steps takes longer than the initial hedge delay.
 #[tokio::test]
 async fn queueing_behind_read_ahead_starts_no_hedge() {
     let fixture = Fixture::new(16 * MIB, 8).await;

@@ -51,7 +51,7 @@ async fn configuration_is_validated_and_selects_the_pending_objects() {
     assert_eq!(status("/bucket/in/k").await.unwrap(), "PENDING");
     assert_eq!([status("/bucket/in/other").await, status("/bucket/out").await], [None, None]);
 
-    // A source of release 0.2.0 may not change the keys that this bucket replicates.
+    // A replication source that runs release 0.2.0 must not change keys that this bucket itself replicates.
     let receive = async |method: &str, target: &str| {
         http.request(method, target).header("content-length", "0").header("x-cairn-replica", &stamp(5)).send().await
     };
@@ -89,7 +89,7 @@ async fn replica_needs_its_own_permission_and_a_signed_stamp() {
     for time in [4, 5] {
         send("PUT", "/bucket/k", &stamp(time)).await.ok();
     }
-    // A client's copy has the metadata of the replica, but the backlog must not replace it.
+    // When a client copies a replica, the copy has the replica's metadata. Replication must still not replace the copy.
     http.request("PUT", "/bucket/copy").header("x-amz-copy-source", "/bucket/k").send().await.ok();
     for method in ["PUT", "DELETE"] {
         // After the first refusal, release 0.2.0 tries again with the present time.

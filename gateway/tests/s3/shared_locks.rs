@@ -28,7 +28,8 @@ async fn small_get_takes_at_most_two_locks_that_all_requests_share() {
             callers.truncate(taken.get(address).map_or(0, Vec::len));
         }
     }
-    // These belong to a request or a connection. Their addresses recur, because the allocator and the client reuse them.
+    // Ignore the locks of a single request or connection. They only look shared, because the allocator reuses addresses and the
+    // client reuses connections.
     let is_private =
         |caller: &String| ["request_notes.rs", "recorder.rs", "connection.rs"].iter().any(|file| caller.contains(file));
     let callers: Vec<String> = shared.unwrap().into_values().flatten().filter(|caller| !is_private(caller)).collect();

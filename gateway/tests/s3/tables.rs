@@ -40,7 +40,7 @@ fn parse(response: TestResponse) -> Value {
     serde_json::from_slice(&response.ok().body).unwrap()
 }
 
-/// Some clients take the status from the body.
+/// Also checks the status code in the body, because some clients read it from there.
 #[track_caller]
 fn assert_refused(response: &TestResponse, status: u16, message: &str) {
     let document: Value = serde_json::from_slice(&response.body).unwrap_or_default();

@@ -321,7 +321,7 @@ impl ChunkSlice {
         Self::from_parts(header, range, vec![blocks])
     }
 
-    /// Like [`Self::new`], for blocks in the buffers in which they arrived. A block may span several of those.
+    /// Like [`Self::new`], but leaves the blocks in the buffers in which they arrived. A block may span several buffers.
     pub fn from_parts(header: Arc<ChunkHeader>, range: Range<u32>, blocks: Vec<Bytes>) -> Self {
         let aligned = header.aligned(range.clone());
         assert_eq!(blocks.iter().map(Bytes::len).sum::<usize>(), aligned.len(), "a store returns whole blocks");

@@ -21,7 +21,8 @@ const WAKE_DURATION: Duration = Duration::from_secs(1);
 /// The most that a poll is delayed.
 const TICK_SECONDS: u64 = 10;
 
-/// Long enough for the backup of a change, and for the session renewals that follow it.
+/// The time without activity after which the server is idle. It covers the backup of a change, and the session renewals that
+/// follow.
 const IDLE_AFTER: Duration = Duration::from_secs(30);
 
 /// Longer than a tick, so that each loop runs once while the disks are spinning.
@@ -89,7 +90,7 @@ impl IdleTracker {
         self.0.as_ref().map_or(Duration::ZERO, |shared| event(&shared.last.lock()).elapsed())
     }
 
-    /// Zero on a cluster node, where renewals never stop.
+    /// The time since a log entry was last applied. Always zero on a cluster node, where session renewals never stop.
     pub fn since_last_entry(&self) -> Duration {
         self.since(|last| last.entry)
     }

@@ -44,7 +44,7 @@ pub async fn trace(work: impl Future<Output = ()>) -> Vec<Acquisition> {
 fn record<T>(lock: &T) {
     #[cold]
     fn push(acquisition: Acquisition) {
-        // The thread's variables may already be destroyed.
+        // Ignore a failure: the thread-local variables may already be destroyed.
         TRACE.try_with(|trace| trace.borrow_mut().iter_mut().for_each(|all| all.push(acquisition))).unwrap_or_default();
     }
     if WAS_TRACED.load(Ordering::Relaxed) {
@@ -126,7 +126,7 @@ impl<T> ShardedRwLock<T> {
     }
 }
 
-/// Several values, so that each thread can change one that few other threads use.
+/// Separately locked values. Each thread changes its own shard, which few other threads use.
 #[derive(Debug)]
 pub struct Shards<T>(Box<[CachePadded<sync::Mutex<T>>]>);
 

@@ -195,7 +195,7 @@ impl Ring {
         }
         let members: Vec<&Member> =
             drives.iter().map(|&drive| self.member(drive).expect("the ring chose it")).collect();
-        // Domains stay in the order of the walk, so that no domain always gets the parity.
+        // Group the drives by zone and node in ring-walk order, so that no zone or node always gets the parity.
         let mut sorted = members.clone();
         sorted.sort_by_cached_key(|drive| {
             let zone = members.iter().position(|other| other.zone == drive.zone);

@@ -30,7 +30,7 @@ pub enum ShareAccount {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Share {
     pub account: ShareAccount,
-    /// The id of the user, role or identity provider, or of the account for its root. Zero if there is no account.
+    /// The id of the user, role or identity provider. An account's root uses the account id. Zero without an account.
     pub entity: u64,
     pub source: Option<Source>,
 }
@@ -55,7 +55,7 @@ impl Share {
     }
 }
 
-/// How much of one pool is held at each level. Shares that hold nothing take no memory.
+/// How much of one pool each account, each user or role, and each source address holds. Zero amounts are not stored.
 #[derive(Debug, Clone, Default)]
 pub struct Holdings {
     accounts: BTreeMap<ShareAccount, u64>,
@@ -93,7 +93,8 @@ impl Holdings {
         self.shares.get(&share).copied().unwrap_or(0)
     }
 
-    /// What is held at each level. The share with the lowest rank is served first, and the one with the highest is evicted first.
+    /// The amounts held by the share's account, by its user or role, and by the share itself. The lowest rank is served first,
+    /// and the highest is evicted first.
     pub fn rank(&self, share: Share) -> [u64; 3] {
         [self.of_account(share), self.of_entity(share), self.of(share)]
     }
@@ -109,9 +110,9 @@ impl Holdings {
         }
     }
 
-    /// The largest source of the largest user or role of the largest account.
+    /// Picks the account that holds the most, then its user or role that holds the most, then likewise the source address.
     pub fn largest(&self) -> Option<Share> {
-        // A full queue calls this for each item, so it scans each level once and looks nothing up.
+        // This must be fast, because a full queue calls it for each item: scan each level once, without lookups.
         let account_max = self.accounts.values().max()?;
         let accounts = self.accounts.iter().filter(|(_, held)| *held == account_max);
         let entities = accounts.flat_map(|(&account, _)| self.entities.range((account, 0)..=(account, u64::MAX)));

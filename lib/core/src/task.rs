@@ -101,7 +101,8 @@ pub fn set_exit_on_panic(exits: bool) {
     EXITS_ON_PANIC.store(exits, Ordering::Relaxed);
 }
 
-/// Ends the process if `task` panics. An orderly shutdown could wait for that task, and a crash loses nothing that was acknowledged.
+/// Exits the process at once if `task` panics. An orderly shutdown might wait for the dead task, and an abrupt exit loses nothing
+/// that was acknowledged.
 pub fn essential<F: Future>(name: &'static str, task: F) -> impl Future<Output = F::Output> {
     AssertUnwindSafe(task).catch_unwind().map(move |result| {
         result.unwrap_or_else(|panic| {

@@ -144,7 +144,7 @@ impl StripeReader {
         Box::pin(self.read_hedged(stripe, runs, None, None)).await.map(concat)
     }
 
-    /// If all chunks are copies, redirects a read from another zone to a healthy drive in this one.
+    /// If all chunks are copies (k = 1) and `run` is in another zone, picks a copy on a healthy drive in the local zone.
     fn nearest_copy(&self, stripe: &StripePlacement, run: ChunkRange) -> ChunkRange {
         if stripe.shape.geometry.k() > 1 || !self.is_in_other_zone(stripe, run.position) {
             return run;

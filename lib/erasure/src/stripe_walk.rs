@@ -53,7 +53,7 @@ impl StripeWalk {
         let (mut stripes, mut end) = (BTreeMap::<StripeId, Vec<_>>::new(), None::<StripeId>);
         for (drive, page) in ids.into_iter().zip(pages) {
             let Ok(page) = page.map_err(|error| self.failed.insert(drive, error)) else { continue };
-            // A full page may end in the middle of a stripe.
+            // A full page may end in the middle of a stripe, so stop before the earliest stripe that ends a full page.
             end = end.into_iter().chain(page.get(PAGE_CHUNKS - 1).map(|last| last.name.stripe)).min();
             page.iter().for_each(|stat| stripes.entry(stat.name.stripe).or_default().push((drive, *stat)));
         }

@@ -21,7 +21,8 @@ pub use self::trust::{Trust, TrustError, tls_config};
 /// Shorter than the idle timeout of common load balancers, which may drop a connection without closing it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Each field of an object's metadata is a header, and Cairn accepts about 500. The default of 100 would make such objects unreadable.
+/// Cairn accepts about 500 metadata fields per object, each a header. The default limit of 100 headers would make such objects
+/// unreadable.
 const HEADERS_MAX: usize = 2048;
 
 /// Matches the largest window of replication, so that replication need not reconnect after each pause.
@@ -79,7 +80,7 @@ impl HttpClient {
         let exchange = async {
             let response = self.client.request(request.map(Full::new)).await.map_err(|error| transport(&error))?;
             let (head, mut body) = response.into_parts();
-            // Each frame is copied at once, because even a tiny one keeps a whole read buffer alive.
+            // Copy each frame immediately, because even a tiny frame keeps a whole read buffer alive.
             let mut bytes = Vec::new();
             while let Some(frame) = body.frame().await {
                 let Ok(data) = frame.map_err(|error| transport(&error))?.into_data() else { continue };

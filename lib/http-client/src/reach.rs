@@ -18,7 +18,8 @@ pub(crate) const NOT_PUBLIC: &str = "the host has no public address, and no admi
 pub enum Reach {
     /// No loopback, link-local, private or reserved address.
     Public,
-    /// Only for a URL from the configuration of the process, or from a caller with a `cairn:` action. The tidy test lists its uses.
+    /// Any address. Use it only for a URL from the process's configuration, or from a caller who is allowed a `cairn:` action.
+    /// The tidy test lists all uses.
     Any,
 }
 

@@ -23,7 +23,7 @@ const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub enum Trust {
     /// Those issued by the system's root certificates.
     System,
-    /// Those issued by the certificate authorities in a PEM file, and those authorities themselves.
+    /// Certificates issued by the authorities in a PEM file, and the authorities' own certificates.
     Authorities(PathBuf),
     /// Only the first certificate in a PEM file, regardless of its names. Used for a server on the same machine.
     Pinned(PathBuf),

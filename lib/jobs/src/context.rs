@@ -43,7 +43,7 @@ impl Context {
         self.sleep(started.elapsed()).await;
     }
 
-    /// Sets the state of a supervised loop. For a [`Job`](crate::Job), the runner does that.
+    /// Sets the reported state of a supervised loop. A [`Job`](crate::Job) need not call this, because the runner does.
     pub fn report(&self, step: &Step) {
         self.instance.record().report(step);
     }
@@ -55,7 +55,7 @@ impl Context {
         self.count_failure(&error);
     }
 
-    /// For an error that the job has logged itself.
+    /// Counts an error without logging it, for a job that has already logged it.
     pub fn count_failure(&self, error: &str) {
         self.instance.record().fail(error);
     }

@@ -14,7 +14,8 @@ pub trait Job: Send + 'static {
     /// Whether a shutdown cancels the current step. If not, the shutdown waits, so that the step leaves no orphan chunks.
     const STOPS_MID_STEP: bool = false;
 
-    /// Steps must be idempotent, because a successor starts from an older cursor. A long step checks [`Context::may_continue`].
+    /// Does one step. Steps must be idempotent, because a restarted job may resume from an older cursor. A long step checks
+    /// [`Context::may_continue`].
     fn step(&mut self, cx: &Context, cursor: &mut Self::Cursor) -> impl Future<Output = Result<Step, JobError>> + Send;
 
     /// Completes when there may be new work. Called at startup, and after a step that was idle or blocked.

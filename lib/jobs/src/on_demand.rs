@@ -32,7 +32,7 @@ pub struct OnDemand<R> {
 }
 
 impl<R: Report> OnDemand<R> {
-    /// `run` sends its progress, and its result before it returns.
+    /// Starts the task. `run` must send its progress to the channel, and send its result before it returns.
     pub fn start<F, E>(jobs: &Jobs, spec: &'static JobSpec, initial: R, run: impl FnOnce(watch::Sender<R>) -> F) -> Self
     where
         F: Future<Output = Result<(), E>> + Send + 'static,

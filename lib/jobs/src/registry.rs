@@ -22,7 +22,7 @@ const FAILURE_GAP_MAX: Duration = Duration::from_secs(150);
 /// Progress in other buckets ends a blockage only if the job has not reported being blocked for this long.
 const BLOCKED_GAP_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// The statuses of all jobs must fit in one control message.
+/// Limits the texts in a status, because the statuses of all jobs must fit in one control message.
 const TEXT_BYTES_MAX: usize = 300;
 
 /// Clones share state. A job is listed for as long as its task exists.
@@ -42,7 +42,7 @@ impl Jobs {
         })
     }
 
-    /// The name of each job that is stuck, and the reason. Node probes call this, so normally it reads no rows.
+    /// The name of each stuck job, and the reason. Node probes call this, so it reads rows only if a job seems stuck.
     pub fn stuck(&self) -> Vec<(String, String)> {
         let seems_stuck = |spec: &JobSpec| self.instances(spec).iter().any(|instance| instance.record().status().stuck);
         let stuck = catalog::ALL

@@ -61,7 +61,7 @@ impl Runner {
         let cx = self.register(spec);
         let deps = deps.clone();
         let create = Box::new(move || create(deps.clone()));
-        // The driver outlives a panic, and with it the cursor.
+        // The driver is created outside the task, so that it and its cursor survive a panic.
         let driver = Arc::new(tokio::sync::Mutex::new(Driver { cx: cx.clone(), create, cursor: None }));
         self.start(cx, move || {
             let driver = driver.clone();
@@ -180,7 +180,7 @@ impl<J: Job> Driver<J> {
         cx.instance.record().heartbeat = None;
         publish_position(cx, cursor.describe());
         match result? {
-            // The duration of a pause does not count toward being stuck.
+            // Report a paused job as idle instead of blocked, so that a long pause does not make it count as stuck.
             Step::Blocked(_) if gate != Gate::Open => Ok(Step::Idle),
             step => Ok(step),
         }

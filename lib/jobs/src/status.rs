@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::{JobSpec, RunsOn};
 
-/// The state of a background job. Of the states on several nodes or drives, the last in this list is reported.
+/// The state of a background job. If nodes or drives differ, the state that is declared last here is reported.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "BackgroundJobState")]
@@ -43,11 +43,11 @@ pub struct JobStatus {
     pub state: JobState,
     /// Why it is blocked, paused, failing or stuck.
     pub reason: Option<String>,
-    /// It has been failing for 15 minutes, in one step without progress for an hour, or blocked for a day.
+    /// The job has been failing for 15 minutes, has spent an hour in one step without progress, or has been blocked for a day.
     pub stuck: bool,
     /// How far the work in progress has come.
     pub position: Option<String>,
-    /// Whether that work continues from a cursor that was stored before a restart or a change of leader.
+    /// Whether the work in progress was resumed from a cursor stored before a restart or a change of leader.
     pub resumed: bool,
     /// The steps that made progress.
     pub steps: u64,

@@ -25,7 +25,7 @@ impl Gate {
 }
 
 pub trait JobStore: std::fmt::Debug + Send + Sync {
-    /// May be slightly stale. That is enough to start work, because the state machine validates every change.
+    /// Whether the job may run. A slightly stale result is harmless, because the state machine validates every change.
     fn gate(&self, job: &JobSpec) -> Result<Gate, JobError>;
 
     /// Paces the polling of a closed gate.

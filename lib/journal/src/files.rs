@@ -64,7 +64,7 @@ pub struct DirEntry {
 /// The time that a simulated disk takes for one request.
 pub type SimulatedDelay = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// When a task waits for a simulated disk.
+/// The point at which a task waits for a simulated disk: before or after its file calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DelayPoint {
     BeforeCalls,

@@ -132,7 +132,8 @@ impl JournalHandle {
         Ok(())
     }
 
-    /// Appends copies of records that are about to be deleted. They may use the reserve, or a full drive could free nothing.
+    /// Appends copies of records that are about to be deleted. The copies may use the reserved space, because otherwise a full
+    /// drive could free nothing.
     pub async fn append_copies(&self, copies: Vec<Append>) -> SharedResult<Vec<RecordLocation>> {
         self.control(|journal| journal.writer.append_copies(copies.into())).await
     }

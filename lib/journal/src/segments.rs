@@ -23,7 +23,7 @@ pub(crate) struct SegmentUsage {
     pub punched_bytes: u64,
     pub damaged_bytes: u64,
     pub has_deletes: bool,
-    /// Whether each large record is known to have its own extent. Only the process that wrote the segment knows that.
+    /// Whether each large record is known to have its own filesystem extent. False for segments that an earlier process wrote.
     pub has_own_extents: bool,
     /// A sealed segment receives no more appends and is removed with its last record.
     pub sealed: bool,

@@ -36,7 +36,7 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// The machine that serves a network filesystem. Its address is preferred, because it may have several names.
+    /// The server of a network filesystem: its address if known, because one server may have several names.
     pub fn server(&self) -> Option<&str> {
         let name = match self.filesystem.as_str() {
             "nfs" | "nfs4" | "fuse.sshfs" => self.device.rsplit_once(':')?.0.rsplit('@').next(),

@@ -37,10 +37,10 @@ pub fn has_exited(pid: u32) -> bool {
     state.is_none_or(|state| matches!(state, b'Z' | b'X'))
 }
 
-/// Whether a process is known to run with an argument that names this absolute path. A zombie has no arguments.
+/// Whether a process is known to run with this absolute path as an argument. False for a zombie, which has no arguments.
 pub fn has_path_argument(pid: u32, path: &Path) -> bool {
     if crate::is_portable() {
-        // `ps` joins the arguments with spaces, which the path may contain too.
+        // Search the line instead of splitting it: `ps` joins the arguments with spaces, which the path may also contain.
         return ps(pid, "args=").is_some_and(|line| format!("{line} ").contains(&format!(" {} ", path.display())));
     }
     let names_path = |argument| std::path::absolute(OsStr::from_bytes(argument)).is_ok_and(|named| named == path);
@@ -53,7 +53,7 @@ pub fn has_path_argument(pid: u32, path: &Path) -> bool {
 pub struct Process {
     pub pid: u32,
     pub arguments: Vec<String>,
-    /// `NAME=VALUE`, as they were at its start.
+    /// The environment variables at the start of the process, as `NAME=VALUE`.
     pub environment: Vec<String>,
 }
 
@@ -63,7 +63,7 @@ impl Process {
         format!("/proc/{}/exe", self.pid).into()
     }
 
-    /// A path to the file that `path` names in that process.
+    /// Translates `path`, as the other process sees it, into a path that the calling process can use.
     pub fn resolve(&self, path: &Path) -> PathBuf {
         let (base, relative) = path.strip_prefix("/").map_or(("cwd", path), |relative| ("root", relative));
         Path::new(&format!("/proc/{}/{base}", self.pid)).join(relative)

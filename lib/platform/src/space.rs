@@ -19,7 +19,8 @@ pub struct Space {
     pub total_bytes: u64,
 }
 
-/// The space of a file's filesystem, within the quota of its directory. Only btrfs does not apply such a quota to `statvfs`.
+/// The space of a file's filesystem, limited by its directory's quota. `statvfs` includes that quota, except on btrfs, where it
+/// is read separately.
 pub fn space(file: impl AsFd) -> io::Result<Space> {
     Ok(space_of(&rustix::fs::fstatvfs(&file)?, &rustix::fs::fstatfs(&file)?))
 }
@@ -63,7 +64,7 @@ fn within_subvolume_quota(mut space: Space, fsid: u64) -> Option<Space> {
 /// Preallocates a range, extending the file with zeros if necessary. The fallback only extends the file, so a later write
 /// may fail for lack of space.
 pub fn allocate(file: &File, offset: u64, length: u64) -> io::Result<()> {
-    // On macOS, rustix emulates this call in a way that truncates a longer file.
+    // Call `fallocate` only on Linux: on macOS, rustix emulates it in a way that truncates a longer file.
     #[cfg(target_os = "linux")]
     if !crate::is_portable() {
         match rustix::fs::fallocate(file, FallocateFlags::empty(), offset, length) {
@@ -114,7 +115,7 @@ pub enum Allocation {
 pub fn allocation(file: impl AsFd) -> io::Result<Allocation> {
     #[cfg(target_os = "linux")]
     if !crate::is_portable() {
-        // The magic numbers of statfs(2), in the order of the names above.
+        // The magic numbers of statfs(2) for ext4, XFS and tmpfs, and then for btrfs, ZFS and bcachefs.
         match rustix::fs::fstatfs(file)?.f_type as u32 {
             0xef53 | 0x5846_5342 | 0x0102_1994 => return Ok(Allocation::InPlace),
             BTRFS_MAGIC | 0x2fc1_2fc1 | 0xca45_1a4e => return Ok(Allocation::CopyOnWrite),

@@ -7,8 +7,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-/// Makes a directory, its name and everything below it durable. `opened` is a file in it that was opened before the
-/// writes, because Linux reports only the errors since then.
+/// Makes a directory, its name and everything below it durable. `opened` must be a file in `dir` that was opened before the
+/// writes, because Linux reports only errors that occur after the open.
 pub fn sync_tree(dir: &Path, opened: &File) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if !crate::is_portable() {

@@ -49,7 +49,7 @@ pub struct ObjectHead {
     pub tag_count: Option<u32>,
     /// Sorted by name, without `x-amz-meta-`.
     pub metadata: Vec<(String, String)>,
-    /// A server reports this and the legal hold only to credentials that may read them.
+    /// A server reports the retention and the legal hold only to credentials that may read them.
     pub retention: Option<RemoteRetention>,
     pub legal_hold: Option<bool>,
     pub headers: HeaderMap,

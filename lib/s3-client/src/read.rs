@@ -46,7 +46,7 @@ impl RemoteBucket {
             return self.head(object).await.map(empty);
         }
         let (head, first) = match self.get_range(object, start..end.min(start.saturating_add(RANGE_BYTES))).await {
-            // No range of an empty object is satisfiable.
+            // An empty object returns 416 for every range, so check the size with a HEAD request.
             Err(error) if error.status == 416 => {
                 let head = self.head(object).await?;
                 let changed = || S3Error::new(ErrorKind::Changed, "the object changed while it was read");

@@ -18,7 +18,7 @@ const HASH_STEP_BYTES: usize = 256 << 10;
 
 const ETAG_BYTES_MAX: usize = 128;
 
-/// MinIO lists all 10,000 parts at once.
+/// The page must be this large because MinIO lists all 10,000 parts at once.
 const PARTS_PAGE_BYTES_MAX: u64 = 4 << 20;
 
 /// Adds Content-MD5, which protects the body and which buckets with Object Lock require.
@@ -28,7 +28,7 @@ pub(crate) async fn with_digest(request: Request) -> Result<Request, S3Error> {
     }
     let body = request.body.clone();
     let hash = async move { md5_of(&body).await };
-    // Without a task for each, the concurrent uploads of one caller would share a core.
+    // Hash a large body in its own task. Otherwise the concurrent uploads of one caller would share a core.
     let digest = match request.body.len() > HASH_STEP_BYTES {
         true => AbortOnDropHandle::new(tokio::spawn(hash))
             .await

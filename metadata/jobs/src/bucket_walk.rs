@@ -36,7 +36,7 @@ pub trait BucketVisitor: Send + 'static {
         from: Self::Position,
     ) -> impl Future<Output = Result<Visited<Self::Position>, JobError>> + Send;
 
-    /// Receives an estimate of what is left to examine, and the reason if that must wait.
+    /// Receives an estimate of what is left to examine, and the reason if the walk is blocked.
     fn publish(&self, _left: Volume, _blocked: Option<&str>) {}
 
     /// Why work remains although no bucket is due.
@@ -99,7 +99,7 @@ struct Walk<P> {
 }
 
 impl<P: Default + Encode<()> + for<'b> Decode<'b, ()> + Send + 'static> Cursor for Walks<P> {
-    /// If not all walks fit, those that have come furthest are kept.
+    /// If the walks exceed `JOB_CURSOR_BYTES_MAX`, only those that have come furthest are saved.
     fn save(&self) -> Vec<u8> {
         let mut begun: Vec<_> = self.unfinished.iter().filter(|(_, walk)| walk.pages > 0).collect();
         begun.sort_by_key(|(_, walk)| Reverse(walk.pages));

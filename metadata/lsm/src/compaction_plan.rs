@@ -98,8 +98,8 @@ fn choose<'a>(levels: &'a [LevelSize], older: usize, policy: &CompactionPolicy) 
             return Some(&levels[start..end]);
         }
     }
-    // A level that is too large to merge with one of its own size does not count against `levels_max`. Otherwise, once
-    // there are that many of them, every flush would rewrite one.
+    // A level that is too large to merge with another of the same size does not count against `levels_max`. Otherwise, once there
+    // were `levels_max` such levels, every flush would rewrite one of them.
     let full_sized = levels.iter().filter(|level| !fits(&[**level, **level])).count();
     let levels_max = (policy.levels_max + full_sized).min(LEVELS_SOFT_MAX);
     // The older levels count against the limit, but must leave room for a regular merge of `width_min` levels. Otherwise every

@@ -123,7 +123,7 @@ fn write(shared: &Shared, directory: &Path, run: &Run) -> io::Result<()> {
         removed => removed,
     };
     remove()?;
-    // The room of one more run stays free, so that the filesystem never becomes completely full.
+    // Leave space for one more run, so that the filesystem never becomes completely full.
     if files.space(directory)?.available_bytes < run.name().file_bytes + shared.options.sizes.run_bytes {
         return Err(io::ErrorKind::StorageFull.into());
     }
@@ -140,7 +140,7 @@ fn list(shared: &Shared, directory: &Path) -> io::Result<Vec<RunId>> {
 
 /// Removes the copies of runs that are no longer in use, and returns the others.
 fn remove_obsolete(shared: &Shared, directory: &Path) -> io::Result<Vec<RunId>> {
-    // A run is in use before its disposable copy is created, so the listing must come first.
+    // List the files before reading `in_use`. A run is in use before its copy exists, so no new copy looks obsolete.
     let listed = list(shared, directory)?;
     let in_use = shared.context.runs_in_use();
     let (kept, obsolete): (Vec<_>, Vec<_>) = listed.into_iter().partition(|id| in_use.contains(id));

@@ -130,7 +130,7 @@ impl LsmStore {
         let _maintenance = self.shared.maintenance.lock();
         let files = self.shared.options.files.as_ref();
         let is_moved = |run: Arc<Run>| run.copies_in(former) == 0 && run.copies_in(directories) >= copies;
-        // As in `remove_obsolete_in`: first the listing, then the pending runs, then those in use.
+        // The order matters, as in `remove_obsolete_in`: list the files, check the pending runs, then check the runs in use.
         let is_unneeded = |id: &RunId| {
             let is_pending = self.shared.pending_runs.lock().contains(id);
             !is_pending && self.shared.context.run(*id).is_none_or(is_moved)

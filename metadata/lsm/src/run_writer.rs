@@ -76,7 +76,7 @@ impl<'a> RunWriter<'a> {
                 self.started.insert(Started { builder, first: Bytes::copy_from_slice(key), pending })
             }
         };
-        // A merge reads rows out of order if a run's index or its recorded first key is wrong.
+        // Check the order, because a merge yields rows out of order if an input's index or recorded first key is wrong.
         if !key.is_empty() && key <= started.builder.last_key() {
             return Err(malformed("the rows of a run contradict its index or its key range").into());
         }

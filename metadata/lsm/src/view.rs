@@ -135,7 +135,7 @@ impl Cursor {
             }
         }
         if let Some(KeyRange { first, last }) = skipped.filter(|_| tombstones >= REPORTED_TOMBSTONES_MIN) {
-            // Copied, because the keys share the memory of their blocks.
+            // Copy the keys, because otherwise they would keep their whole blocks in memory.
             let range = KeyRange { first: Bytes::copy_from_slice(&first), last: Bytes::copy_from_slice(&last) };
             self.purges.lock().record_scan(range, tombstones);
         }

@@ -42,8 +42,8 @@ pub(crate) fn overlook_damage(
     (!matches!(decision, Decision::Reject(_))).then_some(scans)
 }
 
-/// Derives the newest epoch's record from the groups. Returns `None` if two epochs have used the same number, because only the lost record
-/// could tell which group is void.
+/// Derives the newest epoch's record from the groups. Returns `None` if the group numbers of two epochs overlap, because only the
+/// lost record could tell which group is void.
 fn infer_epoch(scans: &[&DriveScan], identity: LogIdentity) -> Option<EpochRecord> {
     let mut epochs = BTreeMap::<EpochId, Ancestor>::new();
     let groups = || scans.iter().flat_map(|scan| &scan.groups);

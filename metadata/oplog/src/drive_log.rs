@@ -26,7 +26,7 @@ pub(crate) struct DriveLog {
     pub locations: RecordLocations,
     /// Whether opening the journal discarded invalid data at its end.
     pub was_torn: bool,
-    /// Whether the newest group follows all damage that names no record.
+    /// Whether all damage that cannot be attributed to a record lies before the newest group.
     pub has_intact_end: bool,
     /// Set if the scan was [incomplete](DriveScan::incomplete).
     pub rewrite: Option<Rewrite>,

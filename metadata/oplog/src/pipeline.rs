@@ -133,7 +133,7 @@ pub(crate) struct Pipeline {
     /// The floor of the last acknowledged group. Earlier groups may be removed.
     pub floor_acknowledged: GroupNumber,
     pub closing: bool,
-    /// The last group that the witness's record allows.
+    /// The highest group number that the log may write until the witness's record is renewed.
     pub group_limit: Option<GroupNumber>,
     /// The witness's recorder is woken when this group is acknowledged.
     pub wake_recorder_at: Option<GroupNumber>,

@@ -31,7 +31,7 @@ pub(crate) async fn read(shared: &Arc<Shared>, range: Range<u64>, bytes_max: usi
                 };
                 match read_stored(shared, located.name, &located.locations).await {
                     Ok(group) => extract_entries(&group, &located, index, range.end),
-                    // A rewrite may have removed the segment after the lookup.
+                    // Retry once if the group has moved: a rewrite may have removed its segment after the lookup.
                     Err(_) if !std::mem::replace(&mut has_retried, true) && has_moved() => continue,
                     // Return the entries read so far, so that an error always refers to the first requested entry.
                     Err(_) if !entries.is_empty() => break,

@@ -29,7 +29,8 @@ const REWRITE_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const SLOW_TARGET_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A group counts as unreadable only after this long, because its purge cannot be undone. A restart before the purge is refused.
+/// A group counts as unreadable only after its reads have failed for this long, because the purge that follows cannot be undone.
+/// Until that purge, the log would refuse to restart.
 const TRANSIENT_ERROR_TIME: Duration = Duration::from_secs(3);
 
 /// Copies under-replicated groups until each is on r healthy drives, then waits for a notification.
@@ -46,7 +47,8 @@ pub(crate) async fn rereplicate(log: Weak<Shared>, under_replicated: Arc<Notify>
             let is_pending = shared.pipeline().under_replicated > 0;
             let interval = if has_failed { RETRY_INTERVAL } else { SLOW_TARGET_INTERVAL };
             drop(shared);
-            // A pass adds one copy to each group, which is not enough if several drives failed at once.
+            // Wait only if this pass copied nothing. A pass adds one copy per group, so several failed drives need several
+            // passes.
             if copied == std::mem::replace(&mut copied_before, copied) {
                 tokio::select! {
                     biased;

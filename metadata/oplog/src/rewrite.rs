@@ -68,7 +68,7 @@ async fn step(shared: &Arc<Shared>, drive: usize, handle: &JournalHandle) -> Sha
             handle.remove_segments_below(end).await?;
             let segments = &mut shared.pipeline().segments[drive];
             segments.highest = segments.highest.split_off(&end);
-            // The scrub may have asked for another rewrite in the meantime.
+            // Clear only this rewrite, because the scrub may have requested another in the meantime.
             segments.rewrite.take_if(|now| *now == Rewrite::Below(end));
         }
     }

@@ -53,7 +53,7 @@ pub(crate) async fn run(log: Weak<Shared>, found_damage: Arc<Notify>) {
             exclude_unreadable(&shared, &counts, &mut suspects);
         }
         if timeout(INTERVAL, found_damage.notified()).await.is_ok() {
-            // A drive that fails every read must not be rewritten continuously.
+            // Back off, so that a drive that fails every read is not rewritten continuously.
             sleep(delay).await;
             delay = (2 * delay).clamp(REPEAT_DELAY_MIN, REPEAT_DELAY_MAX);
         } else {
@@ -91,7 +91,7 @@ fn exclude_unreadable(shared: &Arc<Shared>, counts: &BTreeMap<usize, Counts>, su
     }
 }
 
-/// Returns the number of the group that was verified. A drive that hangs does not keep the log alive.
+/// Verifies the next group, and returns its number. `log` is weak, so that a hung read does not keep the log open.
 async fn verify_next(
     log: &Weak<Shared>,
     after: GroupNumber,
@@ -137,7 +137,7 @@ async fn verify_structure(log: &Weak<Shared>, drive: usize) -> Option<()> {
             let shared = log.upgrade()?;
             let mut pipeline = shared.pipeline();
             let rewrite = &mut pipeline.segments[drive].rewrite;
-            // A rewrite in progress already replaces the older segments.
+            // Request a rewrite, unless one in progress will already replace this segment.
             if rewrite.is_none_or(|rewrite| matches!(rewrite, Rewrite::Below(first_new) if segment >= first_new)) {
                 *rewrite = Some(Rewrite::Wanted);
                 drop(pipeline);

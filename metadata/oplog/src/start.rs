@@ -45,7 +45,7 @@ pub(crate) struct Started {
     pub failed: Vec<DriveFailure>,
     pub copied: usize,
     pub read_only: bool,
-    /// The unavailable drives of the quorum that keeps the log read-only.
+    /// If the log is read-only because a quorum is not met, the unavailable drives of that quorum.
     pub unmet: Vec<DriveId>,
     pub is_witnessed: bool,
     /// What the witness should contain now.
@@ -225,7 +225,7 @@ impl Recovery {
         self.record.as_ref().map_or(Ok(false), |record| record.confirms(&self.scans, base, last))
     }
 
-    /// Replaces the scans if a rejected log has only a damaged structure, and returns the damaged drives.
+    /// If the log was rejected only for a damaged structure, removes that damage from the scans and returns the damaged drives.
     fn overlook_damage(&mut self, decision: &Decision, params: &RecoveryParams) -> Option<Vec<DriveId>> {
         let Decision::Reject(rejection) = decision else { return None };
         let scans = overlook_damage(&self.scans, |position| self.logs[position].has_intact_end, rejection, params)?;

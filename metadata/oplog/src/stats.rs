@@ -25,7 +25,7 @@ pub struct Stats {
     pub unacknowledged_for: Duration,
     /// Whether the log no longer accepts appends.
     pub stopped: bool,
-    /// The groups that lack a copy, and the drives that a start would count as missing because of damage.
+    /// The number of groups that lack a copy, plus the number of drives so damaged that a start would count them as missing.
     pub under_replicated: usize,
     /// Group copies made because of a drive failure or reconfiguration.
     pub copied: u64,

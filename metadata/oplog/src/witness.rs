@@ -114,7 +114,8 @@ impl WitnessRecord {
         let is_stale = if is_complete {
             self.drives.is_disjoint(&present)
         } else {
-            // If all of the record's drives are here and lack its epoch, an operator has put older copies in their place.
+            // If all of the record's drives are present but lack its epoch, an operator has restored older copies. That is not
+            // stale.
             !base.descends_from(self.epoch) && !self.drives.is_subset(&present)
         };
         if is_stale {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_core::{BucketId, LogIndex};
 use cairn_state_machine::Table;
 
-/// Bounds the memory to about 2 MiB. Beyond it, all buckets count as changed once.
+/// Bounds the memory to about 2 MiB. If more buckets change, all count as changed, and tracking starts again.
 pub const BUCKETS_MAX: usize = 65_536;
 
 /// Their keys begin with the bucket.

@@ -48,8 +48,8 @@ pub struct Evaluator {
 }
 
 impl Evaluator {
-    /// Evaluates an encoded batch against the rows at the preceding index, if it needs no read from a device. Any error or panic is left
-    /// for [`Self::evaluate`], because it stops the node only once the entry is committed.
+    /// Evaluates an encoded batch against the rows at the preceding index, if that needs no read from a device. Returns `None` on
+    /// an error or a panic: those may stop the node only in [`Self::evaluate`], once the entry is committed.
     pub fn evaluate_from_memory(&self, rows: View, index: LogIndex, bytes: &[u8]) -> Option<Evaluation> {
         let attempt = || self.attempt(&EntryRows::new(rows), index, &self.decode(index, bytes).ok()?).ok()?.ok();
         catch_unwind(AssertUnwindSafe(attempt)).ok()?
@@ -65,7 +65,7 @@ impl Evaluator {
         prefetched: &mut LogIndex,
     ) -> Result<Evaluation, NodeFailure> {
         let (batch, mut rows) = (self.decode(index, bytes)?, EntryRows::new(self.rows.view()));
-        // A panic here may come from a later entry or from incomplete rows. If this entry causes it, it recurs below.
+        // Ignore a panic here: it may come from a later entry or from incomplete rows. A panic caused by this entry recurs below.
         let prefetching = AssertUnwindSafe(self.prefetch(&mut rows, index, &batch, committed, prefetched));
         if let Some(evaluation) = prefetching.catch_unwind().await.unwrap_or(Ok(None))? {
             return Ok(evaluation);
@@ -81,7 +81,7 @@ impl Evaluator {
         }
     }
 
-    /// Returns the evaluation, unless the entry still needs a device after the last round.
+    /// Prefetches rows in rounds and evaluates the entry. Returns `None` if rows are still uncached after the last round.
     async fn prefetch(
         &self,
         rows: &mut EntryRows,

@@ -50,11 +50,11 @@ impl Miss {
         match self {
             Self::Row(key) => match view.get(key).ok()? {
                 Some(value) if value.len() > KEPT_VALUE_BYTES_MAX => None,
-                // Copied, because the value shares the memory of its block.
+                // Copy the value, because otherwise it would keep its whole block in memory.
                 value => Some((key.clone(), value.as_deref().map(Bytes::copy_from_slice))),
             },
             Self::Scan { from, to, visited } => {
-                // The length of the scan is unknown, so it is doubled in each round.
+                // The length of the scan is unknown, so each round prefetches twice as many rows as the scan has visited.
                 let mut cursor = view.cursor(from, to.as_deref()).ok()?;
                 for _ in 0..=2 * visited {
                     cursor.next_row().ok()??;

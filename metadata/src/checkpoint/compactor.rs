@@ -103,7 +103,7 @@ impl Compactor {
 
     /// Returns whether a compaction was due. A failure that can be retried is handled here.
     async fn attempt(&mut self) -> Result<bool, CheckpointError> {
-        // The snapshot will replace these runs, and may include some of them.
+        // Do not compact while a snapshot is being received: it will replace the local runs, and may reuse some of them.
         if self.store.transfers.incoming().is_some() {
             return Ok(false);
         }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::config::RunLocations;
 
-/// For this long after a failed write, even a full drive is preferred.
+/// For this long after a write to a drive fails, that drive ranks even below full drives.
 const FAILURE_MEMORY: Duration = Duration::from_secs(600);
 
 /// The directories in order of preference, each with the time of its last failure.

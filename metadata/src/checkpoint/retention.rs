@@ -31,7 +31,7 @@ impl RetentionPlan {
     /// Also purges the entries up to `index`, if they are in the runs. Later ones are kept where possible, because the backup or another
     /// member may still need them.
     pub fn extend_purge_to(&mut self, index: u64) {
-        // A purge point at index 0 purges nothing.
+        // Use at least index 1, because a purge point at index 0 purges nothing.
         if let Some(first) = self.purge_points.iter().position(|point| point.last.index >= index.max(1)) {
             self.purge_points.drain(..first);
         }

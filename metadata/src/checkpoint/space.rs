@@ -76,7 +76,7 @@ pub struct Demand {
 /// The result of one round of measuring.
 #[derive(Debug, Default, PartialEq)]
 pub struct Plan {
-    /// The size of each reserve. Before the first round, each keeps its size.
+    /// The target size of each reserve. `None` before the first round, which leaves the sizes unchanged.
     pub reserve_bytes: Option<u64>,
     pub full_directories: BTreeSet<PathBuf>,
     /// Whether too few drives have space.
@@ -92,7 +92,7 @@ impl Plan {
         // Plan for the loss of the largest drive, unless a drive has failed already.
         usable.truncate(drives.saturating_sub(1));
         let next = reserve_bytes(demand, &usable);
-        // Space that a reserve is about to release does not count, because another program may take it.
+        // Use the larger of the old and the new size: another program may take the space that a shrinking reserve releases.
         let needed = next.max(self.reserve_bytes.unwrap_or(0));
         let lacks_space = |path: &&PathBuf| capacities[*path] < needed + margin(self.full_directories.contains(*path));
         let full_directories: BTreeSet<_> = capacities.keys().filter(lacks_space).cloned().collect();
@@ -101,11 +101,11 @@ impl Plan {
     }
 }
 
-/// The size of each reserve, given their capacities in ascending order. If one cannot take its share, the others take more, up to a
-/// whole copy.
+/// The target size of each drive's reserve. `capacities` is in ascending order. If a drive cannot hold its share, the others
+/// reserve more, up to a whole copy of the rows.
 fn reserve_bytes(demand: Demand, capacities: &[u64]) -> u64 {
     let working_bytes = WORKING_RUNS * demand.run_bytes;
-    // A member of a cluster keeps its runs while it receives those of a snapshot. The room for compaction covers a small one.
+    // A cluster member needs room for an incoming snapshot beside its own runs. `working_bytes` already covers a small snapshot.
     let snapshot_bytes = if demand.is_standalone { 0 } else { demand.row_bytes.saturating_sub(working_bytes) };
     // Add 50% for the tombstones and garbage rows that wait for a compaction.
     let copy_bytes = (demand.row_bytes + snapshot_bytes) / 2 * 3;
@@ -225,7 +225,7 @@ async fn measure_all(
     join_all(directories.iter().map(measure_drive)).await.into_iter().flatten().collect()
 }
 
-/// Resizes the reserves by the plan of the previous round, and makes the next one.
+/// Resizes the reserves according to `plan`, and replaces it with the plan for the next round.
 async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations, plan: &mut Plan) {
     let rows = node.rows.stats();
     // A drive without runs gives back the space that was reserved for them.

@@ -72,8 +72,9 @@ impl Client {
         })
     }
 
-    /// Removes a recorded member that is not in Raft, and returns whether it did. An interrupted removal leaves that state, in which
-    /// the member receives no entries. This node's list of members can lag, so commit an entry and read linearizably first.
+    /// Completes an interrupted removal: removes a member that is still recorded but no longer in Raft, and so receives no
+    /// entries. Returns whether it did. The caller must first commit an entry and read linearizably, because this node's list of
+    /// members can lag.
     pub async fn finish_removal(&self, member: u64) -> Result<bool, MembershipError> {
         if self.node().raft.members().iter().any(|known| known.member == member) {
             return Ok(false);

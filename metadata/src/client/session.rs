@@ -65,7 +65,7 @@ impl Session {
         self.watermarks(&views, applied())
     }
 
-    /// Like [`Self::publishable`], but the result is binding from now on.
+    /// Like [`Self::publishable`], but from now on no view may be opened below the returned read watermark.
     pub(crate) fn commit_to_publishable(&self, applied: impl FnOnce() -> LogIndex) -> Watermarks {
         let mut views = self.views.lock_all();
         let published = self.watermarks(&views, applied());

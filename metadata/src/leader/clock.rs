@@ -23,7 +23,7 @@ use self::reading::{Agreement, Now, Reading, RunningTime};
 /// A clock step below this size is treated as an ordinary adjustment.
 pub(crate) const SLACK_MS: u64 = 5_000;
 
-/// Clocks that differ by more than this disagree, and a log time that is further off is reported.
+/// Two clocks disagree if they differ by more than this. A log time that is off by more than this is reported.
 pub const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 /// After a pause, a clock lags until it is synchronized. So when an operator confirms a pause, the correction also covers the
@@ -56,7 +56,8 @@ pub(crate) struct LeaderClock {
     base: WallTime,
     /// The last date.
     carried: RunningTime,
-    /// The time before any step that may not be in the log yet. It outlasts terms, so that a new leader can tell a step from downtime.
+    /// What the time would be without the clock steps that may not be logged yet. It is kept across terms, so that a new leader
+    /// can tell a step from downtime.
     unstepped: RunningTime,
     /// While the date is held: the first reading since the clocks last stepped.
     held_at: Option<(WallTime, RunningTime)>,
@@ -72,7 +73,7 @@ impl LeaderClock {
 
     /// `applied` has the log's last date, and the confirmed time from which the cap starts.
     pub(crate) fn begin_term(&mut self, now: Now, applied: Timestamps) {
-        // The logged time already includes the slack. Adding it again in each term would let the time run away.
+        // Subtract the slack, which the logged time already includes. Otherwise it would accumulate with each term.
         let trusted = RunningTime::new(earlier(applied.confirmed, SLACK_MS), now);
         self.trusted = (applied != Timestamps::default()).then_some(trusted);
         self.base = applied.confirmed;
@@ -80,7 +81,7 @@ impl LeaderClock {
         self.held_at = None;
     }
 
-    /// Returns the timestamps of the next entry, and the change with which it must begin.
+    /// Returns the timestamps of the next entry, and the time correction, if any, that must be its first operation.
     pub(crate) fn assign(
         &mut self,
         now: Now,
@@ -112,7 +113,8 @@ impl LeaderClock {
         self.trusted = Some(RunningTime::new(trusted, now));
         self.carried = RunningTime::new(date, now);
 
-        // To a leader that has just started, a step looks like downtime, unless another member or the log has seen it.
+        // A leader that has just started cannot tell a clock step from downtime. Count a jump as a step only as far as a member
+        // or the log has seen it.
         let error = excess(date, carried);
         let was_provisional = rows.is_some_and(|rows| rows.clock.provisional.is_some());
         let seen = if was_provisional { error } else { reading.stepped_ms.max(excess(date, self.unstepped.at(now))) };
@@ -129,7 +131,8 @@ impl LeaderClock {
 
         let before = clock.provisional;
         let is_held = date > estimate && (is_behind || before.is_some());
-        // Clocks that reach the date without a step may have been right since the hold began, and the dates ahead of them.
+        // Keep the reading from the start of the hold unless the clocks have stepped. They may have been right all along, in
+        // which case the held dates were too late.
         let held_at = self.held_at.filter(|(_, running)| running.at(now).0.abs_diff(estimate.0) <= SLACK_MS);
         self.held_at = is_held.then(|| held_at.unwrap_or((estimate, RunningTime::new(estimate, now))));
         let provisional = (is_held || is_disputed).then(|| Provisional {

@@ -69,7 +69,8 @@ pub fn pending<S: RowSource + ?Sized>(
     if let Some(start) = HistoryRow::get(rows, &bucket)?.map(|it| it.feed_start()).filter(|start| after < *start) {
         return Ok(Pending::Gap { next: start.min(closed) });
     }
-    // A target may have received events of the lost generation. For replication, see `Rollback`.
+    // Report a recovery as a gap, because the target may have received events of the lost generation. Replication uses `Rollback`
+    // instead.
     let recovery = RecoveryRow::get(rows, &())?.filter(|_| !consumer.is_replication());
     let recovery = recovery.map(|it| end_of(it.generation)).filter(|start| after < *start && *start < closed);
     let (mut cursor, mut changes) = (ChangeCursor::after(rows, bucket, after), Vec::new());
@@ -135,7 +136,7 @@ impl Rollback {
         Ok(Some(Self { before, recovery: row.map(|it| (it.generation, it.began)), recovered }))
     }
 
-    /// Also counts a rollback or a clone that release 0.2.0 has noticed at the consumer's replica.
+    /// Like [`Self::last`], but also counts a rollback or a clone that release 0.2.0 noticed at the consumer's replica.
     pub fn of_replica<S: RowSource + ?Sized>(rows: &S, consumer: &ConsumerRow) -> Result<Option<Self>, RowError> {
         let last = Self::last(rows)?;
         let Some(mismatch) = consumer.mismatch() else { return Ok(last) };
@@ -149,7 +150,7 @@ impl Rollback {
         bounds.is_some_and(|(recovered, (generation, _))| recovered < position.index && position.index < generation)
     }
 
-    /// Whether a change at this position may have had successors that were lost.
+    /// Whether the rollback happened after this position, so that later changes may have been lost.
     pub fn is_after(&self, position: VersionId) -> bool {
         position.index < self.before
     }
@@ -189,7 +190,7 @@ pub enum ReplicationStatus {
     Failed,
 }
 
-/// Whether a comparison that repairs nothing has listed the key, or has found more missing and different keys than it could list.
+/// Whether a report-only comparison may have found this key missing or different: it lists the key, or its list is incomplete.
 fn may_have_found(pass: &Comparison, key: &ObjectKey) -> bool {
     let mut listed = pass.differences.iter().filter(|difference| difference.kind != DifferenceKind::Extra);
     let is_complete = listed.clone().count() as u64 == pass.missing.saturating_add(pass.different);

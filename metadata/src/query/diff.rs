@@ -113,7 +113,8 @@ fn by_change<S: RowSource + ?Sized>(
     let (mut page, mut cursor) = (DiffPage::default(), ChangeCursor::after(early.0, request.bucket, start));
     let mut scanned = 0;
     while let Some((position, change)) = cursor.advance()?.filter(|(position, _)| position.index <= late.1.index) {
-        // A key is reported once: at the change that wrote its later row, or if there is none, that replaced its earlier row.
+        // Report each key once: at the change that wrote its later row or, if it has no later row, at the change that removed its
+        // earlier row.
         if change.key.as_str().starts_with(request.prefix) {
             let later = late.newest(&change.key)?.map(|(row, _)| row);
             if later.as_ref().is_none_or(|row| row.revision() == position) {

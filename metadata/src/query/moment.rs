@@ -90,7 +90,7 @@ pub enum MomentError {
     Uncertain { before: LogIndex, after: LogIndex },
     #[error("the moment was lost in a disaster recovery, which returned to {}", Moment::Index(*.0))]
     Lost(LogIndex),
-    /// The rows at `index` are readable, but a key that they lack may have existed.
+    /// The rows at `index` are readable, but lack the objects that were still at the migration source.
     #[error(
         "the bucket was being migrated at that moment, which lacks the objects that were still at the source; {}",
         migration_advice(bucket, *end)
@@ -197,7 +197,7 @@ pub(super) fn last_index_where<S: RowSource + ?Sized>(
     Ok(LogIndex(low))
 }
 
-/// The index of the last change up to `time`, unless a wrong clock leaves open which that is.
+/// The index of the last change up to `time`. Fails if a wrong clock makes that index uncertain.
 fn index_at<S: RowSource + ?Sized>(
     (rows, present): (&S, LogIndex),
     (bucket, history): (BucketId, &HistoryRow),
@@ -205,7 +205,7 @@ fn index_at<S: RowSource + ?Sized>(
     time: WallTime,
     now: WallTime,
 ) -> Result<LogIndex, MomentError> {
-    // A date in the future is wrong, even if the log does not say so yet.
+    // Treat a date in the future as uncertain: it is wrong, even if the log has not corrected it yet.
     let was_written = |date, index| {
         let is_past = clock.corrected(date, index).0 <= now.0.saturating_add(CLOCK_TOLERANCE_MS);
         clock.was_written_by(date, index, time).filter(|_| is_past)

@@ -60,7 +60,7 @@ pub fn resolve_version<S: RowSource + ?Sized>(
     let has_id = |position| -> Result<bool, RowError> {
         Ok(version(rows, bucket, key, VersionChoice::Exactly(position))?.is_some_and(|row| row.id() == text))
     };
-    // History, and a fork of it, can have versions from before the bucket got its prefix.
+    // Also try the id as a plain position: history and forks can hold versions from before the bucket got its id prefix.
     if let Some(position) = id.position().or_else(|| text.parse().ok())
         && has_id(position)?
     {

@@ -27,7 +27,8 @@ pub fn last_row<S: RowSource + ?Sized>(
         Some(past) => past.until.max(earlier.revision()),
         None => earlier.revision(),
     };
-    // From `start` until its removal, the version was the newest. Most versions are never changed, so the search begins there.
+    // The version was the newest from `start` until its removal. Most versions never change, so the binary search probes `start`
+    // first.
     let Some(latest) = written_by(None, NEWEST)? else { return Ok(None) };
     let mut candidates = number(start)..number(latest.row.revision()) + 1;
     let mut probe = candidates.start;

@@ -46,7 +46,7 @@ impl CommitGuard {
     /// Checks positions from the log of the leader of `term`.
     pub(super) fn check_leader(&self, term: u64, log: impl IntoIterator<Item = Position>) -> Result<(), NodeFailure> {
         let Some(committed) = self.committed() else { return Ok(()) };
-        // A deposed leader may lack committed entries. Raft rejects its message.
+        // Skip the check for a deposed leader: it may lack committed entries, and Raft rejects its message anyway.
         if term >= self.bounds().term && log.into_iter().any(|position| !fit_in_one_log(position, committed)) {
             return Err(self.stop(committed));
         }

@@ -154,7 +154,8 @@ impl Raft {
         let stored = self.raft.metrics().borrow_watched().membership_config.clone();
         let [old, new] = &stored.membership().get_joint_config()[..] else { return Ok(false) };
         let Ok(_exclusive) = self.running_changes.try_write() else { return Ok(false) };
-        // The entry does not tell a demotion from a removal. Live voters are demoted, and dead ones removed.
+        // The joint configuration does not say whether the leaving voters were to be demoted or removed. Demote them if all are
+        // alive, and otherwise remove them.
         let retain = stored.nodes().all(|(id, voter)| !old.contains(id) || new.contains(id) || is_alive(voter.node));
         self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::new()), retain).await.map(|()| true)
     }

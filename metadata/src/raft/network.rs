@@ -120,7 +120,8 @@ impl MemberClient {
         let failed = |reason: &str| {
             RPCError::from(Unreachable::from_string(format!("snapshot transfer to member {member} failed: {reason}")))
         };
-        // The most bytes that the member has reported, and when. An attempt that fails repeatedly is no progress.
+        // The most bytes that the member has reported, and when. Only a new maximum is progress, so repeated failed attempts do
+        // not count.
         let mut best: Option<(u64, Instant)> = None;
         loop {
             let error = match self.call(PeerCall::Install, body.clone(), RPCTypes::InstallSnapshot, timeout).await {

@@ -196,7 +196,8 @@ impl SnapshotReceiver {
 
     async fn fetch(&self, transfer: &Transfer) -> Result<(), FetchError> {
         let missing = self.list_missing(transfer).await?;
-        // Never drop a fetch: its blocking call would continue, and could rename the file of a later attempt.
+        // After an error, cancel the other fetches and wait for them. A dropped fetch's blocking call would continue, and could
+        // rename the file of a later attempt.
         let failure = Mutex::new(None);
         let fetch = |name| {
             let failure = &failure;

@@ -9,7 +9,8 @@ use super::RestoreError;
 use crate::export::MetadataSource;
 use crate::raft::{StoredEntry, decode_entry};
 
-/// The last entry that was written by `time`. `base` is the last entry in the source's base, and `clock` the row there.
+/// The last entry written at or before `time`. `base` is the last entry in the source's base, and `clock` is the clock row as of
+/// that entry.
 pub(super) async fn last_index_at(
     source: &dyn MetadataSource,
     base: LogPoint,

@@ -671,8 +671,8 @@ pub enum Operation {
     /// Records that a start need not import MinIO's identities and buckets again.
     #[n(290)]
     RecordTakeover(#[n(0)] crate::rows::takeover::UsageDigests),
-    /// Removes a draining or lost drive although stripes still name it, with an operator's consent. The index is the expected
-    /// value of its row's `since`.
+    /// With an operator's consent, removes a draining or lost drive although stripes still have chunks on it. The index must
+    /// equal `since` in the drive's row.
     #[n(300)]
     AbandonDrive(#[n(0)] DriveId, #[n(1)] LogIndex),
     /// Compare-and-set on the row's `changed`.

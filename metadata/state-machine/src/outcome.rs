@@ -23,7 +23,7 @@ pub enum Outcome {
         null: bool,
         #[n(2)]
         modified: WallTime,
-        /// `None` also for an import, whose proposer knows the id.
+        /// The version's foreign id, if any. An import returns `None`, because its proposer already knows the id.
         #[n(3)]
         foreign_id: Option<ForeignId>,
     },
@@ -38,7 +38,7 @@ pub enum Outcome {
         null: bool,
         #[n(2)]
         marker: bool,
-        /// `None` also for an import and for a removed version, whose id the proposer knows.
+        /// The version's foreign id, if any. An import or a removal returns `None`, because the proposer knows the id.
         #[n(3)]
         foreign_id: Option<ForeignId>,
     },

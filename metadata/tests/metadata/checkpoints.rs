@@ -234,7 +234,7 @@ fn scrub_repairs_corrupt_run_copy() {
 fn scrub_resumes_after_a_restart() {
     let mut world = World::new(50);
     world.sizes = small_runs();
-    // Returns the runs that the first pass reads on one drive. Only the first position that it saves is durable.
+    // Returns the runs that the first scrub reads on one drive. The power fails after the scrub first saves its position.
     let scrub = async |world: &World| {
         tokio::time::sleep(Duration::from_secs(59)).await;
         let read = Arc::new(Mutex::new(Vec::new()));

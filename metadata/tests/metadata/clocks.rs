@@ -87,7 +87,7 @@ impl Site<'_> {
         (0..self.cluster.machines.len()).for_each(|machine| self.set_error(machine, error));
     }
 
-    /// Lets true time pass, with every clock right afterwards.
+    /// Advances the true time by `ms`, and then sets every clock to the true time.
     fn pause(&mut self, ms: i64) {
         self.paused += ms;
         self.set_all(0);
@@ -361,7 +361,8 @@ fn clock_that_is_a_year_ahead_for_two_seconds_is_repaired_by_one_command() {
 fn held_dates_are_corrected_when_the_clock_reaches_them() {
     for error in [-YEAR, 3 * MINUTE] {
         run(1, 0, async |site| {
-            // The last entry before a hold shares the held date. It must not be the one that began the history.
+            // The last entry before the date is held shares the held date. Write once first, so that this entry is not the one
+            // that began the history.
             site.put().await;
             site.set_all(error);
             site.put().await;

@@ -176,7 +176,7 @@ fn voter_stops_when_a_read_finds_no_intact_copy() {
         let node = cluster.node(victim);
         flush_registers(72, &client, &node).await;
         let reader = gateway(&node).await;
-        // Let the first scrub pass. The next is due in a day.
+        // Wait until the first scrub is over. The next is due in a day.
         tokio::time::sleep(Duration::from_secs(120)).await;
         read_damaged_block(&cluster.machines[victim].files, &reader);
         let failure = tokio::time::timeout(Duration::from_secs(5), node.failed()).await.unwrap();

@@ -177,7 +177,7 @@ fn snapshot_transfer_completes_while_the_leader_compacts_its_runs() {
         fill(cluster, &client, 0).await;
         let offered = cluster.node(leader).status().run_index;
         let node = cluster.start(lagging).await.unwrap();
-        // The leader's backoff can last nearly as long as all the rounds below.
+        // Wait for the transfer to start, because the leader's backoff can last nearly as long as all the rounds below.
         within(cluster.seed, "the start of the transfer", async {
             while node.incoming_snapshot().is_none() {
                 tokio::time::sleep(Duration::from_millis(1)).await;

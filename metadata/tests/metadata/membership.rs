@@ -125,7 +125,7 @@ fn recorded_member_is_removed_only_if_raft_lacks_it() {
         let client = cluster.bootstrap(1).await;
         let machine = cluster.join(&client).await;
         let learner = cluster.machines[machine].member;
-        // A row without a Raft member is also what an interrupted removal leaves.
+        // Simulate an interrupted removal, which leaves a row without a Raft member.
         let added = client.propose_one(Operation::AddMember { node: node_id(machine) }).await.unwrap();
         let Outcome::MemberAdded { member } = added else { panic!("{added:?}") };
         for (member, is_removed) in [(1, false), (learner, false), (member, true)] {

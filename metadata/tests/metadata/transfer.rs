@@ -209,7 +209,7 @@ fn leader_keeps_the_offered_runs_until_the_transfer_stalls() {
         }
         sleep(Duration::from_secs(300)).await;
         let is_served = |run: &RunId| leader.inner.rows.read_piece(*run, 0, 1).unwrap().is_some();
-        // A merge keeps the runs that overlap nothing.
+        // Compaction keeps the runs that overlap no other run, so check only the offered runs that it has replaced.
         let current = leader.inner.rows.runs();
         let replaced: Vec<_> = offered.iter().copied().filter(|id| current.iter().all(|run| run.id != *id)).collect();
         assert!(replaced.len() > offered.len() / 2, "only {} of {} runs are replaced", replaced.len(), offered.len());

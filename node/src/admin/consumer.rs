@@ -111,7 +111,8 @@ fn check_plan(view: &View, request: &ConsumerRequest, plan: Option<String>) -> R
     Ok(())
 }
 
-/// A worker of release 0.2.0 knows no plans, and would discard everything that differs.
+/// Refuses to repair a replica before the upgrade is finalized. A worker of release 0.2.0 does not know repair plans, and would
+/// discard everything that differs.
 fn require_finalized(view: &View) -> Result<()> {
     if ClusterRow::version(view)? < RELEASE_0_3_VERSION {
         return Err(conflict("repairing a whole replica is available after `cairn upgrade finalize`"));
@@ -147,7 +148,7 @@ async fn change((client, clock): Deps, request: ConsumerRequest, change: Consume
     let (id, before) = find(&view, &request)?;
     let is_repairing = query::needs_comparison(&view, (id.0, &id.1), &before)?
         || before.running_comparison().is_some_and(|it| it.repair);
-    // Only a comparison can find the failures that are not listed.
+    // Retrying unlisted failures needs a comparison of the whole replica, which requires a finalized upgrade.
     if change == ConsumerChange::RetryFailures && before.is_replication() && before.unlisted_failures > 0 {
         require_finalized(&view)?;
     }
@@ -163,7 +164,7 @@ async fn change((client, clock): Deps, request: ConsumerRequest, change: Consume
     }
     commit(&client, vec![Operation::Consumer(id.0, id.1.clone(), change)]).await?;
     let view = client.read().await?;
-    // Clearing removes the consumer of a deleted bucket.
+    // Clearing removes the consumer if its bucket is deleted. In that case, report the previous row.
     let row = ConsumerRow::get(&view, &id)?.unwrap_or(before);
     Ok(transfers::consumer(&view, (id, row), LAG_CHANGES_MAX, clock.wall())?)
 }

@@ -114,7 +114,7 @@ pub(super) async fn clear(
             "the metadata is still damaged: {error}. If you have removed the cause, restart the server"
         )));
     }
-    // A metadata drive has no row, so only its own node knows it.
+    // A metadata drive has no row in which to look up its node, so it can be cleared only on that node.
     if let Ok(drive) = request.drive.parse::<DriveId>()
         && local.faults().errors().contains_key(&drive)
         && !drive_states(&client.read_stale())?.contains_key(&drive)

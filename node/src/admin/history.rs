@@ -192,7 +192,7 @@ pub(super) async fn create_snapshot(
         let (id, row) = scope.bucket(action::CREATE_SNAPSHOT, &bucket)?;
         let index = at.as_ref().map(|at| scope.resolve((id, &row), at)).transpose()?.map(|at| LogIndex(at.index));
         if index.is_none() {
-            // The present is refused during a migration, like any other moment in it.
+            // Resolve the current index too, so that a snapshot of the present is refused during a migration.
             scope.resolve((id, &row), &Moment::Index(scope.view.index()).to_string())?;
         }
         let (name, administrator) = (name.clone(), scope.is_administrator());

@@ -25,8 +25,8 @@ const PAGE_MAX: usize = 1000;
 /// A lower limit is probably a mistake in the unit.
 const BANDWIDTH_MIN: u64 = KIB;
 
-/// A listing visits the entities by id, the accounts that have only a bucket limit, and the buckets by name. These mark a position
-/// in the last two.
+/// A listing has three phases: entities by id, accounts that have only a bucket limit, and buckets by name. These prefixes mark a
+/// cursor in the second and the third phase.
 const OWNER_CURSOR: &str = "owner:";
 const BUCKET_CURSOR: &str = "bucket:";
 

@@ -139,7 +139,7 @@ async fn denied_subresources(source: &RemoteBucket, sample: &Listed, has_locks: 
         match Box::pin(source.client().send(request.query(subresource, ""))).await {
             Err(error) if error.status == 403 => denied.push(subresource.to_owned()),
             Err(error) if error.kind == ErrorKind::Transient => return Err(error),
-            // Other errors mean that the object has none, or that the source lacks the feature.
+            // Other errors mean that the object does not have this subresource, or that the source lacks the feature.
             _ => {}
         }
     }

@@ -144,7 +144,7 @@ pub(super) async fn put(service: Arc<StatusService>, request: PutProfileRequest)
         }
         changes.push(ProfileChange::SetDrives { class, drive_class });
     }
-    // Not in one proposal: the drives must not change if the geometry is refused.
+    // Commit each change separately, so that the drives do not change if the geometry is refused.
     for change in changes {
         commit(&client, vec![Operation::Profile(change)]).await?;
     }
@@ -201,7 +201,7 @@ pub(super) async fn apply(
     Ok(plan)
 }
 
-/// Ends the delay that follows a change of the drives.
+/// Starts re-encoding now, without the delay that normally follows a change of the drives.
 async fn reencode_now(client: &Client) -> Result<()> {
     commit(client, vec![Operation::ControlRepair(RepairCommand::Run)]).await?;
     Ok(())

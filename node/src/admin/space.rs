@@ -149,7 +149,7 @@ impl Scan {
         principal.kind() == PrincipalKind::Account && principal.is_unrestricted()
     }
 
-    /// Counts the rows of a bucket under `name`, or else under their folders.
+    /// Adds the rows of a bucket to the total for `name` or, without a name, to the totals for their folders.
     fn rows(&mut self, bucket: BucketId, name: Option<&str>, from: &[u8]) -> Result<Option<Position>> {
         let (view, prefix) = (&self.scope.view.clone(), self.request.prefix.clone());
         let mut cursors = TABLES.map(|table| Cursor::new(view, table, &row_prefix(table, bucket, &prefix)));
@@ -208,7 +208,7 @@ fn row_prefix(table: Table, bucket: BucketId, prefix: &str) -> Vec<u8> {
         row.extend_from_slice(prefix.as_bytes());
     } else {
         write_terminated(prefix.as_bytes(), &mut row);
-        // Without its terminator, it matches longer keys too.
+        // Remove the terminator, so that the prefix matches longer keys too.
         row.truncate(row.len() - 2);
     }
     row

@@ -11,7 +11,8 @@ const CHECKS_TO_CONFIRM: u32 = 6;
 /// Like `CHECKS_TO_CONFIRM`, for an unknown verdict, which is normal until the first scan has finished.
 const CHECKS_TO_CONFIRM_UNKNOWN: u32 = 90;
 
-/// A problem has ended when it has been absent for this long. That doubles with each recent message, up to about eight hours.
+/// A problem has ended when it has been absent for this many checks. The number doubles with each recent message, up to about
+/// eight hours.
 const CHECKS_TO_END: u32 = 3;
 const DOUBLINGS_MAX: u32 = 10;
 
@@ -30,7 +31,7 @@ pub enum Problem {
     Level(SafetyLevel),
     Full,
     Lapse(Protection),
-    /// The hash of a drive, node or target that has failed. With it, a second failure of the same kind is a new problem.
+    /// A hash that identifies the failed drive, node or target, so that the failure of a second one is a new problem.
     Subject([u8; 8]),
 }
 
@@ -49,7 +50,7 @@ pub enum Event {
     Test,
 }
 
-/// What one receiver has been sent. The nodes exchange this, and keep the greatest.
+/// What has been sent to one receiver. The nodes exchange these records, and keep the one with the highest `sequence`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Sent {
     sequence: u64,
@@ -57,7 +58,7 @@ pub struct Sent {
     receiver: u64,
     problems: BTreeSet<Problem>,
     last_ms: u64,
-    /// The messages since the last pause of a day.
+    /// The number of messages since a whole day last passed without a message.
     recent: u32,
 }
 
@@ -98,7 +99,7 @@ impl Checks {
         self.current.iter().all(|problem| *problem == Problem::Unknown) && self.confirmed().next().is_none()
     }
 
-    /// The message that is due, and the state after its delivery. Problems that end while others remain are dropped without one.
+    /// The message that is due, and the state after its delivery. A problem that ends while others remain causes no message.
     pub fn decide(&self, sent: &Sent, now_ms: u64) -> (Option<Event>, Sent) {
         let quiet = CHECKS_TO_END << sent.recent.min(DOUBLINGS_MAX);
         let lasts = |problem: &Problem| self.clock - self.seen.get(problem).map_or(0, |(_, last)| *last) < quiet;
@@ -131,7 +132,7 @@ mod tests {
     const BAD: Problem = Problem::Level(SafetyLevel::Degraded);
     const DAY: usize = 8640;
 
-    /// Each phase has a number of checks.
+    /// Runs the phases and returns their events. A phase is a number of checks, and the problems that each check finds.
     fn events(phases: &[(usize, &[Problem])]) -> Vec<Event> {
         let mut checks = Checks::default();
         let mut sent = Sent::default();

@@ -134,7 +134,7 @@ impl Change {
         if s3.as_ref().is_some_and(|s3| s3.session_token.is_some()) {
             return Err(invalid("temporary credentials expire: give the backup an access key without a session token"));
         }
-        // A restored server reads its objects from the location, and may need other credentials for that.
+        // Allow this change during a restore: the server reads its objects from the location, and may need new credentials.
         let is_restoring = RecoveryRow::unfinished(&view)?.is_some() && CopyLedgerRow::read(&view)?.totals.packs > 0;
         refuse_in_drill(&view)?;
         if !is_restoring {
@@ -203,7 +203,8 @@ impl Change {
     /// If the backup may have the only copy of some data, checks that the location has that data intact.
     async fn require_data(&self, service: &BackupService, view: &View, relocation: &mut RelocationCheck) -> Result<()> {
         let Some(reason) = service.sole_copy().await? else { return Ok(()) };
-        // After a refusal the operator may replace any file, so a check is kept only while it is incomplete.
+        // Take the saved check, and put it back only if it is still incomplete. After a refusal the operator may replace any
+        // file, so the check must start over.
         let mut check = std::mem::take(relocation);
         let needs_all = self.is_same_place || service.drives_may_lack_data().await?;
         let missing = cairn_offsite::missing_packs(&self.repository, view).await;
@@ -226,7 +227,7 @@ impl Change {
         require_complete_check(remaining_bytes)
     }
 
-    /// `checked` is the view whose data the location was found to have.
+    /// Stores the new destination. `checked` is the view against which the data at the location was verified.
     async fn commit(&self, service: &BackupService, checked: &View) -> Result<()> {
         let drops_lock = self.before.is_locked() && self.options.lock_seconds.is_none();
         if !self.is_same_place || drops_lock {
@@ -260,7 +261,7 @@ fn is_required(pack: &PackRow, needs_all: bool, is_same_place: bool) -> bool {
     (needs_all || pack.remote_bytes > 0) && !(pack.is_lost && is_same_place)
 }
 
-/// An option that the request omits keeps its value, so that a change of the credentials ends no protection.
+/// An option that the request omits keeps its value, so that changing only the credentials disables no protection.
 fn options(view: &View, before: BackupOptions, request: &EnableExternalRequest) -> Result<BackupOptions> {
     let options = BackupOptions {
         as_of: None,

@@ -48,7 +48,7 @@ impl BackupService {
         Ok((repository, row))
     }
 
-    /// Why data depends on the external backup, and how to end that.
+    /// If the external backup may have the only copy of some data, returns the reason and the remedy.
     pub async fn sole_copy(&self) -> Result<Option<&'static str>> {
         let totals = CopyLedgerRow::read(&self.nodes.client.read().await?)?.totals;
         if totals.remote_bytes > 0 {

@@ -56,7 +56,7 @@ impl FromStr for Address {
         };
         let is_name = (1..=HOST_BYTES_MAX).contains(&host.len())
             && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
-            // The resolver would read `7000` or `10.1` as an IPv4 address.
+            // Require a full IPv4 address or a letter, because the resolver would read `7000` or `10.1` as an IPv4 address.
             && (host.parse::<Ipv4Addr>().is_ok() || host.bytes().any(|byte| byte.is_ascii_alphabetic()));
         let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
             Some(ip) => ip.parse::<Ipv6Addr>().map_err(|_| invalid())?.to_string(),

@@ -120,7 +120,8 @@ impl ClusterFile {
         if metadata.len() > BYTES_MAX {
             return Err(malformed("the file is too large"));
         }
-        // Kubernetes gives the pod's group access to every file of a volume, and marks its directories setgid.
+        // Allow group access in a setgid directory. Kubernetes marks the directories of a volume that way, and gives the pod's
+        // group access to every file in it.
         let in_group_volume =
             path.parent().and_then(|dir| dir.metadata().ok()).is_some_and(|dir| dir.mode() & 0o2000 != 0);
         let forbidden = if in_group_volume { 0o007 } else { 0o077 };

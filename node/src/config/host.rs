@@ -10,7 +10,7 @@ use minicbor::{Decode, Encode};
 use crate::config::key_files::resolve;
 use crate::config::node::NodeConfig;
 
-/// The default is that of a simulation.
+/// Facts about the machine on which the node runs. Simulations use the default value.
 #[derive(Debug, Clone, Default)]
 pub struct Host {
     /// The name of a cluster node.
@@ -46,7 +46,7 @@ fn is_on_no_volume(path: &Path) -> bool {
 #[error("{0} is on no volume, and would be lost with the container: mount a volume, and choose a path in it")]
 pub struct NoVolume(PathBuf);
 
-/// In the image, refuses a place for a backup or its key that does not outlast the container.
+/// In the container image, refuses a path for a backup or its key if the path would be lost with the container.
 pub fn require_volume(path: &Path) -> Result<(), NoVolume> {
     let is_exempt = std::env::var("CAIRN_PERSISTENT_ROOT").is_ok_and(|value| value == "true");
     if is_image() && !is_exempt && is_on_no_volume(path) { Err(NoVolume(resolve(path))) } else { Ok(()) }
@@ -109,13 +109,13 @@ impl Host {
     }
 }
 
-/// What the mounts of one or more drives cannot promise.
+/// The durability problems of the mounts that hold one or more drives.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct MountReport {
     /// These messages name no drive, so that a weakness of several drives appears only once.
     #[n(0)]
     pub weaknesses: BTreeSet<String>,
-    /// What is in a container's own layer.
+    /// The items that are stored in the container's own filesystem, and would be lost with the container.
     #[n(1)]
     pub transient: BTreeSet<String>,
 }

@@ -44,7 +44,7 @@ impl ImportSettings {
     }
 }
 
-/// MinIO then refuses its root key, which may be weak or widely known, and the service accounts of root.
+/// Whether MinIO is set to refuse its root key, which may be weak or widely known, and root's service accounts.
 pub fn is_minio_root_disabled() -> bool {
     std::env::var("MINIO_API_ROOT_ACCESS").is_ok_and(|value| !matches!(value.as_str(), "" | "on"))
 }

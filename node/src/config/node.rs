@@ -176,7 +176,7 @@ pub struct NodeConfig {
     /// In a takeover, MinIO's directories as the user listed them. `drives` then has Cairn's drives inside them.
     #[serde(skip)]
     pub taken_over: Vec<PathBuf>,
-    /// With `import.dirs`, all files that the settings name.
+    /// All files that the settings refer to. Filled in only if `import.dirs` is set.
     #[serde(skip)]
     pub named_files: Vec<PathBuf>,
     /// Set only by `cairn dev --temp`.

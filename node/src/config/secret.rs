@@ -39,7 +39,7 @@ impl From<&str> for Secret {
 
 impl<'de> Deserialize<'de> for Secret {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // The original message would quote the value.
+        // Replace serde's error message, which would quote the secret.
         let text = String::deserialize(deserializer).map_err(|_| serde::de::Error::custom("expected a string"))?;
         Ok(Self(text.into()))
     }

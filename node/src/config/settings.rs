@@ -187,7 +187,7 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
     ]),
 ];
 
-/// A removed setting, which is parsed only to refuse it. Its help is the error.
+/// A removed setting, which is parsed only to refuse it. Its help text serves as the error message.
 pub const HTTP2: Setting = row(
     "http2",
     "http2",

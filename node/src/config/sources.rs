@@ -97,7 +97,7 @@ impl<S: Scope> Settings<S> {
 
     pub fn resolve(&self) -> Result<NodeConfig, ConfigError> {
         let mut values = self.file.as_deref().map(read_file).transpose()?.unwrap_or_default();
-        // A secret and its file are one setting, so either overrides both.
+        // `KEY` and `KEY_file` are one setting, so a flag or variable for either overrides both in the configuration file.
         for key in self.values.keys() {
             let other = key.strip_suffix("_file").map_or_else(|| format!("{key}_file"), str::to_owned);
             values.remove(&other);
@@ -156,7 +156,7 @@ fn check_drive_arguments(values: &Values) -> Result<(), ConfigError> {
 
 fn argument(setting: &Setting) -> Arg {
     let arg = Arg::new(setting.key).value_name(setting.value_name).help(setting.help).hide_env_values(true);
-    // clap takes only static names, and the command is built once or twice in a process.
+    // Leak the name, because clap takes only static names. A process builds the command only once or twice.
     let arg = arg.env(&*setting.variable().leak());
     // The names that MinIO has for these flags.
     let arg = match setting.key {

@@ -82,7 +82,8 @@ fn state_in(dir: &Path) -> PathBuf {
     dir.join(CAIRN_DIRECTORY).join("state")
 }
 
-/// Refuses a path in a drive, or anywhere in a directory that was taken over: that is the same disk, and its other files get deleted.
+/// Refuses a path inside a drive or inside a directory that was taken over. Such a directory is on the same disk as its drive,
+/// and the files beside the drive get deleted.
 pub fn require_outside_data(path: &Path) -> Result<(), super::key_files::InsideDrive> {
     let real = super::key_files::resolve(path);
     let taken_over = real.ancestors().filter(|dir| drive_in(dir).is_dir()).map(Path::to_owned);
@@ -231,7 +232,7 @@ impl KeyMove {
     fn files(&self) -> io::Result<Vec<PathBuf>> {
         let mut files: Vec<PathBuf> =
             self.from.read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
-        // A copy of the witness is not valid.
+        // Skip the witness file, because a copy of it would not be valid.
         files.retain(|file| file.is_file() && *file != nodes_path(&self.from) && !file.ends_with(WITNESS_FILE));
         files.sort_by_key(|file| file.ends_with(CLUSTER_FILE));
         Ok(files)

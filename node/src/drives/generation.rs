@@ -45,7 +45,8 @@ pub fn enter(locked: &LockedDrives) -> anyhow::Result<MemberRecord> {
         Ok(())
     })?;
     let mut record = newest(&records);
-    // Nodes of an older generation must not get at the chunks of a drive that was moved here from a newer one.
+    // If a drive was moved here from a newer generation, mark this node as superseded, so that nodes of the older generation
+    // cannot access the drive's chunks.
     for dir in locked.moved() {
         match dir.member_record() {
             Ok(moved) if moved.generation <= record.generation => {}
@@ -108,7 +109,8 @@ pub fn on_working_drives(
     }
 }
 
-/// Changes the member records and the log markers while the node runs. It does not keep a closed drive locked.
+/// Changes the member records and the log markers while the node runs. Its references are weak, so that a closed drive does not
+/// stay locked.
 #[derive(Debug, Clone)]
 pub struct RecordWriter {
     dirs: Vec<Weak<DriveDir>>,

@@ -48,16 +48,16 @@ use crate::file_limit;
 /// How often each drive checks that its path still names its files.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A drive on which the log has waited this long, while another has finished, counts as hung. The status waits a little longer
-/// for the log of an idle server, so that it can name the drive.
+/// A drive counts as hung if a log write has waited this long for it, while another drive has finished. On an idle server, a
+/// status request waits a little longer than this, so that it can name the hung drive.
 pub const LOG_HANG_TIMEOUT: Duration = Duration::from_secs(18);
 
 const READS_PER_DRIVE_MAX: usize = 64;
 
-/// For the scrub that replaces a lost fault record.
+/// The rate of the scrub that finds the damage again after the fault record was lost.
 const URGENT_SCRUB_BYTES_PER_SECOND: u64 = 50 << 20;
 
-/// How long the drives may take to return a chunk before they are opened again.
+/// Before the drives are reopened, they are checked by reading a chunk. This is the timeout of that check.
 const REOPEN_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -336,7 +336,7 @@ impl LocalDrives {
         join_all(self.opened().into_iter().map(|drive| self.faults.store_on(drive))).await;
     }
 
-    /// Resets a drive's error counts. Returns whether it had failed, so that the process opens its drives again.
+    /// Resets a drive's error counts. Returns whether the drive had failed, in which case the process reopens all drives.
     pub async fn clear(&self, drive: DriveId) -> Result<bool, ClearError> {
         if self.is_replaced(drive) {
             return Err(ClearError::Replaced);
@@ -417,7 +417,8 @@ impl LocalDrives {
         self.idle.lock().clone()
     }
 
-    /// The drives that return none of their first chunks from the device in time. The log's writes do not reach every drive.
+    /// The drives that cannot read any of their first chunks from the device in time. This check is needed because the log's
+    /// writes do not reach every drive.
     pub async fn unreadable(&self, timeout: Duration) -> Vec<DriveId> {
         let checks = self.opened().into_iter().map(|drive| async move {
             let responds = tokio::time::timeout(timeout, returns_a_chunk(&drive)).await.unwrap_or(false);
@@ -477,7 +478,8 @@ impl LocalDrives {
         self.publish(store);
     }
 
-    /// Whether a drive may be at this path although it is not read. Only a start opens a drive that has been given up, because it may hang.
+    /// Whether `drive` may still be attached at `path` although this process does not read it. A drive that was given up may
+    /// hang, so only the next start opens it again.
     pub async fn is_attached_but_unread(&self, drive: DriveId, path: &Path) -> bool {
         if self.entries.lock().iter().any(|entry| entry.drive.drive() == drive && !entry.replaced) {
             return false;
@@ -531,7 +533,7 @@ impl LocalDrives {
     }
 }
 
-/// A drive's chunk store does not notice a hang while only the log writes to the disk.
+/// The drives on which a log write hangs. A chunk store does not notice a hang while only the log writes to its disk.
 fn hung_log_writes(metadata: &MetadataNode) -> impl Iterator<Item = (DriveId, Duration)> + use<> {
     metadata.status().log.awaited.into_iter().filter(|(_, waited)| *waited >= LOG_HANG_TIMEOUT)
 }
@@ -568,7 +570,7 @@ pub fn drive_options(env: &Environment, drives: usize) -> DriveOptions {
         initial_segment_bytes,
         open_segments_max,
         page_cache_bytes: env.memory.page_cache_bytes() / drives.max(1) as u64,
-        // Flash is fastest with a deep queue, but only as many cores as there are can use what it returns.
+        // Flash is fastest with a deep queue, but the cores must process the data, so scale the depth with their number.
         reads_max: (2 * env.coding_pool().width()).clamp(default.reads_max, READS_PER_DRIVE_MAX),
         ..default
     }

@@ -30,7 +30,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The data drives that were added since the start. It does not keep a closed drive locked.
+/// The data drives that were added since the start. The references are weak, so that a closed drive does not stay locked.
 pub type AddedDirs = Arc<Mutex<Vec<Weak<DriveDir>>>>;
 
 #[derive(Debug)]
@@ -257,7 +257,7 @@ impl LockedDrives {
         }
     }
 
-    /// Keeps a witness that was added earlier.
+    /// Adds a witness file in the state directory, unless there already is a witness.
     pub fn with_witness(self, env: &Environment, watchdog: Option<Arc<Watchdog>>) -> Self {
         let Some(state_dir) = env.state_dir.as_ref().filter(|_| self.witness.is_none()) else { return self };
         let witness = WitnessFile::new(env.files.clone(), state_dir).with_watchdog(watchdog);
@@ -424,7 +424,8 @@ impl NodeDirs {
                     continue;
                 }
             };
-            // A record with an I/O error is skipped where it is needed. A damaged one makes the drive unusable.
+            // A corrupt member record makes the drive unusable. Ignore an I/O error here, because later readers skip such a
+            // record.
             let opened = DriveDir::open(env.files.clone(), path).and_then(|dir| match dir.member_record() {
                 Err(error @ DirError::Corrupt { .. }) => Err(error),
                 _ => Ok(dir),

@@ -430,8 +430,8 @@ impl LogDrives {
             for (drive, row) in drive_states(&view)?.into_iter().filter(|(drive, _)| !quorum.contains(*drive)) {
                 let is_retired = match row.state {
                     DriveState::Removed => true,
-                    // A lost drive that works again returns to service unless it was replaced. A standalone server closes
-                    // one that has errors, so that its disk can be unmounted.
+                    // Keep a lost drive open, because it returns to service if it works again. The exceptions are a replaced
+                    // drive and, on a standalone server, a drive with errors, which is closed so that its disk can be unmounted.
                     DriveState::Lost
                         if local_drives.is_replaced(drive) || (self.is_standalone() && !may_return(drive)) =>
                     {
@@ -447,7 +447,7 @@ impl LogDrives {
         let mut failed = self.metadata_drives.failed();
         failed.retain(|dir| !self.log.stats().epoch.quorum.contains(dir.identity().drive));
         unused.extend(failed.iter().map(|dir| dir.identity().drive));
-        // Runs are opened on demand, so those that are still being moved could not be read from a closed drive.
+        // Close no drive while runs are still being moved: runs are opened on demand, which fails on a closed drive.
         if !unused.is_empty() && self.metadata.needs_former_run_locations() {
             return Ok(());
         }

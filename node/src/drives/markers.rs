@@ -13,8 +13,8 @@ use std::path::Path;
 
 use cairn_journal::FileSystem;
 
-/// A marker that cannot be opened is present if its directory lists it. The error alone is not enough, because a dead disk returns
-/// one for any name. A directory that cannot be listed is not opened as a drive.
+/// Whether a marker file exists. If opening it fails, the directory listing decides, because a dead disk returns an error for any
+/// name. If listing fails too, the directory is not opened as a drive anyway.
 pub(crate) fn is_present(files: &dyn FileSystem, dir: &Path, name: &str) -> bool {
     match files.open_read_only(&dir.join(name)) {
         Ok(_) => true,

@@ -176,7 +176,7 @@ impl MetadataDrives {
     /// Unlocks all drives. Call it after the log is closed.
     pub fn close(&self) {
         let dirs = std::mem::take(&mut *self.slots.lock()).into_values().filter_map(|slot| slot.dir);
-        // A copy may have taken the place of a detached drive since the last check.
+        // Check the detached drives once more, because a copy may have appeared at the path of one since the last check.
         dirs.filter(|dir| dir.detached().is_some()).for_each(|dir| dir.check());
     }
 

@@ -31,7 +31,8 @@ impl RaftIdentity {
     /// Loads the newest record, puts all drives into its generation, and counts this start.
     pub fn load(env: &Environment, locked: &LockedDrives) -> anyhow::Result<Self> {
         let mut identity = Self { record: generation::enter(locked)? };
-        // Drives that were restored from a snapshot have forgotten starts, and gossip ignores a count that it has seen.
+        // Drives restored from a snapshot have an old start count, and gossip ignores a count that it has already seen. So add a
+        // random step, and use at least the wall clock.
         let step = 1 + env.entropy.next_u64() % START_STEP_MAX;
         identity.record.starts = (identity.record.starts + step).max(env.clock.wall().as_millis());
         identity.save(locked)?;
@@ -106,7 +107,7 @@ impl RaftIdentity {
     fn save(&self, locked: &LockedDrives) -> anyhow::Result<()> {
         let merge = |stored: &mut MemberRecord| {
             if (stored.generation, stored.starts) == (self.record.generation, self.record.starts) {
-                // The other fields are written by the peer network.
+                // Update only the membership, because the peer network writes the other fields.
                 stored.membership = self.record.membership;
             } else if stored.generation <= self.record.generation {
                 *stored = self.record;

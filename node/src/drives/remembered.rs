@@ -46,7 +46,7 @@ struct Record {
     /// The paths that the settings have named.
     listed: BTreeSet<PathBuf>,
     added: BTreeSet<PathBuf>,
-    /// The paths of either kind at which no drive is expected any more.
+    /// The listed or added paths at which no drive is expected any more.
     retired: BTreeSet<PathBuf>,
 }
 
@@ -59,7 +59,7 @@ impl Record {
 fn read(state: &Path) -> io::Result<Vec<Record>> {
     let text = match std::fs::read(state.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        // A state directory that cannot be entered is reported with the key files.
+        // Ignore an inaccessible state directory here. It is reported when the key files are read.
         Err(_) if !state.join(".").is_dir() => return Ok(Vec::new()),
         text => text?,
     };
@@ -69,7 +69,7 @@ fn read(state: &Path) -> io::Result<Vec<Record>> {
     }
 }
 
-/// The paths of all added drives, without access to them. [`resolve`] reports an unreadable file.
+/// The paths of all added drives. Touches no drive, and leaves it to [`resolve`] to report an unreadable file.
 pub fn added(state: &Path) -> impl Iterator<Item = PathBuf> {
     read(state).unwrap_or_default().into_iter().flat_map(|record| record.added)
 }
@@ -129,7 +129,7 @@ pub fn resolve(
             Ok(DirState::Drive { identity, .. })
                 if identity.node == record.node && identity.class == DriveClass::Data =>
             {
-                // The listed copy of a drive takes precedence.
+                // Skip an added path if a copy of the same drive was already found: a listed path takes precedence.
                 if found.iter().all(|drive| drive.drive != identity.drive) {
                     found.push(identity);
                     dirs.push(path.clone());
@@ -144,7 +144,8 @@ pub fn resolve(
         dirs.retain(|path| !contains(&record.retired, path) || identity(files, path).is_some());
         return Ok(dirs);
     }
-    // Without an existing drive, a start may format every directory that it is given. A cluster node does so unasked.
+    // No existing drive was found, so the start may format every directory: return only the listed ones. A cluster node formats
+    // without asking, so refuse a retired path while added drives are still expected.
     match listed.iter().find(|path| contains(&record.retired, path)) {
         Some(retired) if config.is_cluster_node() && !record.added.is_subset(&record.retired) => {
             Err(RememberedError::NoDrives { file, retired: retired.clone() })

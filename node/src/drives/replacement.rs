@@ -164,7 +164,7 @@ impl DriveAdder {
             self.require_replaceable(&view, &rows, old, row).await?;
         }
         self.require_formattable(new)?;
-        // A full state directory must not prevent the replacement of a drive.
+        // Continue if the path cannot be recorded: a full state directory must not prevent the replacement of a drive.
         let remembered = self.local.remember(Change::Add(new.to_owned())).await;
         let dir = self.format(new)?;
         let options = drive_options(&self.env, self.local.count() + 1);
@@ -232,7 +232,7 @@ impl DriveAdder {
         // With a complete data backup, allow more lost drives: stripes are fetched from the backup only once they are lost. A
         // lost drive that returns is still used for the newest data.
         let copies = CopyLedgerRow::read(view).map_err(unavailable)?;
-        // The stripes on this drive may have more parity than STANDARD.
+        // The stripes on this drive may have more parity than STANDARD, so refuse only if a stripe really needs the drive.
         if lost > tolerated
             && !(copies.is_enabled && copies.sweep.is_none())
             && self.registry.is_needed(old, working.clone()).await?
@@ -264,7 +264,7 @@ impl DriveAdder {
             }
             let change = |from, to| Operation::SetDriveState { drive, from, to };
             operations.extend(match row.state {
-                // A storage-only node may not return a drive to service.
+                // A storage-only node is not allowed to return a drive to service, so it skips the two state changes below.
                 DriveState::Lost if self.log_drives.is_none() => Vec::new(),
                 // A drive counts as replaced only if the entry that adds the new drive declares it lost, so do that again.
                 DriveState::Lost => vec![change(row.state, DriveState::Active), change(DriveState::Active, row.state)],

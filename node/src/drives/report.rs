@@ -14,7 +14,7 @@ use minicbor::{Decode, Encode};
 use crate::config::host::MountReport;
 use crate::faults::DriveErrors;
 
-/// The name of every disk on a platform that cannot identify disks. Two filesystems may be on the same one.
+/// The name of every disk on a platform that cannot identify disks, where any two filesystems may share a disk.
 pub(super) const UNKNOWN_DISK: &str = "unknown";
 
 /// All volumes of one file server count as one disk, on all nodes.
@@ -152,7 +152,7 @@ pub(super) fn local_disk_names(location: device::DeviceLocation, path: &Path) ->
     names.extend(location.mount.as_ref().and_then(|mount| Some(format!("{SERVER_PREFIX}{}", mount.server()?))));
     names.extend(cairn_platform::is_portable().then(|| UNKNOWN_DISK.to_owned()));
     names.extend(std::fs::metadata(path).map(|directory| directory.dev().to_string()));
-    // Each ZFS dataset and btrfs subvolume has a device number of its own.
+    // Add the pool or the device too, because each ZFS dataset and btrfs subvolume has a device number of its own.
     names.extend(location.mount.and_then(|mount| match mount.filesystem.as_str() {
         "zfs" => mount.device.split('/').next().map(|pool| format!("zfs:{pool}")),
         "btrfs" => Some(mount.device),

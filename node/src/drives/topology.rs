@@ -238,7 +238,7 @@ pub async fn record_location(
         };
         let name = env.host.name.clone().filter(|_| address.is_some());
         match set(name.clone()).await {
-            // A name is refused until the upgrade from release 0.2.0 is finalized.
+            // Retry without the new name, because names are refused until the upgrade from release 0.2.0 is finalized.
             Err(_) if name.is_some() => set(row.as_ref().and_then(|row| row.name.clone())).await?,
             result => result?,
         }

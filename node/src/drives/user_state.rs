@@ -168,7 +168,7 @@ pub fn record_paths(state: &Path, drives: &[PathBuf]) -> Result<(), StateFileErr
         return Ok(());
     }
     let mut paths: Vec<PathBuf> = drives.iter().map(|path| key_files::resolve(path)).collect();
-    // A link cannot be resolved while its disk is unmounted.
+    // Record the unresolved paths too, because a link cannot be resolved while its disk is unmounted.
     paths.extend(drives.iter().filter_map(|path| std::path::absolute(path).ok()));
     paths.sort();
     paths.dedup();

@@ -35,11 +35,11 @@ use crate::drives::remembered;
 /// A call or a probe that takes longer is slow.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The other drives must work at this many consecutive checks. That is 30 s, in which a sleeping disk spins up. Checks are counted,
-/// so that a pause of the whole machine does not count.
+/// A hung drive is abandoned only after the other drives have worked at this many consecutive checks. That is 30 s, enough for a
+/// sleeping disk to spin up. Counting checks instead of time ignores a pause of the whole machine.
 const CHECKS: u32 = 11;
 
-/// Larger drive sets keep their write quorum while a drive hangs.
+/// A log on more drives than this keeps its write quorum while a drive hangs, and so does not need the watchdog.
 const LOG_DRIVES_MAX: usize = 4;
 
 /// Further workers exit after their call.
@@ -218,7 +218,8 @@ impl Watchdog {
         }
     }
 
-    /// The drives that do not work, if the server waits for them and the others have the complete log.
+    /// The drives that do not work and may be abandoned. `None` unless they block the server and the working drives have the
+    /// complete log.
     fn dispensable(&self) -> Option<BTreeMap<PathBuf, Arc<WatchedDrive>>> {
         let log = self.witness.lock().clone()?;
         let mut drives = self.drives.lock().clone();
@@ -232,7 +233,8 @@ impl Watchdog {
         let copies = usize::from(log.copies);
         let data = working.iter().filter(|found| found.class == DriveClass::Data).count();
         let slow = drives.values().filter(|drive| drive.0.lock().slow > 0).count();
-        // With the log on metadata drives: half of the data drives work, but a stripe needs as many as the log has copies.
+        // A log on metadata drives can work while data writes are blocked: at least half of the data drives work, but a stripe
+        // needs as many drives as the log has copies.
         let is_data_blocked = members == log.drives.len() && (slow..copies).contains(&data);
         let is_waiting = members < copies || is_data_blocked || self.is_starting.load(Ordering::Relaxed);
         let is_complete = members > log.drives.len().saturating_sub(copies);
@@ -258,7 +260,7 @@ impl Watchdog {
             calls.probed = found.filter(|_| started.elapsed() < timeout);
             calls.probing_since = None;
         };
-        // Without a thread, the drive is not known to work.
+        // If the probe's thread cannot be started, report the drive as not working.
         std::thread::Builder::new().name("drive-probe".to_owned()).spawn(probe).ok()?;
         calls.probing_since = Some(started);
         calls.probed

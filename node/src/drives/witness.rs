@@ -27,7 +27,8 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 /// A write that takes longer is reported as a problem.
 const WRITE_HANG_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Held during a write. It outlives an in-process restart, so that a slow write from before cannot replace a vote.
+/// Held while the witness file is written. The lock is static, so that a slow write from before an in-process restart cannot
+/// overwrite a later vote.
 static WRITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -135,14 +136,14 @@ impl WitnessFile {
         self.dir.join(WITNESS_FILE)
     }
 
-    /// Call it before the drive can join the log.
+    /// Records which disks a drive is on. Call it before the drive can join the log.
     pub fn add_drive(&self, dir: &DriveDir) {
         let drive = dir.identity().drive;
         let disks = local_disk_names(device::locate(drive, dir.path()), dir.path());
         self.drive_disks.lock().insert(drive, disks);
     }
 
-    /// As of the last write. Needs no I/O.
+    /// The witness's problem as of its last write, if any. Needs no I/O.
     pub fn problem(&self) -> Option<WitnessProblem> {
         let pending = self.writing_since.lock().map_or(Duration::ZERO, |since| since.elapsed());
         if pending >= WRITE_HANG_TIMEOUT {
@@ -177,12 +178,12 @@ impl WitnessFile {
         self.is_enabled.store(true, Ordering::Relaxed);
     }
 
-    /// A drive that would fail together with the file while another one survives. If all share the disk, there is none.
+    /// A drive that shares a disk with the witness file, while another drive does not. `None` if all drives share that disk.
     fn tied_drive(&self, drives: &BTreeSet<DriveId>) -> Option<DriveId> {
         let known = self.drive_disks.lock();
         let members = || known.iter().filter(|(drive, _)| drives.contains(*drive));
         if self.own_disks.iter().any(|disk| disk == UNKNOWN_DISK) {
-            // Unless the drives are on one filesystem, any of them may be the only one on the file's disk.
+            // The disks are unknown. Unless all drives are on one filesystem, assume that one shares the witness file's disk.
             let (first, first_disks) = members().next()?;
             return members().any(|(_, disks)| disks != first_disks).then_some(*first);
         }

@@ -64,7 +64,7 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
     let local = &drainer.status.local_drives;
     let is_unread = match drainer.status.cluster_view.as_ref().filter(|cluster| cluster.local.node != row.node) {
         None => local.is_attached_but_unread(drive, Path::new(&row.label)).await,
-        // The drives of a node that is gone can be given up with it.
+        // A dead or unknown node cannot confirm that the disk is gone, so its drives may be abandoned without that check.
         Some(_)
             if !status.nodes.iter().any(|node| node.id == row.node.to_string() && node.liveness != Liveness::Dead) =>
         {

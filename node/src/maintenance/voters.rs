@@ -90,7 +90,7 @@ async fn is_dead(cluster: &ClusterView, node: NodeId) -> bool {
     let mut members = cluster.members.clone();
     let discovered = members.wait_for(|members| members.0.contains_key(&node));
     match tokio::time::timeout(DISCOVERY_TIMEOUT, discovered).await {
-        // A storage-only node runs no Raft member.
+        // A storage-only node runs no Raft member, so it counts like a dead node here.
         Ok(Ok(members)) => members.liveness(node) == Liveness::Dead || members.is_storage_only(node),
         Ok(Err(_)) | Err(_) => true,
     }

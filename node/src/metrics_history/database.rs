@@ -36,7 +36,7 @@ type Result<T> = core::result::Result<T, DatabaseError>;
 
 impl From<std::io::Error> for DatabaseError {
     fn from(error: std::io::Error) -> Self {
-        // sled reports its lock only as text. Running out of file descriptors says nothing about the files.
+        // A full disk, a lack of file descriptors or a held lock does not mean damage. sled reports the lock only as text.
         let errno = rustix::io::Errno::from_io_error(&error);
         let is_temporary = is_full(&error)
             || matches!(errno, Some(rustix::io::Errno::MFILE | rustix::io::Errno::NFILE))

@@ -114,7 +114,7 @@ impl Store {
         });
         let mut baseline = None;
         self.scan(Tier::Hour, now.saturating_sub(GROWTH_SECONDS)..now, |time, sample| {
-            // The used bytes of a record are those at its end.
+            // A record has the used bytes at the end of its hour, so measure the age from that end.
             baseline.get_or_insert((now.saturating_sub(time + Tier::Hour.step()), sample.used_bytes));
         });
         Series { points, latest: self.latest.clone(), baseline }

@@ -126,7 +126,7 @@ impl Exporter {
     pub fn start(collector: Collector, percent: u8) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (queue, stop) = (Arc::<Queue>::default(), CancellationToken::new());
-        // The system's generator would cost each request a system call.
+        // Use a seeded generator, because the system's would cost each request a system call.
         let entropy = SeededEntropy::new(SystemEntropy.next_u64());
         let sampler = Arc::new(Sampler { percent, queue: Arc::clone(&queue), clock: SystemClock::start(), entropy });
         let stopped = stop.clone();

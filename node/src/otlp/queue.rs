@@ -12,7 +12,7 @@ use cairn_state_machine::rows::topology::DriveRow;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Notify;
 
-/// Beyond this, the traces of the largest user are dropped.
+/// Beyond this size, the queue drops traces of the user who takes up the most of it.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 
 /// Well below the request limits of common collectors.

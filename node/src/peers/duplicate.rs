@@ -38,7 +38,7 @@ impl AlreadyRunning {
     pub(crate) fn record(&self, env: &Environment) {
         let Some(dir) = &env.state_dir else { return };
         let path = dir.join(marker_name(self.node));
-        // A node creates its state directory only after it has joined.
+        // The state directory may not exist yet, because a node normally creates it only after it has joined.
         let written = key_files::create_directory(dir, 0o700)
             .and_then(|()| env.files.create(&path)?.sync_data())
             .and_then(|()| env.files.sync_dir(dir));

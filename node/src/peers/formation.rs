@@ -211,7 +211,8 @@ impl Applicant<'_> {
     }
 
     async fn ask_all(&self) -> Vec<(Address, Response)> {
-        // A new pool has no backoff. Its id differs from the listener's, so that the node can connect to itself.
+        // Use a new pool, so that no backoff delays the calls. Its id differs from the listener's, so that the node can connect
+        // to itself.
         let pool =
             Pool::new(self.temporary_id(), discovery_key(&self.secret), self.network.clone(), self.entropy.clone());
         let ask = async |Seed { name, addresses }| {

@@ -64,7 +64,7 @@ pub(super) async fn handle(pool: &Pool, head: &[u8]) -> Result<Reply, ServiceErr
 
 async fn reachable(pool: &Pool, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let probes = nodes.into_iter().take(NODES_MAX).map(|node| async move {
-        // A probe of no nodes costs the peer nothing. Even a refusal shows that the link works.
+        // Send a probe with an empty list as a cheap ping. Even a refusal shows that the link works.
         let call = Call::new(ServiceId::CONTROL, PROBE_LINKS, encode(&BTreeSet::new()));
         let responds = node == pool.node()
             || matches!(

@@ -114,7 +114,7 @@ async fn send<T>(
     match response {
         Ok(response) => decode(&response.head)
             .ok_or_else(|| WorkerError::Failed(format!("node {node} returned a malformed report"))),
-        // It runs an older release, or is still starting.
+        // The worker's node runs an older release or is still starting, so run the task locally.
         Err(CallError::Declined(..)) => Err(WorkerError::RunLocally),
         Err(error) => Err(WorkerError::Failed(error.to_string())),
     }

@@ -83,7 +83,7 @@ pub struct NodeInfoResponse {
     /// Set if it has outgrown its memory budget. A sentence without its subject.
     #[n(20)]
     pub memory_warning: Option<String>,
-    /// What it has seen, if it has stopped serving because its metadata has diverged.
+    /// A description of the divergence, if the node has stopped serving because its metadata has diverged.
     #[n(21)]
     pub diverged: Option<String>,
     /// On the leader, the nodes whose metadata differs from its own.

@@ -103,7 +103,8 @@ impl LogState {
     pub async fn of(node: &MetadataNode) -> Self {
         match node.copy_status().await {
             Ok(copy) if copy.voters.is_empty() => Self::unusable("its log is empty".to_owned()),
-            // A sole voter that is read-only begins its term with an entry that is only in memory, and cannot be copied.
+            // A read-only sole voter begins its term with an entry that is only in memory. That entry cannot be copied, so report
+            // the last stored index.
             Ok(copy) if node.read_only().is_some() => {
                 let status = node.status();
                 let stored = LogIndex(status.log.next_index.unwrap_or(0).saturating_sub(1)).max(status.run_index);
@@ -148,7 +149,7 @@ pub struct RecoveryService {
     consent: tokio::sync::Mutex<Option<u64>>,
     is_without_log: AtomicBool,
     inactive_log: watch::Sender<InactiveLog>,
-    /// For a recovery, the backup on the drives and the external backup.
+    /// One slot for each purpose: a recovery, the backup on the drives, and the external backup.
     exports: [ExportSlot; 3],
     exports_opened: AtomicU64,
     /// The newer generation, once it has been written to the drives.
@@ -366,7 +367,7 @@ impl RecoveryService {
             return Err(format!("it is already in generation {}", self.generation).into());
         }
         let mut consent = self.consent.lock().await;
-        // Set first, so that it is withdrawn even if the write is interrupted.
+        // Set the consent in memory first, so that it is withdrawn later even if the write below is interrupted.
         *consent = Some(generation);
         self.records
             .update(move |record| record.consent = Some(generation))

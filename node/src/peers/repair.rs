@@ -27,7 +27,8 @@ use crate::peers::move_chunks;
 use crate::peers::rpc::{CLIENT_LATENCY, NODE_INFO, RELAY_DAMAGE, REPORT_DAMAGE};
 use crate::peers::view::ClusterView;
 
-/// Histograms of the latencies of reads and writes, which release 0.2.0 uses. Any entry means that there are clients.
+/// Latency histograms of reads and writes, as release 0.2.0 expects them. This release only takes any entry to mean that the node
+/// has clients.
 type ClientReport = [BTreeMap<u16, u64>; 2];
 
 fn client_report(has_clients: bool) -> ClientReport {

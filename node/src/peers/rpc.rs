@@ -86,7 +86,7 @@ pub const ADD_DRIVE: Method = Method(44);
 /// Resets the error counts of one of the node's own drives.
 pub const CLEAR_DRIVE: Method = Method(47);
 
-/// Returns whether one of the node's own drives is attached although it is not read.
+/// Returns whether a drive that the receiving node does not read is still attached to that node.
 pub const FIND_UNREAD_DRIVE: Method = Method(73);
 
 /// Returns which alerts the receiving node knows to have been sent.

@@ -131,7 +131,7 @@ impl Advertised {
                 routes.into_iter().map(|(source, _)| SocketAddr::new(source, listen.port())).collect()
             }
         };
-        // Many systems map their own host name to a loopback address.
+        // Put loopback addresses last, because many systems map their own host name to one.
         candidates.sort_by_key(|address| address.ip().is_loopback());
         candidates
     }

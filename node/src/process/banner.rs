@@ -113,7 +113,7 @@ async fn safety_lines(process: &Process, runtime: &NodeRuntime) -> Vec<String> {
     }
 }
 
-/// Fails if the reader has gone away, which would leave a server that no client knows.
+/// Prints the endpoint and the key. Fails if standard output is closed, because no client would learn of the server.
 fn print_json(process: &Process, runtime: &NodeRuntime, banner: &Banner) -> anyhow::Result<()> {
     #[derive(serde::Serialize)]
     struct Ready<'a> {

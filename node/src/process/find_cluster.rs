@@ -61,7 +61,7 @@ pub async fn run(
     let applicant = |secret| Applicant { secret, peers, network, entropy: &env.entropy, storage_only };
     let decide = async |secret: ClusterSecret, history| {
         startup.enter(Phase::Peers);
-        // A node that cannot announce its address must not take part yet.
+        // Wait until the node knows its own address. It must not form or join a cluster before it can announce one.
         own_address.current().await;
         let decided = applicant(secret).decide(config.peer_listen_address(), history).await;
         startup.enter(Phase::Opening);
@@ -125,14 +125,14 @@ fn inspect(env: &Environment, config: &NodeConfig) -> Result<Drives, LockError> 
         return Ok(Drives::Blank);
     };
     for (path, identity) in &present {
-        // A storage-only node has no membership. Its drives are formed once it is registered.
+        // A storage-only node has no Raft membership, so recognize it by its drives, which are formed once it is registered.
         let is_formed = identity.state == Formation::Formed;
         match DriveDir::open(env.files.clone(), path).and_then(|dir| dir.member_record()) {
             Ok(record)
                 if record.membership.is_none()
                     && !(record.is_cluster_node() && (is_formed || record.generation > 0)) => {}
             Err(error @ DirError::Locked(_)) => return Err(error.into()),
-            // A record that cannot be read may be that of a member.
+            // An unreadable record may be that of a member, so treat it as one.
             _ => return Ok(Drives::Member(*cluster)),
         }
     }

@@ -64,7 +64,8 @@ impl Listeners {
 
 /// Binds this port if it is free, and otherwise any.
 async fn bind_preferred(address: SocketAddr) -> io::Result<TcpListener> {
-    // On macOS, binding succeeds although another server listens on all interfaces, and takes over that server's local clients.
+    // Probe the port first. On macOS, binding succeeds even if another server listens on all interfaces, and would take over that
+    // server's local clients.
     let is_refused = matches!(tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Err(_)));
     if is_refused && let Ok(listener) = TcpListener::bind(address).await {
         return Ok(listener);

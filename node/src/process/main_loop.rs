@@ -63,7 +63,7 @@ pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> Result<
     let mut started = Box::pin(mode.start_and_serve(process)).await?;
     while let Some((components, reason)) = started {
         let added = components.added_drives();
-        // The drives that caused the previous restart are gone, so another failure is not a repetition.
+        // The drives that caused the previous restart were dropped, so reset the limit on repeated restarts.
         if matches!(&components, Components::Full(runtime) if runtime.store.was_forced()) {
             policy = RestartPolicy::default();
         }
@@ -86,7 +86,8 @@ pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> Result<
             }
             StopReason::Failed(cause) => {
                 let has_stopped = restart::stopped_completely(components.stop()).await;
-                // A write error is no repetition either: the next start drops a drive that keeps failing, if it can.
+                // A drive's write error bypasses the limit on restarts, because the next start drops a drive that keeps failing,
+                // if it can.
                 let is_drive_at_fault = matches!(cause, NodeFailure::Log(_)) && process.env.faults.take_write_failure();
                 if !has_stopped
                     || !(is_drive_at_fault || (mode.restarts_after(&cause, &added) && policy.should_restart(&cause)))

@@ -44,13 +44,13 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Port {
-    /// S3 or the console, where `/metrics` has another meaning.
+    /// The S3 port or the console's port. On these, the path `/metrics` is not the metrics endpoint.
     Clients,
     Metrics,
 }
 
-/// Serves on a node's listeners until the result is dropped. In tasks of their own, so that a liveness probe is answered while
-/// opening the drives blocks the caller.
+/// Serves on a node's listeners until the result is dropped. The listeners run in separate tasks, so that liveness probes get a
+/// response while the caller is blocked opening the drives.
 pub fn spawn(
     s3: Option<&TcpListener>,
     console: Option<&TcpListener>,

@@ -24,7 +24,7 @@ use crate::terminal;
 const DEFAULT_ENCRYPTION: &str = "<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>\
     <SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>";
 
-/// Everything on the drives but the objects.
+/// What a takeover imports from MinIO's drives, apart from the objects.
 pub(super) struct Plan {
     drives: Arc<Drives>,
     identities: MinioImport,

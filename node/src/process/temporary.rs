@@ -16,7 +16,7 @@ use crate::terminal;
 
 const ACCESS_KEY: &str = "cairn";
 
-/// The usual default assumes that the server has the machine to itself.
+/// The memory budget of a temporary server. The usual default would assume that it has the machine to itself.
 const MEMORY: &str = "1GiB";
 
 /// Completes the settings of a temporary server in `dir`.
@@ -35,7 +35,8 @@ pub fn configure(config: &mut NodeConfig, dir: &TemporaryDir) -> anyhow::Result<
     config.root_secret_key.get_or_insert_with(|| PUBLIC_SECRET_KEY.into());
     config.memory.get_or_insert_with(|| MEMORY.to_owned());
     config.timeouts.shutdown_delay_seconds = 0;
-    // Another server may need the usual port. In a container the port must be known, so that it can be published.
+    // On loopback, give the console any free port, because another server may need the usual one. Otherwise keep the usual port,
+    // which a container must know in order to publish it.
     if host.is_loopback() {
         config.console.listen.get_or_insert(ConsoleListen::At(SocketAddr::new(host, 0)));
     }

@@ -100,14 +100,14 @@ impl Prepared {
         let membership = RaftMember { member: generation, stage: MemberStage::Member };
         let membership = node.record.is_cluster_node().then_some(membership);
         let record = MemberRecord { starts: node.record.starts, membership, ..MemberRecord::default() };
-        // A cluster node learns of a newer generation from its peers.
+        // Only a standalone server needs the marker. A cluster node learns of a newer generation from its peers.
         if plan.standalone && !plan.drill {
             abandoned::mark_recovered(&node.env, &node.locked, generation);
         }
         if node.is_new {
             node.locked.mark_formed()?;
         }
-        // The files stay after an error, because a record may have been written.
+        // Do not delete the new generation's files if this fails, because a member record may already have been written.
         attempt.new_generation(&node).commit(record)?;
         if node.is_new {
             node.locked.dirs().iter().try_for_each(|dir| unfinished_restore::unmark(&*node.env.files, dir.path()))?;
@@ -123,7 +123,7 @@ async fn write_log(
     source: &str,
     is_drill: bool,
 ) -> anyhow::Result<()> {
-    // Lost voters may have returned while the rows were rebuilt, or while the operator read the plan.
+    // Survey again, because lost voters may have returned while the rows were rebuilt or the operator read the plan.
     let mut again = Survey::default();
     attempt.surveyor.ask(&mut again, attempt.survey.asked.iter().copied()).await?;
     attempt.require_no_quorum(node, &again)?;

@@ -66,7 +66,7 @@ pub(super) async fn save(
 ) -> anyhow::Result<PathBuf> {
     let dir = node.env.state_dir.as_ref().context("there is no state directory for the dropped entries")?;
     let path = dir.join(format!("dropped-{}-{owner}.jsonl", index.0));
-    // A node that has applied the entry may have purged it.
+    // A node that has applied the entry may have purged it. In that case, start from the node's last checkpoint.
     let first = match log.entries(index).await {
         Err(error) if index < log.base().next => {
             tracing::warn!(%error, %owner, "saving the log of a node only from its last checkpoint on");

@@ -31,7 +31,8 @@ pub(crate) async fn metadata_at_stake(
             store.stop().await?;
             Ok(log.copy().map(|copy| format!("up to log index {}", copy.index)))
         }
-        // If the log is unusable only because a disk is unmounted, the operator must still decide.
+        // The log may be unusable only because a disk is unmounted. If drives are missing, report it, so that the operator
+        // decides.
         Err(error) if error.is_unusable() => {
             let is_partial = !error.is_log_absent() && !locked.missing().is_empty();
             Ok(is_partial.then(|| "partly on drives that are missing".to_owned()))

@@ -51,7 +51,8 @@ impl Freed {
         if through <= index {
             return Ok(None);
         }
-        // Routine entries delete nothing, and the first hold is always a few of them after the first point.
+        // Look for a real change after `index`, because routine entries delete nothing. The first hold is always a few routine
+        // entries after the first point, which would otherwise count as freed.
         let is_freed = match point.change_after(index).await? {
             Some(change) => change <= through,
             None => self.through.min(self.last_change) > index && self.held != Some(index),

@@ -290,7 +290,7 @@ async fn onto_new_drives(
     })?;
     if let Some(as_of) = new.as_of {
         let now = repository.time().await?;
-        // The location gives its time in whole seconds.
+        // Allow some slack, because the location gives its time in whole seconds.
         anyhow::ensure!(
             as_of.0 <= now.0 + 2000,
             "--as-of is in the future: the time at the location is {}",
@@ -415,7 +415,7 @@ async fn from_backup(
         );
         return Err(BackupError::SeveralTimelines(list).into());
     }
-    // The newest point has no better alternative, so the plan only warns.
+    // If the data of the newest point was freed, only warn, because there is no better point to restore.
     let is_newest = choice.target == RestoreTarget::Latest && !findings.has_later_timeline;
     match attempt.local.freed.reason(&point, restored.point().index).await? {
         Some(reason) if !choice.force && !is_newest => {

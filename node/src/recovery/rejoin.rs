@@ -42,7 +42,7 @@ pub async fn prepare_rejoin(env: &Environment, options: RecoveryOptions) -> anyh
         Ok(()) => {}
         Err(refusal @ Refusal::RunsElsewhere { .. }) => return Err(refusal.into()),
         Err(refusal) if node.record.superseded_by.is_none() => return Err(refusal.into()),
-        // The drives already say which generation to join.
+        // Continue without the missing responses, because the drives already record which generation to join.
         Err(refusal) => tracing::info!(%refusal, "not all peers could be asked"),
     }
     let newest = survey.answers.values().map(|answer| answer.state.generation).chain(node.record.superseded_by).max();

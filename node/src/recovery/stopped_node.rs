@@ -78,7 +78,7 @@ impl StoppedNode {
         let nodes: Vec<_> = own.iter().filter_map(|path| Some(identity(path)?.node)).collect();
         let is_own = |path: &PathBuf| formed(path).is_some_and(|it| Some(it.node) == majority_node(&nodes));
         anyhow::ensure!(own.iter().any(is_own), Refusal::NoDrives);
-        // Nothing is encrypted or decrypted offline, so the secret is not needed.
+        // Pass a random secret. The real one is not needed, because nothing is encrypted or decrypted offline.
         let locked = LockedDrives::open_node(env, &own, cluster, &ClusterSecret::generate(&*env.entropy))?;
         let locked = if replaces_metadata && options.metadata_drives.dirs.is_empty() {
             locked
@@ -142,7 +142,7 @@ impl StoppedNode {
 
     /// The highest generation that any of the drives mentions.
     pub fn highest_generation(&self) -> LogIndex {
-        // The catalog also shows the generation of a drive whose record cannot be read.
+        // Skip unreadable records: the backup's catalog shows the generation of such a drive too.
         let records = self.others.iter().filter_map(|dir| dir.member_record().ok()).chain([self.record]);
         LogIndex(
             records.flat_map(|it| [Some(it.generation), it.superseded_by, it.consent]).flatten().max().unwrap_or(0),

@@ -31,7 +31,7 @@ pub(super) enum Decision {
     Refuse(StartRefusal),
     /// Report the error with which the log failed to open.
     Fail,
-    /// An entry panics. Stay up, and name it.
+    /// Applying a log entry panics. Keep the process running, and report that entry.
     Halt,
 
     // Only for a standalone server.
@@ -45,7 +45,8 @@ pub(super) enum Decision {
     CancelFailover(String),
     /// Use the log, and read the registered drives.
     UseLog,
-    /// The same, with a warning: the operator has forced an epoch, and no witness confirms that these drives are current.
+    /// Like [`Self::UseLog`], with a warning: the operator has forced an epoch, and no witness confirms that these drives are
+    /// current.
     UseUnconfirmedLog,
     /// The same, for reads only.
     ReadOnly(ReadOnlyReason),
@@ -160,7 +161,8 @@ fn member_without_log(evidence: &Evidence, error: &StoreError) -> Rule<Decision>
 fn standalone_without_log(evidence: &Evidence, error: &StoreError) -> Rule<Decision> {
     let accepts_loss = evidence.policy.directives.accept_loss;
     if accepts_loss && !evidence.round.is_copy && error.has_remainder() {
-        // An operator who accepts damage to the log has not agreed to give up the changes on a drive that is absent or unreadable.
+        // Accepting damage to the log does not give up the changes on an absent or unreadable drive. Refuse unless each such
+        // drive was declared lost.
         if matches!(
             error.rejection(),
             Some(RecoveryRejection::DamagedStructure { .. } | RecoveryRejection::Hole { .. })

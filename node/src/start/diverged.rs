@@ -24,7 +24,8 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) const FORGOTTEN_STARTS: &str =
     "the other nodes know a later start of this node than its drives do, so these were restored from a snapshot";
 
-/// Gossip ignores a node whose start counter has fallen. In that case raises it and returns false; the caller must start over.
+/// Gossip ignores a node whose start counter has fallen. If that has happened, raises the counter and returns false; the caller
+/// must then start over.
 pub(super) async fn check_start_counter(
     locked: &LockedDrives,
     identity: &mut RaftIdentity,

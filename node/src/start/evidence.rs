@@ -140,7 +140,7 @@ pub(super) enum Marker {
 }
 
 impl Marker {
-    /// An operator writes `Rejoin` in answer to `Diverged`, so it takes precedence.
+    /// Reads a member's marker. `Rejoin` takes precedence over `Diverged`, because an operator writes it to resolve a divergence.
     pub fn of_member(locked: &LockedDrives, member: u64) -> anyhow::Result<Option<Self>> {
         if LogMarker::Rejoin.read(locked, member)?.is_some() {
             return Ok(Some(Self::Rejoin));
@@ -159,7 +159,7 @@ pub(super) struct Dirs {
     pub for_log: BTreeSet<DriveId>,
     /// The data drives that cannot be used, with their ids if those could be read.
     pub unusable: Vec<Option<DriveId>>,
-    /// The number of drives that the server began with, or that are listed if those are more.
+    /// The server's initial number of drives or the number of listed drives, whichever is higher.
     pub total: usize,
 }
 
@@ -266,7 +266,7 @@ impl Evidence {
         self.round.log.take().and_then(Result::err).expect("the log has failed to open")
     }
 
-    /// Takes the drives on which the log has failed out of use.
+    /// Stops using the drives on which the log has failed.
     pub fn exclude(&mut self, locked: &mut LockedDrives, failed: &[DriveFailure]) {
         if failed.iter().any(|failure| !self.unneeded.contains(&failure.drive)) {
             self.unneeded.clear();

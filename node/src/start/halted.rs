@@ -11,7 +11,7 @@ use crate::start::failure::StartFailure;
 use crate::start::phase::{Phase, Startup};
 use crate::terminal;
 
-/// In the line that a halted node prints in place of its banner.
+/// Part of the line that a halted node prints in place of its banner.
 pub const ANNOUNCEMENT: &str = "has halted";
 
 pub(crate) fn enter(startup: &Startup, node: NodeId, panic: &ApplyPanic) {

@@ -299,7 +299,7 @@ async fn finish_joining(
     let deadline = tokio::time::Instant::now() + FORMATION_TIMEOUT;
     wait_for_nodes(&client, options.expected_nodes, 0, deadline).await?;
     start_peer_tasks(peers, store, &client, drives, options).await?;
-    // Storage-only nodes are expected too, but never vote.
+    // `expected_nodes` includes storage-only nodes, which never vote, so cap it at the number of Raft members.
     let candidates = options.expected_nodes.min(store.node.status().members.len());
     wait_for_nodes(&client, options.expected_nodes, if candidates < 3 { 0 } else { 3 }, deadline).await?;
     Ok(Joined { client, credentials, notices, view })

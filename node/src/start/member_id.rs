@@ -24,7 +24,7 @@ pub(super) async fn resolve_member_id(
     form: bool,
 ) -> anyhow::Result<Option<u64>> {
     let membership = match identity.membership() {
-        // Formed drives without a membership are those of a former storage-only node, whose cluster exists.
+        // Never bootstrap on formed drives. Without a membership they are a former storage-only node's, whose cluster exists.
         None if form && !locked.is_formed() && locked.generation() == 0 => {
             // Try to register first: the cluster may exist, and this node may have lost its drives. It must not
             // bootstrap a second time.

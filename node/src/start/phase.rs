@@ -52,9 +52,9 @@ pub enum Phase {
     Quorum(Arc<StartingNode>),
     /// The changes of `--apply` and `--default-buckets`.
     Setup,
-    /// An operator, because its metadata has diverged.
+    /// The node waits for an operator, because its metadata has diverged.
     Diverged,
-    /// An operator, because applying this entry panics.
+    /// The node waits for an operator, because applying this entry panics.
     Halted { node: NodeId, index: LogIndex },
 }
 
@@ -148,7 +148,7 @@ impl Startup {
             let mut checks = 0;
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
-                // While it waits for its peers, the node prints which ones are missing.
+                // Skip `Phase::Peers`, in which the node already prints which peers are missing.
                 let phase = self.phase();
                 let message = if matches!(phase, Phase::Peers) { continue } else { phase.message() };
                 checks = if message == previous { (checks + 1) % REPEAT_CHECKS } else { 1 };

@@ -20,7 +20,8 @@ use crate::start::member_id::register;
 /// How long a node with an unusable log tries to obtain a new member id before it inspects its drives again.
 const READMISSION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A quorum usually admits the node within this time, which saves the replay of a log that is about to be deleted.
+/// The delay before the unusable log is opened and offered to a recovery. A quorum usually admits the node sooner, which saves
+/// replaying a log that is about to be deleted.
 const OFFER_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns `None` if no quorum has admitted the node in time. The log is closed again in either case.

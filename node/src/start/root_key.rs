@@ -101,7 +101,7 @@ async fn choose(
     drop(view);
     let credentials = match (from_env, known.first(), saved) {
         (Some(key), ..) | (None, _, Some(key)) if known.contains(&key) => key,
-        // A mistake in the settings of a new node must not lock out the clients of the whole cluster.
+        // Do not let a joining node replace the root key: a mistake in its settings would lock out all clients.
         (Some(_), Some(_), _) if is_joining => anyhow::bail!(
             "the configured root key is not a root key of the cluster that this node joins: give it the same key as the \
              other nodes, or none"
@@ -163,7 +163,8 @@ async fn replace(
     Ok(key)
 }
 
-/// The root keys of a standby are the primary's. A new one becomes a site key, so that an operator can always regain control.
+/// Adds a new root key as a site key, because a standby's other root keys are copies of the primary's. An operator can thus
+/// always regain control.
 async fn add_site_key(
     env: &Environment,
     client: &Client,
@@ -257,7 +258,8 @@ pub(crate) async fn keep_saved(client: &Client, secret_cipher: &SecretCipher, di
     }
 }
 
-/// `cairn env` gives the saved key to clients, so it should work at both sites of a pair.
+/// The root keys that may be saved for `cairn env`. Clients need a key that works at both sites of a pair, so a site key is
+/// included only if there is no other key.
 fn keys_for_clients(rows: &impl RowSource, secret_cipher: &SecretCipher) -> anyhow::Result<Vec<Credentials>> {
     let mut keys = Vec::new();
     for key in decryptable_root_keys(rows, secret_cipher)? {

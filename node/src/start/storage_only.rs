@@ -209,7 +209,7 @@ impl StorageNode {
         for drive in open {
             let is_unused = match DriveRow::get(&rows, &drive)?.map(|row| row.state) {
                 Some(DriveState::Removed) => true,
-                // A lost drive that responds again returns to service unless it was replaced.
+                // Release a lost drive only if it was replaced. Otherwise it returns to service when it responds again.
                 Some(DriveState::Lost) if self.local_drives.is_replaced(drive) => {
                     DriveLedgerRow::get(&rows, &drive)?.is_none_or(|ledger| ledger.chunks == 0)
                 }

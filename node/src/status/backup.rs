@@ -63,7 +63,7 @@ pub fn read(rows: &impl RowSource, node: &MetadataNode, now: WallTime) -> Result
     Ok(Backups { last_change_index: last_change.0, backups })
 }
 
-/// Adds what takes a walk of all buckets, and what only the repair leader knows.
+/// Adds the details that require a walk of all buckets, and those that only the repair leader knows.
 pub fn add_details(backups: &mut [BackupStatus], rows: &impl RowSource, jobs: &Jobs) -> Result<(), RowError> {
     for backup in backups.iter_mut().filter(|backup| backup.target == api::BackupTarget::External) {
         backup.excluded_buckets = BucketBackup::Excluded.buckets(rows)?.into_values().collect();

@@ -72,7 +72,8 @@ pub async fn check(service: Arc<StatusService>, request: CanStopRequest) -> Resu
         .collect();
     let left = states.iter().filter(|(id, row)| row.state == DriveState::Active && !unavailable.contains(id));
     let mut left: BTreeSet<DriveId> = left.map(|(id, _)| *id).collect();
-    // If writes are refused already, full drives must not prevent the restart that adds space.
+    // Do not count on full drives for writes. Skip this if writes are already refused, so that the restart that adds space is
+    // allowed.
     if !status.capacity.data_refused {
         for full in status.capacity.drives.iter().filter(|drive| drive.state == Fullness::Full) {
             left.retain(|drive| drive.to_string() != full.id);

@@ -79,7 +79,8 @@ fn with_filesystems<'a>(
     space
 }
 
-/// What can be known without the other nodes: the usable capacity is missing, and the free space is the sum over the drives.
+/// The usage of each storage class, computed without other nodes. It omits the usable capacity, and its free space is the plain
+/// sum over the drives.
 pub fn usage(rows: &impl RowSource, drives: &Drives) -> Result<BTreeMap<String, ClassUsage>, RowError> {
     let layout = Layout::read(rows)?;
     let states = drive_states(rows)?;

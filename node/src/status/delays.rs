@@ -10,7 +10,7 @@ use cairn_admin_api::api::verdict::Protection;
 use cairn_core::MonotonicTime;
 use serde::{Deserialize, Serialize};
 
-/// Marks are this fraction of the threshold apart, which bounds the error.
+/// A backlog records this many marks within one threshold period. Their spacing bounds the error of a measured delay.
 const MARKS_PER_THRESHOLD: u32 = 32;
 const MARKS_MAX: usize = 2 * MARKS_PER_THRESHOLD as usize;
 
@@ -21,7 +21,7 @@ const NOTABLE_DELAY: Duration = Duration::from_secs(300);
 pub(super) struct Sample {
     /// The position of the newest change.
     pub latest: u64,
-    /// How far the changes are protected. `None` if the protection is failing, or has nothing.
+    /// The position up to which changes are protected. `None` if the protection is failing, or covers no change.
     pub protected: Option<u64>,
     /// During the first upload, a number that grows as the upload progresses.
     pub first_upload: Option<u64>,

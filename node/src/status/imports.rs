@@ -68,7 +68,7 @@ impl StatusService {
         Ok(target.is_some_and(|row| row.address == TAKEOVER_ADDRESS))
     }
 
-    /// What MinIO's files may have that this server lacks. They are examined each time, because MinIO can be started again.
+    /// What MinIO's files may contain that this server lacks. Each call examines the files, because MinIO may have run again.
     pub async fn uncopied_from_minio(&self) -> Result<Vec<String>> {
         let recorded = TakeoverRow::get(&self.client.read_stale(), &())?;
         let (Some(recorded), true) = (recorded, self.has_takeover_target()?) else { return Ok(Vec::new()) };
@@ -93,7 +93,8 @@ impl StatusService {
         Ok(warnings)
     }
 
-    /// Drives and a backup can be added to a running server, also inside a tree that is being migrated.
+    /// Keeps migrations away from the current drives and backup directory. These can be added while the server runs, even inside
+    /// a tree that is being migrated.
     fn protect_own_directories(&self) -> Result<()> {
         let external = BackupRow::of(&self.client.read_stale(), BackupTarget::External)?;
         let backup = external.destination.map(|to| PathBuf::from(to.url)).filter(|path| path.is_absolute());
@@ -118,7 +119,7 @@ impl StatusService {
         Ok(layout.capacity(ProfileId::STANDARD, geometry, &space).usable_bytes)
     }
 
-    /// Fails for the reasons against pruning that only an operator can remove.
+    /// Fails if pruning is blocked by a condition that only an operator can resolve.
     pub async fn require_prunable(&self) -> Result<()> {
         let view = self.client.read().await?;
         self.protect_own_directories()?;

@@ -232,7 +232,7 @@ impl StatusService {
         broken.into_iter().map(|(one, other)| [one.to_string(), other.to_string()]).collect()
     }
 
-    /// The drives whose chunks the last scan counted as missing only because they were lost, and that work again.
+    /// The drives that work again, but whose chunks the last scan counted as missing only because the drives were declared lost.
     fn returning_drives(&self, rows: &impl RowSource, status: &ClusterStatus) -> Result<Vec<DriveId>> {
         let mut returning = Vec::new();
         for drive in status.drives.iter().filter(|drive| drive.chunks > 0 && drive.available_bytes.is_some()) {

@@ -86,7 +86,7 @@ impl Probes {
         self.0.get(&node.id.parse().ok()?)
     }
 
-    /// What was seen of each node that has diverged, by its id: by the node itself, or else by the leader.
+    /// A description of each divergence, by node id. It comes from the diverged node itself, or else from the leader.
     pub fn diverged(&self, local: &MetadataStatus) -> BTreeMap<String, String> {
         let mut differing = local.diverged_nodes();
         differing.extend(self.0.values().flatten().flat_map(|response| &response.diverged_nodes));

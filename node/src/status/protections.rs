@@ -27,7 +27,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// than two weeks before it expires.
 const TWO_WEEKS: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// A restore point takes about eight intervals of the backup.
+/// The default threshold for a backup's delay is at least this many backup intervals. A restore point takes about eight.
 const BACKUP_INTERVALS: u32 = 12;
 
 impl StatusService {
@@ -69,7 +69,7 @@ impl StatusService {
             }
             let delay = delays.observe(Protection::Backup, &backup.target.to_string(), sample, threshold);
             backup.data.iter_mut().for_each(|data| data.behind_seconds = delay.as_secs());
-            // After the loss of the location or of its data, not even an older point is complete.
+            // A backup that has lost its location or its data lapses at once, because not even an older point is complete.
             backup.lapsed = delay > threshold || backup.displaced || has_lost_data(backup);
             lapses.extend(backup.lapsed.then(|| backup_lapse(backup, delay)));
         }

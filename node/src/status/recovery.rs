@@ -79,7 +79,8 @@ pub(super) fn build(
     Ok(Some(recovery))
 }
 
-/// The count of unreadable objects includes a missing pack only after the check of the packs, and then another scan.
+/// Blocks finishing the recovery until the packs with remote data are checked and intact. The count of unreadable objects is not
+/// enough: it includes a missing pack only after that check and another scan.
 fn check_remote_data(recovery: &mut Recovery, check: PackCheck, lost_bytes: u64) {
     let blocker = match check {
         PackCheck::Pending => {

@@ -57,7 +57,7 @@ impl Sample {
         Ok(sample)
     }
 
-    /// What a `part` of the sample amounts to among chunks of `stored_bytes`.
+    /// Scales `part` from the size of the sample to a total of `stored_bytes`.
     fn extrapolate(&self, part: u64, stored_bytes: u64) -> u64 {
         (u128::from(part) * u128::from(stored_bytes) / u128::from(self.stored_bytes.max(1))) as u64
     }
@@ -120,7 +120,8 @@ pub fn propose(standard: Option<&ProfileRow>, drives: usize) -> Option<Geometry>
 fn recommend(layout: &Layout, space: &BTreeMap<DriveId, DriveSpace>) -> Option<Geometry> {
     let from = layout.standard;
     let to = Geometry::standard_for(space.len());
-    // Placement ignores shared disks, so a wider stripe may have more chunks on one. On a single disk nothing can get worse.
+    // Placement ignores shared disks, so a wider stripe may put more chunks on one disk. Recommend no change if drives share
+    // disks, unless all are on one disk or there is no parity to lose.
     let filesystems = space.values().map(|it| it.filesystem).collect::<BTreeSet<_>>().len();
     let may_share = from.tolerance() > 0 && (2..space.len()).contains(&filesystems);
     // A local reconstruction code is never a default, so an operator has chosen it.

@@ -15,7 +15,7 @@ use cairn_state_machine::rows::role::SiteRole;
 use cairn_state_machine::rows::standby::{Pairing, PeerRow, Site, UNSENT_PREFIX};
 use cairn_state_machine::{Row, RowError, RowSource};
 
-/// A planned switch has ended or was given up after this long.
+/// A planned switch finishes or is given up within this time. A primary that stays stopped for longer is reported.
 const SWITCH_SECONDS_MAX: u64 = 45;
 
 pub fn read(rows: &impl RowSource, now: WallTime) -> Result<Option<StandbyStatus>, RowError> {

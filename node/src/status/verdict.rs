@@ -99,7 +99,8 @@ impl Findings {
     }
 }
 
-/// Nothing repairs or backs up the files of a source, which may be on the same disks and have less parity.
+/// Reports objects that are still only in the source files of a migration. Those files are neither repaired nor backed up, and
+/// may be on the same disks with less parity.
 fn check_imports(status: &ClusterStatus, findings: &mut Findings) {
     if let buckets @ 1.. = status.transfers.buckets_in_files {
         let message = format!(
@@ -301,7 +302,8 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
     }
     let degraded =
         scan.stripes_degraded.saturating_sub(scan.stripes_lost + scan.stripes_in_backup + scan.stripes_unreachable);
-    // The scan counts the chunks of a detached drive as missing, but they may still be copied out, or be mounted again.
+    // The scan counts the chunks of a detached drive as missing. Do not report them as lost, because they may still be copied
+    // out, or the drive may be mounted again.
     let is_detached = |drive: &Drive| drive.chunks > 0 && drive.fault_kind() == Some(FaultKind::Detached);
     let (loss, lack) = if seen.status.drives.iter().any(is_detached) {
         (MayBeUnreadable, "too few chunks without the detached drives".to_owned())
@@ -407,7 +409,7 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
         for (_, geometry, margin) in weaker().filter(|(profile, ..)| profile == id) {
             let message = format!("{class} is {wanted}, but some of its data is still stored as {geometry}");
             if margin.drives < 0 || only_lost_remain || (seen.plain_copies.is_some() && wanted.fit(usable).is_none()) {
-                // The finding about unreadable or new data has the remedy.
+                // Give no remedy here, because the finding about unreadable or new data already has it.
                 findings.add_effect(FindingKind::BelowProfile, shortfall(margin.drives), message);
             } else {
                 findings.add_with_remedy(FindingKind::BelowProfile, shortfall(margin.drives), message, remedy(*wanted));
@@ -434,7 +436,8 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
     }
 }
 
-/// Data that was written while a node or a zone was down, full or not there yet stays on the others.
+/// Reports data that is spread over too few nodes or zones. That happens if a node or zone was down, full or not yet added when
+/// the data was written.
 fn check_spread(seen: &Observations<'_>, findings: &mut Findings) {
     let status = seen.status;
     let could_survive = |profile: ProfileId, geometry: Geometry, domain: fn(&Node) -> &String| {

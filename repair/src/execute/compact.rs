@@ -62,7 +62,7 @@ pub const MANY_SMALL_STRIPES: usize = 1024;
 
 const MERGED_MIN: usize = 4;
 
-/// While there are few small stripes, only shared ones of this size are worth merging, and only in longer batches.
+/// While there are few small stripes, merge only shared stripes up to this size, at least `TINY_MERGED_MIN` at a time.
 const TINY_BYTES_MAX: u64 = 512 * KIB;
 
 const TINY_MERGED_MIN: usize = 16;
@@ -192,7 +192,7 @@ pub(crate) struct Compaction {
     last_regular: Option<MonotonicTime>,
     last_ended: Option<MonotonicTime>,
     backoff: Duration,
-    /// The state in which the last pass began. Repeating it in the same state finds nothing new.
+    /// The `urgent_state` at the start of the last pass. Another pass in the same state would find nothing new.
     scanned: Option<(LogIndex, u64)>,
     lacks_space: bool,
 }
@@ -260,7 +260,7 @@ impl Compaction {
     /// Returns whether the next pass should follow at once.
     async fn pass_if_due(&mut self, cx: &Context, cursor: &mut ScanCursor) -> bool {
         let RewriteContext { config, clock, status, .. } = &self.context;
-        // A predecessor has left its scan unfinished.
+        // A cursor before the first pass means that an earlier daemon left its scan unfinished. Resume the scan at once.
         if self.last_ended.is_none() && cursor.0.is_some() {
             self.last_regular = None;
         }
@@ -324,7 +324,7 @@ impl Compaction {
         for stripe in &candidates.sparse {
             self.queue.lock().add(List::Sparse, stripe.stripe);
         }
-        // Stripes of tiny objects look sparse, and must not wait for the regular pass if there are many.
+        // Stripes of tiny objects look sparse. List them as small too, so that many of them are merged before the regular pass.
         let tiny = candidates.sparse.iter().filter(|it| is_small(it.extents, it.row.shape.data_bytes()));
         for stripe in candidates.small.iter().chain(tiny) {
             self.queue.lock().add(List::Small, stripe.stripe);
@@ -394,7 +394,7 @@ impl Compaction {
         Ok((lacked_space || headroom.is_low()).then(|| (index, headroom.free_bytes() / FREE_GRAIN_BYTES)))
     }
 
-    /// An urgent pass does not wait for other work: that needs the space that compaction frees.
+    /// An urgent pass does not wait for other repair work, because that work needs the space that compaction frees.
     fn may_run(&self, cx: &Context, urgent: bool) -> Result<bool, RepairError> {
         let RewriteContext { status, precedence, .. } = &self.context;
         let has_turn = urgent || (status.progress().reshapes_planned == 0 && precedence.wait_reason(None).is_none());
@@ -446,7 +446,8 @@ impl Compaction {
         result
     }
 
-    /// Returns the stripe if its table of contents shows that it is sparse. The apparent dead space may be that table itself.
+    /// Returns the stripe if its table of contents confirms that it is sparse. What looked like dead space may be the table
+    /// itself.
     async fn confirm(&self, planned: &Reshape) -> Option<Reshape> {
         let stripe = planned.stripe;
         let toc = read_toc(&self.context.stripes.reader, stripe, &planned.row).await;

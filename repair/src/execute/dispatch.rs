@@ -92,7 +92,7 @@ impl Dispatcher {
         while let Some((tasks, mut replies)) = self.next_batch(node) {
             let results = tokio::select! {
                 biased;
-                // The daemon has stopped or lost the lease.
+                // Abandon the batch if no caller waits for it: the daemon has stopped or lost the lease.
                 _ = join_all(replies.iter_mut().map(Reply::closed)) => continue,
                 results = tokio::time::timeout(BATCH_TIMEOUT, self.call(node, &tasks)) => results,
             };

@@ -18,7 +18,7 @@ use crate::status::jobs::Amount;
 /// This much data fills a stripe, regardless of the number of extents.
 const STRIPE_BYTES: u64 = 8 * MIB;
 
-/// The leader has the data of the stripes that are being filled in memory.
+/// Bounds the leader's memory, which holds the data of every stripe that is being filled.
 const STRIPES_IN_FLIGHT_MAX: usize = 4;
 
 /// The amount of inline data if it is enough for a stripe, and zero otherwise.

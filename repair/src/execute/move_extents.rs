@@ -75,7 +75,7 @@ pub struct Batch {
     pub examined: Amount,
     /// How many ranges were found in outdated extents, including the shared ones that cannot move.
     pub outdated: u64,
-    /// How many of those wait because their stripe is degraded.
+    /// How many of the `outdated` ranges must wait because their stripe is degraded.
     pub skipped: u64,
     /// The extents that are only in the external backup. They are neither counted nor moved.
     pub remote: Vec<ExtentId>,
@@ -142,7 +142,7 @@ impl Batch {
                 let placed = stripe.zip(source.as_ref());
                 let may_read = placed.is_none_or(|(id, source)| self.may_read(id, source, row.profile));
                 let length = u64::from(row.length);
-                // Waiting for a lost extent would keep the job from ending.
+                // A lost extent does not count as skipped, because the job would wait for it forever.
                 let is_lost =
                     |(id, row)| self.unavailable.range_health(id, row, offset..offset + length) == Health::Lost;
                 self.skipped += u64::from(is_due && !may_read && !placed.is_some_and(is_lost));

@@ -157,8 +157,8 @@ impl Mover {
         reason: MoveReason<'_>,
     ) -> Result<PlacedChunk, RepairError> {
         let (position, drive) = (movement.position, self.target(stripe, row, movement, reason)?);
-        // The ticket prevents the new chunk from being condemned as an orphan before it is committed. Each attempt has its own,
-        // so the late write of a worker that was given up is never committed.
+        // The ticket prevents the new chunk from being condemned as an orphan before it is committed. Each attempt has its own
+        // ticket, so a late write from an abandoned attempt is never committed.
         let ticket = self.deps.client.begin_write();
         let to = PlacedChunk { drive, write: ticket.id() };
         let sources = if let MoveReason::Adopt(sources) = reason { sources.clone() } else { placement_of(stripe, row) };

@@ -134,7 +134,7 @@ fn record_progress(context: &RewriteContext, job: RepairJobKind, rewrite: &Rewri
                 progress.bytes_compacted += done.stripe_bytes.saturating_sub(done.bytes);
             });
         }
-        // The walks over a bucket report their own share of its versions.
+        // Only update the totals. A job that walks a bucket reports its own progress, in versions.
         _ => status.update(|progress| {
             progress.extents_recoded += done.extents;
             progress.bytes_recoded += done.bytes;

@@ -39,7 +39,7 @@ use in_flight::{InFlightWrites, PendingChange};
 const WAITING_FOR_UPLOADS: &str =
     "multipart uploads that began before the profile change are still open; complete or abort them";
 
-/// A step has at most this many batches for each one in flight.
+/// The maximum number of batches in a step, as a multiple of the number of concurrent rewrites.
 const STEP_WINDOWS_MAX: usize = 16;
 
 /// A position in a bucket: the next row, and the offset within its object.
@@ -106,7 +106,7 @@ pub(crate) struct ProfileChanges {
 struct Change {
     profile: ProfileId,
     pending: PendingChange,
-    /// The older writes that were in flight at the last check.
+    /// The writes that began before the profile change and were still in flight at the last check.
     in_flight: InFlightWrites,
     /// `in_flight` at the start of the current walk. `None` once the walk has found something or was interrupted.
     at_clean_start: Option<InFlightWrites>,
@@ -198,7 +198,7 @@ impl ProfileChanges {
         }
         let started = Instant::now();
         let unavailable = context.status.unavailable();
-        // A read barrier for the views of the batches.
+        // A read barrier, so that the stale reads below see everything that was committed before this step.
         context.stripes.client.read().await?;
         let mut pipeline = Pipeline::new(context, RepairJobKind::Profile);
         let mut next = Some(from);

@@ -40,7 +40,7 @@ pub struct RewriteContext {
 cairn_core::opaque_debug!(RewriteContext);
 
 impl RewriteContext {
-    /// Why no extent may move now, if that is so. During a recovery a rewrite would free no space.
+    /// Why rewrites must wait, or `None` if they may run. They wait during a recovery, when they would free no space.
     pub fn wait_reason(&self, cx: &Context) -> Result<Option<&'static str>, RepairError> {
         Ok(if !cx.may_continue() {
             Some(INTERRUPTED)

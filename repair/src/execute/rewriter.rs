@@ -66,14 +66,14 @@ pub(crate) enum Destination {
     Fitted,
     /// For endangered data: this geometry, on any drives that are usable.
     Anywhere(Geometry),
-    /// This geometry. The extents stay if absent drives would put them into another class or fewer failure domains.
+    /// This geometry. The extents are not moved if absent drives would force another class or fewer failure domains.
     Spread(Geometry),
-    /// The extents get the profile. They stay if the usable drives cannot keep its promises.
+    /// The extents change their profile. They are not moved if the usable drives cannot provide its class and fault tolerance.
     NewProfile(Geometry),
 }
 
 impl Rewrite {
-    /// The live extents of a batch of stripes, which has at least one.
+    /// A rewrite of the live extents of these stripes. `batch` must not be empty.
     pub fn of_stripes(batch: &[Reshape]) -> Self {
         let selections = batch.iter().map(|reshape| Selection::Stripe(reshape.stripe)).collect();
         let destination =
@@ -157,7 +157,7 @@ impl Rewriter {
         Ok(self.workers.slot(self.window()?, weight).await)
     }
 
-    /// The geometry for data that moves to a profile, or `None` if too few drives are usable to keep its promises.
+    /// The geometry for data that moves to a profile. `None` if the usable drives cannot provide its class and fault tolerance.
     pub(crate) fn geometry(&self, profile: ProfileId) -> Result<Option<Geometry>, RowError> {
         let DriveMap { layout, nodes, .. } = &*self.drive_map()?;
         let (_, usable) = layout.select(profile, self.stripes.topology.usable(layout), 0);
@@ -190,8 +190,8 @@ impl Rewriter {
             if sources.is_empty() {
                 return Ok(());
             }
-            // The ticket prevents the chunks from being condemned before they are committed. Each attempt has its own, so the late
-            // writes of a worker that was given up are never committed.
+            // The ticket prevents the chunks from being condemned before they are committed. Each attempt has its own ticket, so
+            // late writes from an abandoned attempt are never committed.
             let ticket = self.stripes.client.begin_write();
             let task = self.plan_task(rewrite, StripeId(ticket.id()), sources, &failed)?;
             // Retries run locally, because another node may be cut off from healthy drives.
@@ -239,7 +239,7 @@ impl Rewriter {
                 (layout.plain_copies(client, geometry).unwrap_or(geometry), 0)
             }
         };
-        // Failed drives are excluded after the selection, so that a full class does not fill the others.
+        // Exclude failed drives only after the selection, so that writes to a full class do not spill into other classes.
         let (ring, selected) = layout.select(rewrite.profile, topology.usable(layout), drives_min);
         let usable = selected.without(&failed.keys().copied().collect());
         let suffices = |exact, drives| is_sufficient(layout, rewrite.profile, exact, nodes.keys().copied(), &drives);
@@ -279,11 +279,11 @@ impl Rewriter {
         doubtful
     }
 
-    /// Runs a task on the least busy node. Returns `None` if that was another node, and it did not succeed.
+    /// Runs a task on the least busy node. Returns `None` if the task was sent to another node and did not succeed there.
     async fn delegate(&self, task: &RewriteTask) -> Result<Option<RewriteOutcome>, RowError> {
         let DriveMap { layout, nodes, .. } = &*self.drive_map()?;
         let usable = self.stripes.topology.usable(layout);
-        // The nodes of the targets come first, because each saves a transfer.
+        // Prefer a node with a target drive, because writing a chunk locally saves a transfer.
         let drives = task.targets.iter().copied().chain(usable.iter());
         let assignment = self.workers.assign(drives.filter_map(|drive| nodes.get(&drive).copied()));
         let (Some(peers), Some(assignment)) = (&self.peers, &assignment) else {
@@ -385,7 +385,7 @@ impl Rewriter {
     }
 }
 
-/// The error for a rewrite whose targets have failed. A lack of space takes precedence, because jobs wait for it.
+/// The error for a rewrite whose targets have failed. `Full` takes precedence, because it makes a job wait for space.
 fn target_error(failed: &BTreeMap<DriveId, TargetFault>) -> Option<RepairError> {
     let (&drive, fault) = failed.iter().max_by_key(|(_, fault)| **fault == TargetFault::Full)?;
     Some(match fault {

@@ -118,7 +118,7 @@ impl MoveWorker {
         {
             return Ok(record);
         }
-        // If the device has lost the only copy of a block or of a header, a cache may still have it.
+        // If decoding fails, try the chunk itself too: a cache may still have a block or header that the device has lost.
         let decoding = read(ChunkSource::Decode).or_else(|_| read(ChunkSource::CopyOrDecode));
         match timeout(STEP_TIMEOUT, decoding).await {
             Ok(decoded) => decoded.map_err(|error| TaskError::Undecodable(error.to_string())),

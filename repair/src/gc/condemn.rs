@@ -27,7 +27,7 @@ pub async fn condemn(client: &Client, orphans: &[Orphan]) -> Result<u64, RepairE
 #[derive(Debug)]
 pub(crate) struct OrphanSink {
     client: Client,
-    /// The drives take turns, and the first error ends the proposals.
+    /// The number of orphans condemned, or the first error, which ends the proposals. The lock admits one drive at a time.
     condemned: Mutex<Result<u64, RepairError>>,
 }
 

@@ -159,8 +159,8 @@ impl GeometryPolicy {
         &self.usable
     }
 
-    /// Like [`Self::decide`], but an intact stripe is re-encoded without a delay if it gains parity, or `must_move` to a drive class
-    /// that is too small for it.
+    /// Like [`Self::decide`], but re-encodes an intact stripe without delay in two cases: the stripe gains parity, or it
+    /// `must_move` to a class with too few drives for its geometry.
     pub(crate) fn action(&self, row: &StripeRow, missing: &[u8], unreachable: &[u8], must_move: bool) -> StripeAction {
         let wanted = self.with_more_parity(row).or_else(|| must_move.then(|| self.narrowed_to_class(row)).flatten());
         let wanted = wanted.filter(|_| missing.is_empty() && unreachable.is_empty());
@@ -241,8 +241,8 @@ impl GeometryPolicy {
     }
 }
 
-/// Whether a stripe on the `selected` drives is in the same drive class, and survives as many node and zone failures, as if `all`
-/// drives were usable. Without an `exact` geometry, it has the profile's.
+/// Whether the `selected` drives give a stripe the same drive class, and the same tolerance of node and zone failures, as `all`
+/// drives would. The geometry is `exact`, or by default the profile's.
 pub(crate) fn is_sufficient(
     layout: &Layout,
     profile: ProfileId,

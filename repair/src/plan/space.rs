@@ -91,7 +91,7 @@ pub struct Reencoding {
     pub data_bytes: u64,
     /// The data of the largest one.
     pub stripe_bytes_max: u64,
-    /// Whether any of them has parity already.
+    /// Whether any of the stripes has parity already.
     pub has_parity: bool,
 }
 
@@ -114,7 +114,7 @@ pub enum Shortage {
     FullDrive(DriveId),
 }
 
-/// Whether successive plans would finish under [`limit`], with the best placement.
+/// Predicts whether all of `work` can finish within the space that [`limit`] allows, assuming the best placement.
 pub fn forecast(work: &Reencoding, drives: &[DriveOutlook]) -> Result<(), Shortage> {
     let is_urgent = !work.has_parity && work.to.tolerance() > 0;
     let position_bytes = work.data_bytes.div_ceil(work.to.k() as u64);

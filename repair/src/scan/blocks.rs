@@ -19,7 +19,7 @@ const SURVEY_STEP_BLOCKS: u32 = 64;
 pub enum BadBlocks {
     #[n(0)]
     All,
-    /// A bit for each block, up to the last bad one. It is empty if caches still have what the device has lost.
+    /// A bit for each block, up to the last bad one. Empty if the blocks that the device has lost can still be read from a cache.
     #[n(1)]
     Bitmap(#[n(0)] Vec<u64>),
 }
@@ -80,7 +80,7 @@ fn unless_damaged<T>(read: Result<T, ChunkError>) -> Result<Option<T>, ChunkErro
 #[derive(Debug)]
 pub struct Losses<'a> {
     pub shape: StripeShape,
-    /// By position. The other chunks are intact.
+    /// The position and the bad blocks of each damaged chunk. The other chunks are intact.
     pub chunks: Vec<(u8, &'a BadBlocks)>,
 }
 

@@ -46,11 +46,11 @@ pub(crate) struct BrokenStripes {
     planned_extents: usize,
     /// The number of chunks of stranded stripes on each drive.
     pub stranded_chunks: BTreeMap<DriveId, u64>,
-    /// A page of the stripes, with their numbers of live extents. When one changes, the scan is outdated.
+    /// Up to a page of the broken stripes, with their counts of live extents. When a count changes, the scan is outdated.
     pub watched: Vec<(StripeId, u32)>,
 }
 
-/// What the live extents of a stripe have been found to be.
+/// The live extents of a broken stripe, classified by whether they can be read.
 #[derive(Debug, Default)]
 struct Contents {
     to_rescue: BTreeMap<ExtentId, Range<u64>>,

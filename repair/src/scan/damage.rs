@@ -105,7 +105,7 @@ impl DamageSet {
         }
     }
 
-    /// Has a recorded chunk surveyed again, because more of its blocks may be bad now.
+    /// Requests another survey of a damaged chunk, because more of its blocks may be bad now.
     pub fn request_survey(&self, chunk: ChunkName) {
         if let Some(entry) = self.state.lock().entry(chunk) {
             entry.needs_survey = true;
@@ -128,7 +128,8 @@ impl DamageSet {
             .collect()
     }
 
-    /// Records the result of a survey. If it is new, the entry gets this index, so that it is reported again.
+    /// Records the result of a survey. If the bad blocks have changed, advances the entry to `index`, so that it is reported
+    /// again.
     pub(crate) fn set_bad_blocks(&self, chunk: ChunkName, blocks: BadBlocks, index: LogIndex) {
         let state = &mut *self.state.lock();
         let Some(entry) = state.entry(chunk) else { return };

@@ -22,7 +22,7 @@ pub(crate) struct ReshapeCursor {
     pub(super) is_recovering: bool,
     /// While a drive is unresponsive: the profiles that the other drives are sufficient for.
     pub(super) unaffected: Option<BTreeSet<ProfileId>>,
-    /// The margins that are left. The rows are read once for each, beginning with the lowest.
+    /// The margins still to search for, lowest first. Each takes one pass over the stripe rows.
     pub(super) margins: BTreeSet<u8>,
     pub(super) after: Option<StripeId>,
     /// The stripes that the last plan had no space for.
@@ -32,7 +32,7 @@ pub(crate) struct ReshapeCursor {
 impl ReshapeCursor {
     /// Whether a re-encoding that is due may run now.
     pub(super) fn admits(&self, reshape: &Reshape) -> bool {
-        // Data that only the open files of detached drives keep readable cannot wait.
+        // Never delay a stripe that may be readable only through the open files of a detached drive.
         if reshape.margin == 0 && self.policy.has_detached(&reshape.row) {
             return true;
         }
@@ -41,7 +41,7 @@ impl ReshapeCursor {
         let is_final = self.unaffected.as_ref().is_none_or(|profiles| {
             profiles.contains(&profile) && reshape.to == self.layout.geometry(profile) && !reshape.is_degraded()
         });
-        // During a recovery nodes are still joining, and no old copy would be freed.
+        // Do not re-encode during a recovery: nodes are still joining, and no old copy would be freed.
         !self.is_recovering && (is_final || space::gains_first_parity(reshape))
     }
 
@@ -75,7 +75,7 @@ impl ReshapeCursor {
             plan.reshapes.extend(found);
             tokio::task::yield_now().await;
         }
-        // A stripe whose margin has changed in between is found twice.
+        // Remove duplicates: a stripe is found twice if its margin changed between two passes over the rows.
         let mut seen = BTreeSet::new();
         plan.reshapes.retain(|reshape| seen.insert(reshape.stripe));
         let headroom = headroom(&client.read_stale(), drives, self.policy.usable().iter().copied())?;

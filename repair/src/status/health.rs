@@ -53,7 +53,7 @@ pub enum Health {
     Intact,
     /// It has reduced redundancy and tolerates this many further losses.
     Degraded(u8),
-    /// It is unreadable until drives respond again, or may be until its damaged chunks have been surveyed.
+    /// It is unreadable until drives respond again, or its readability is unknown until its damaged chunks are surveyed.
     Unreachable,
     Lost,
 }

@@ -107,7 +107,7 @@ impl RepairJobs {
         self.describe(now, true)
     }
 
-    /// Like [`Self::all`]. A job that has found repair paused counts as blocked only if it `is_still_paused`.
+    /// Like [`Self::all`], but a job that stopped for a pause is shown as blocked only if `is_still_paused` is true.
     pub fn describe(&self, now: MonotonicTime, is_still_paused: bool) -> Vec<RepairJob> {
         let job = |(&kind, progress): (&RepairJobKind, &Tally)| {
             let speed = progress.rate.bytes_per_second(now);

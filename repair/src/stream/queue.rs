@@ -105,7 +105,7 @@ impl Situation {
         let unreachable = placed().filter(|(_, placed)| self.unresponsive.contains(&placed.drive)).map(|(at, _)| at);
         let unavailable = unreachable.chain(missing.iter().copied());
         let margin = row.shape.geometry.margin(unavailable.clone());
-        // An attached drive may have the only good copy of a bad block.
+        // If a chunk is damaged, also count on lost drives that are still attached: they may have the only good copy of a block.
         let has_damage = missing.iter().any(|&at| !self.lost.contains(&row.positions[usize::from(at)].drive));
         let may_be_read = |drive| self.detached.contains(drive) || (has_damage && self.attached.contains(drive));
         let is_gone = |position: &u8| !may_be_read(&row.positions[usize::from(*position)].drive);

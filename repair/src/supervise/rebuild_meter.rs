@@ -26,7 +26,7 @@ impl RebuildMeter {
             self.bytes += job.bytes_done.saturating_sub(bytes_then);
             self.time += now.since(then);
         }
-        // A rebuild that has no target drive has work left, but no rate.
+        // A rebuild without a target drive has work left but no rate, and does not count as running.
         let is_running =
             |job: &&RepairJob| job.chunks_left > 0 && job.blocked_by.is_none() && job.bytes_per_second.is_some();
         self.running = job.filter(is_running).map(|job| (now, job.bytes_done));

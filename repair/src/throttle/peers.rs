@@ -31,8 +31,8 @@ pub enum WorkerError {
 
 /// RPCs to the repair daemons of other nodes.
 pub trait RepairPeers: Send + Sync + Debug {
-    /// Tells all other nodes whether the cluster has clients. Returns whether any of them has, and the garbage
-    /// that they have collected since the last poll. Nodes that do not respond within a second are omitted.
+    /// Sends `has_clients` to all other nodes. Returns whether any of them has clients, and the garbage that they have collected
+    /// since the last poll. Nodes that do not respond within a second are omitted.
     fn poll(&self, has_clients: bool) -> BoxFuture<'_, (bool, Amount)>;
 
     /// Reports damage to the repair leader. Returns whether it was recorded; if not, the caller retries.

@@ -24,7 +24,7 @@ impl Precedence {
         *self.repair.lock() = Some(Instant::now());
     }
 
-    /// A bucket's data is leaving a drive class that is nearly full.
+    /// Gives precedence to a bucket whose data is leaving a drive class that is nearly full.
     pub fn claim_for_full_class(&self, bucket: BucketId) {
         *self.full_class.lock() = Some((Instant::now(), bucket));
     }

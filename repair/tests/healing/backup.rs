@@ -239,7 +239,7 @@ fn history_and_a_running_fork_survive_a_restore_and_wait_until_it_is_finished() 
         let recent = history::State::now(cluster);
         cluster.delete("small-1").await;
         let fork = history::start_fork(cluster, &snapshot).await;
-        // The lease holder ships the backup. It runs no repair daemon, so the fork has not begun.
+        // Take the lease to ship the backup, but run no repair daemon, so that the fork does not begin.
         let client = cluster.deps().await.client;
         client.propose(vec![Operation::TakeLease { lease: Lease::Repair, session: client.session() }]).await.unwrap();
         let backup = backup_daemon(cluster, client, &external, CONFIG);
@@ -415,7 +415,7 @@ fn any_damaged_or_missing_file_is_refused() {
             assert!(try_restore(&copy.repository, RestoreTarget::Latest).await.is_err(), "{name}");
             assert!(copy.repository.verify(&|_| ()).await.unwrap().problems[0].contains(name), "{name}");
             copy.store.delete(std::slice::from_ref(name)).await.unwrap();
-            // Without its newest segment, the backup is one that was never written further.
+            // Only the loss of the newest segment goes unnoticed: the backup then looks as if it had ended earlier.
             assert_eq!(
                 try_restore(&copy.repository, RestoreTarget::Latest).await.is_ok(),
                 Some(name) == names.last(),
@@ -538,7 +538,7 @@ fn verify_finds_a_missing_segment_before_the_newest_base() {
 fn low_space_shortens_the_window_visibly_until_it_has_passed() {
     run(async |cluster| {
         let external = External::enable(cluster, 600).await;
-        // Without the repair daemon, nothing resets the urgency.
+        // Run no repair daemon, because it would reset `set_reclaim_urgent`.
         let client = cluster.deps().await.client;
         client.propose(vec![Operation::TakeLease { lease: Lease::Repair, session: client.session() }]).await.unwrap();
         let daemon = backup_daemon(cluster, client.clone(), &external, BackupConfig::default());
@@ -564,7 +564,7 @@ fn stuck_backup_releases_its_hold_when_space_is_needed() {
         let daemons = Daemons::start(cluster, &external, CONFIG).await;
         write_for(cluster, 2).await;
         daemons.stop().await;
-        // Without the repair daemon, nothing resets the urgency.
+        // Run no repair daemon, because it would reset `set_reclaim_urgent`.
         let client = cluster.deps().await.client;
         let lease = Operation::TakeLease { lease: Lease::Repair, session: client.session() };
         assert_eq!(client.propose(vec![lease]).await.unwrap(), [Outcome::Done]);

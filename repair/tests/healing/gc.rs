@@ -86,7 +86,7 @@ fn failing_and_hung_drives_do_not_delay_gc_on_others() {
         // The second daemon is on the same node, so both collect its drive.
         let daemons = [daemon_that_keeps_drives(cluster).await, daemon_that_keeps_drives(cluster).await];
         let config = RepairConfig::for_dev();
-        // The leader finds the drives of the other nodes at its second look.
+        // Wait for the second round of collection, in which the leader finds the drives of the other nodes.
         tokio::time::sleep(config.gc_interval + config.drive_timeout / 2).await;
         assert_eq!(chunks_left(cluster), [600, 600, 0, 0, 0, 0]);
         cluster.set_fault(&[1, 2], None);
@@ -98,7 +98,7 @@ fn failing_and_hung_drives_do_not_delay_gc_on_others() {
     });
 }
 
-/// The time that collection takes beside clients.
+/// How long garbage collection takes while clients are active.
 fn time_to_collect(is_low_on_space: bool) -> Duration {
     let mut elapsed = Duration::ZERO;
     run(async |cluster| {

@@ -106,7 +106,7 @@ fn dead_drives_that_list_their_chunks_from_memory_count_as_unreachable() {
         cluster.fill().await;
         let daemon = cluster.daemon().await;
         cluster.until(&daemon, "the first scan", |_, found| found.stripes == 15).await;
-        // More than a stripe tolerates, so none is declared lost.
+        // Fail more drives than a stripe tolerates, so that none of them is declared lost.
         for drive in (1..=3).map(DriveId) {
             let index = cluster.drives.drives.remove(drive);
             cluster.drives.drives.insert(Arc::new(Hanging(drive, Err("I/O error"), index)));

@@ -176,7 +176,7 @@ fn snapshot_is_repaired_like_live_data_and_freed_when_it_is_deleted() {
         }
         delete_bucket(cluster).await;
         let daemon = cluster.daemon().await;
-        // The snapshot has a fifth of the data, so this takes expiry, compaction and garbage collection.
+        // The snapshot keeps a fifth of the data, so shrinking to a quarter needs expiry, compaction and garbage collection.
         until_stored_at_most(cluster, sparse_bytes / 4).await;
         kept.verify(cluster).await;
 
@@ -259,7 +259,7 @@ fn idle_bucket_with_history_adds_no_log_entries() {
             sleep(Duration::from_secs(120)).await;
             entries.push(cluster.client.applied_index().0 - before);
         }
-        // These are session renewals, and each of the two sessions may have one more or less.
+        // The entries are session renewals. Their count may vary by one for each of the two sessions.
         assert!(entries[1] <= entries[0] + 2, "{entries:?}");
         daemon.daemon.stop().await;
     });
@@ -275,7 +275,7 @@ fn interrupted_rewind_resumes_within_a_full_quota_and_can_be_undone() {
         cluster.delete("deleted").await;
         put_many(cluster, "a/", 1100, 20).await;
         put_many(cluster, "new/", 5, 1000).await;
-        // Either state fits, but not the later one together with the deleted object.
+        // The quota fits the `good` or the `bad` state, but not the `bad` state plus the deleted object.
         let quota = Quota { bytes: Some(1100 * 20 + 5000), objects: None };
         propose(cluster, vec![Operation::SetQuota(cluster.bucket, quota)]).await;
         let bad = State::now(cluster);
@@ -296,7 +296,7 @@ fn interrupted_fork_resumes_writes_no_chunk_and_outlives_its_source() {
         configure(cluster, NO_WINDOW).await;
         cluster.put(BlockSize::Large, &[("large", 2048 * KIB)]).await;
         propose(cluster, vec![Operation::SetVersioning { id: cluster.bucket, versioning: Versioning::Enabled }]).await;
-        // Steps end within the versions of this key.
+        // Give one key so many versions that a step of the job ends in the middle of them.
         propose(cluster, vec![put_empty(cluster, "dir/hot", None); 1200]).await;
         cluster.objects.insert("dir/hot".into(), Bytes::new());
         let versions = |cluster: &TestCluster, bucket| {

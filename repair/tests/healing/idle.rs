@@ -75,7 +75,7 @@ async fn delete(cluster: &TestCluster, first: u64) {
 async fn reads_during<T>(cluster: &TestCluster, work: impl Future<Output = T>) -> u64 {
     let reads = Arc::new(AtomicU64::new(0));
     let counter = reads.clone();
-    // The hook does not see reads from the page cache.
+    // Make every read miss the page cache, because the hook does not see cached reads.
     cluster.files.set_plan(FaultPlan { cache_miss: 1.0, ..FaultPlan::default() });
     cluster.files.before_each(move |operation, _| {
         counter.fetch_add(u64::from(operation == FileOperation::Read), Ordering::Relaxed);

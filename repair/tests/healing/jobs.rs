@@ -48,7 +48,7 @@ impl Node {
         self.status().position.map_or(0, |position| position.split(' ').next().unwrap().parse().unwrap())
     }
 
-    /// Waits for the next page, which must follow the `examined` versions. Returns their new number.
+    /// Waits for the job's next step, checks that it got beyond `examined` versions, and returns the new count.
     async fn advances(&self, cluster: &TestCluster, examined: usize) -> usize {
         let steps = self.status().steps;
         until(cluster, "the job takes a step", || self.status().steps > steps).await;

@@ -78,7 +78,7 @@ fn four_lost_drives_are_rebuilt_so_that_a_zone_can_still_fail() {
         change_to(cluster, "12+2+2").await;
         cluster.put(cairn_placement::BlockSize::Large, &[("object", 300_000)]).await;
         let row = cluster.rows().into_values().next().unwrap();
-        // One in each zone, and more than the guaranteed three.
+        // Lose one drive in each zone. That is four, although the geometry guarantees only three.
         let lost = [0, 8, 4, 14].map(|position| row.positions[position].drive).map(|DriveId(number)| number);
         cluster.set_fault(&lost, UNAVAILABLE);
         cluster.set_drive_state(&lost, Active, Lost).await;

@@ -51,7 +51,7 @@ async fn relocate(cluster: &TestCluster, deps: &RepairDeps, all: Vec<StripeMove>
 #[test]
 fn interrupted_move_can_be_repeated_safely() {
     let mut interrupted = 0;
-    // A move waits one millisecond before and after each of its three drive operations.
+    // Interrupt the move at each stage: it waits a millisecond before and after each of its three drive operations.
     for millis in 0..8 {
         run(async |cluster| {
             cluster.add_nodes(1).await;

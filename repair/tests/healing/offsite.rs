@@ -226,7 +226,7 @@ fn deleted_extent_is_uploaded_only_if_a_cut_has_it() {
 fn kept_extents_are_freed_beyond_the_limit_or_when_space_is_low() {
     for is_space_low in [false, true] {
         run(async |cluster| {
-            // A cut may keep a tenth of four drives, which is less than both large objects.
+            // A cut may keep a tenth of the capacity of four drives: enough for one large object, but not for both.
             let capacity = limit_drives(cluster, 58 * MIB);
             let backup = Backup::with_data(cluster).await;
             for key in ["large-0", "large-1"] {
@@ -295,7 +295,7 @@ fn no_pack_remains_after_the_window() {
             let window = COLLECTION_TIME + 2 * MINUTE;
             let backup = Backup::enable(cluster, window, copies_data).await;
             offload(cluster, "remote").await;
-            // Restore points then cover the whole window.
+            // Wait until restore points cover the whole window.
             sleep(window + 2 * MINUTE).await;
             let pack = pack_of(cluster, "remote");
             cluster.delete("local").await;

@@ -270,7 +270,8 @@ fn only_complete_objects_from_after_the_recovered_point_are_salvaged() {
     run(async |cluster| {
         write_sparse_stripes(cluster).await;
         let point = Point::take(cluster).await;
-        // Compaction puts these two into one stripe with the older objects, and their first stripe stays too.
+        // Compaction moves "new" and "../new" into a stripe with the older objects. Their original stripe also stays on the
+        // drives.
         cluster.put(BlockSize::Small, &[("new", 100), ("deleted", 60 * KIB), ("../new", 7000)]).await;
         let deleted = cluster.objects["deleted"].clone();
         cluster.delete("deleted").await;
@@ -390,7 +391,7 @@ fn backup_stripe_gets_more_parity_as_soon_as_the_drives_allow() {
         propose(cluster, vec![cluster.change_standard("4+2")]).await;
         let daemon = cluster.daemon().await;
         cluster.until(&daemon, "the first scan", |_, _| true).await;
-        // Less than the delay that applies to other stripes.
+        // Wait less than the delay after which other stripes are re-encoded.
         sleep(Duration::from_secs(2)).await;
         assert_eq!(cluster.geometries(), [("4+2".to_owned(), 1)].into());
         daemon.daemon.stop().await;
@@ -402,7 +403,7 @@ fn removal_of_a_replaced_drive_does_not_wait_for_its_garbage() {
     run(async |cluster| {
         cluster.put(BlockSize::Large, &[("garbage", 9000)]).await;
         cluster.delete("garbage").await;
-        // Drive 3 is not replaced, and so is kept.
+        // Drive 3 is lost too, but gets no replacement, so it must not be removed.
         cluster.set_drive_state(&[3], Active, Lost).await;
         let drives = vec![NewDrive { id: DriveId(20), weight: 1, label: String::new() }];
         let lose = Operation::SetDriveState { drive: DriveId(2), from: Active, to: Lost };

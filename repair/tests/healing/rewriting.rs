@@ -36,7 +36,7 @@ use crate::settings::order;
 use crate::streaming::{chunks_on, kill, until};
 use crate::tiers::{COLD, add_profile, classify, confine, to_cold};
 
-/// The network charges a stripe as 8 MiB. Eight of its rewrites fit into a worker's memory, as with 160 MiB.
+/// Scaled down: the simulated network times each stripe as 8 MiB, and `MEMORY_BYTES` holds eight rewrites, as 160 MiB would.
 const OBJECT_BYTES: u64 = 2 * KIB;
 const MEMORY_BYTES: u64 = 8 * 5 * KIB;
 
@@ -329,7 +329,7 @@ async fn put_without_parity(cluster: &mut TestCluster) {
     crate::history::propose(cluster, operations.concat()).await;
 }
 
-/// Starts a daemon and waits for the scans of its start. Also returns their number.
+/// Starts a daemon and waits for its initial scans. Returns the daemon and the number of scans.
 async fn start_idle(cluster: &TestCluster) -> (Daemon, u64) {
     let (daemon, _) = start(cluster, None).await;
     sleep(Duration::from_secs(5)).await;
@@ -369,7 +369,7 @@ fn any_number_of_orphans_is_condemned_with_two_scans() {
         for _ in 1..orphans {
             cluster.drives.each[0].put(encoded.chunk_for_attempt(0, cluster.client.begin_write().id())).await.unwrap();
         }
-        // Lets the session's write watermark pass them.
+        // Wait until the session's write watermark has passed the orphans.
         sleep(Duration::from_secs(60)).await;
         leader.daemon.wake();
         until("all are condemned", || leader.status.progress().orphans_condemned == orphans).await;

@@ -114,7 +114,7 @@ fn three_nodes_and_the_leader_fail_during_a_rebuild() {
         };
         let mut lost = kill(cluster, &network, 2).await;
         until("some progress", || first.status.progress().positions_moved > 10).await;
-        // With 4+2, data survives the third loss only if the stripes that the second one leaves without redundancy go first.
+        // With 4+2, data survives a third loss only if the stripes that already miss two chunks are rebuilt first.
         lost += kill(cluster, &network, 3).await;
         assert!(missing(2) > 20);
         until("the critical stripes", || missing(2) == 0).await;

@@ -22,7 +22,7 @@ pub trait BackupPeers: Send + Sync {
     ) -> BoxFuture<'_, Result<Box<dyn MetadataSource>, SourceError>>;
 }
 
-/// The bytes of a checkpoint's runs, by whether the backup has them.
+/// The bytes of a checkpoint's runs that the backup already has, and the bytes that it lacks.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Overlap {
     present: u64,
@@ -46,7 +46,7 @@ pub(crate) enum Choice {
     Local,
     /// Its position in the list.
     Peer(usize),
-    /// A member that did not respond may have the runs.
+    /// Choose later: a member that did not respond may have the runs that are already in the backup.
     Wait,
 }
 

@@ -16,10 +16,10 @@ pub(crate) const POINT_PREFIX: &str = "point-";
 /// Every name outside [`PACK_DIRECTORY`] begins with one of these.
 pub(crate) const PREFIXES: [&str; 6] = [LABEL_NAME, "base-", "log-", "run-", OWNER_PREFIX, POINT_PREFIX];
 
-/// Packs can be far more than the other files, so they are listed apart, in pages.
+/// Packs can far outnumber the other files, so they have their own directory, which is listed in pages.
 pub(crate) const PACK_DIRECTORY: &str = "packs";
 
-/// Names have the order of the ids.
+/// The names sort in the same order as the pack ids.
 pub fn pack_name(file: &PackFile) -> String {
     format!("{PACK_DIRECTORY}/{}-{}", hex::encode(file.id.to_bytes()), hex::encode(file.salt))
 }

@@ -58,7 +58,7 @@ impl Ownership {
             .all(|claim| claim.timeline < owner.timeline.max(generation) || owner.tokens.contains(&claim.token))
     }
 
-    /// Whether the newest claim of an earlier listing is gone without a successor. A claim is deleted only after two later ones.
+    /// Whether the newest claim of `earlier` has vanished. Its deletion is legitimate only once two later claims were written.
     pub(crate) fn has_lost_claim_of(&self, earlier: &Self) -> bool {
         let is_replaced = |old: &ClaimName| self.claims_of(old.timeline).any(|new| new.sequence > old.sequence + 1);
         earlier.claims.last().is_some_and(|claim| !self.claims.contains(claim) && !is_replaced(claim))

@@ -40,7 +40,7 @@ const TOC_BYTES_MAX: u64 = 8 * MIB;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct PackToc {
-    /// In the order of their offsets, which are those in the pack.
+    /// Sorted by their offsets in the pack.
     #[n(0)]
     pub entries: Vec<TocEntry>,
     /// The timeline of the writer's latest change of owner, or 0. A clone that has taken over may use the same extent ids for other bytes.

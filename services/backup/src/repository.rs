@@ -104,7 +104,7 @@ impl Repository {
         self.write(FileName::Label, &[], entropy).await
     }
 
-    /// Undoes [`Self::initialize`], also one that has failed.
+    /// Undoes [`Self::initialize`], even if that call failed.
     pub async fn remove_label(&self) -> Result<(), BackupError> {
         if self.files(crate::LABEL_NAME).await?.is_empty() { Ok(()) } else { self.delete(&[FileName::Label]).await }
     }
@@ -193,7 +193,8 @@ impl Repository {
                 }),
                 name => self.read(name).await.map(drop),
             };
-            // This release has read the label and the bases, so a higher version in another file is damage too.
+            // `Newer` counts as damage too: this release could read the label and the bases, so no other file can have a newer
+            // format.
             if let Err(
                 BackupError::Damaged { .. } | BackupError::Newer { .. } | BackupError::Store(StoreError::Unreadable(_)),
             ) = checked

@@ -49,7 +49,8 @@ const LOW_SPACE_ROUND_MAX: Duration = Duration::from_secs(10);
 /// How long a node that is shutting down spends on shipping its last entries.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long garbage collection waits for a failing backup on the drives. The external one has a restore window to keep.
+/// How long garbage collection waits for a failing backup on the drives. This limit does not apply to the external backup, which
+/// must keep its restore window.
 pub const DRIVES_HOLD_LIMIT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, Copy)]
@@ -164,7 +165,7 @@ struct Shipper {
 /// What a round needs from the rows.
 struct Assignment {
     clock: ClockRow,
-    /// The confirmed time that goes with `clock`.
+    /// The quorum-confirmed time when `clock` was read.
     confirmed: WallTime,
     row: BackupRow,
     copies: CopyLedgerRow,
@@ -214,7 +215,7 @@ impl Shipper {
         if let Err(error) = Box::pin(self.round()).await {
             return self.cx.failed(&error);
         }
-        // A round records the failures of the store in the row.
+        // A round returns `Ok` even if the store failed, and records that failure in the row. So check the row.
         match BackupRow::of(&self.client().read_stale(), self.target) {
             Ok(BackupRow { enabled: true, progress: BackupProgress { failure: Some(failure), .. }, .. }) => {
                 self.cx.count_failure(&failure.reason);

@@ -22,7 +22,7 @@ pub use location::{Location, LocationError, Protection, S3Access, S3Location};
 pub use s3::S3Store;
 pub use scan::ScannedDrives;
 
-/// No file but a pack is larger. A store must refuse to read one that is.
+/// The size limit of every file except packs. A store must refuse to read a larger file.
 pub const FILE_BYTES_MAX: u64 = EXTENT_BYTES_MAX;
 
 /// A store must refuse to list more files. That many hold several terabytes of metadata, and their catalog takes 300 MB.
@@ -40,7 +40,7 @@ pub enum StoreError {
     Unavailable(String),
 }
 
-/// Follows the error of a location that is full.
+/// Appended to the error message when a location is full.
 const FULL_ADVICE: &str = "Delete no file there by hand (docs/how-to/backup.md)";
 
 /// A flat set of named files. The caller applies the timeouts, and may drop a call at any time.
@@ -88,6 +88,6 @@ pub trait ExternalStore: Send + Sync {
 
     fn time(&self) -> BoxFuture<'_, Result<WallTime, StoreError>>;
 
-    /// Locks a file like a new one, unless it is already locked until then.
+    /// Gives a file the lock that a new file would get, unless its lock already lasts to `until`.
     fn renew_lock<'a>(&'a self, name: &'a str, until: WallTime) -> BoxFuture<'a, Result<(), StoreError>>;
 }

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use crate::publish::webhook;
 use crate::{TargetError, TargetSettings, Targets};
 
-/// No target has such a name, so the settings of an alert cannot be opened as a target.
+/// The name to which an alert's encrypted settings are bound. No target has such a name, so no target can decrypt them.
 fn binding(name: &str) -> Vec<u8> {
     format!("alert:{name}").into()
 }
@@ -31,7 +31,7 @@ impl Targets {
         })
     }
 
-    /// Posts a body with its content type, or without one sends a GET. The error has no part of the URL.
+    /// Sends a POST with `body` (content type and text), or a GET if it is `None`. Errors never include any part of the URL.
     pub async fn send_alert(&self, settings: &TargetSettings, body: Option<(&str, String)>) -> Result<(), TargetError> {
         settings.validate(TargetKind::Webhook)?;
         let (request, body) = match body {

@@ -82,7 +82,7 @@ async fn report_unusable(client: &Client, id: (BucketId, String), error: &Target
     if let Some(row) = row.filter(|row| row.error.as_ref().is_none_or(|known| known.reason != reason)) {
         let change =
             ConsumerChange::Advance(Box::new(ConsumerProgress { error: Some(reason), ..ConsumerProgress::new(&row) }));
-        // After a rejection, the next run reads the row again.
+        // A rejection can be ignored, because the next run reads the row again.
         client.propose(vec![Operation::Consumer(id.0, id.1, change)]).await?;
     }
     Err(error.clone().into())

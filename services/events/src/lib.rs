@@ -49,7 +49,7 @@ pub struct Deps {
     pub client: Client,
     pub objects: Arc<ObjectStore>,
     pub targets: Arc<Targets>,
-    /// The extra places of all windows, in units of [`window::PERMIT_BYTES`].
+    /// The memory that all windows share for transfers beyond their fixed places, in units of [`window::PERMIT_BYTES`].
     pub window_pool: FairSemaphore,
     /// `None` on a standalone server.
     pub roles: Option<Arc<dyn NodeRoles>>,

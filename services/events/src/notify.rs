@@ -79,7 +79,7 @@ enum Next {
 }
 
 impl Worker<'_> {
-    /// The name in the row changes if the bucket is undeleted under another name.
+    /// Takes the bucket's name from the row each time, because the bucket may be undeleted under another name.
     fn format(&self, row: &ConsumerRow) -> EventFormat {
         EventFormat::new(Dialect::Aws, self.deps.region.as_deref(), row.bucket_name.as_str(), &row.account.to_string())
     }

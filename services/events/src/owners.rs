@@ -11,7 +11,7 @@ use cairn_state_machine::{Row, RowError};
 
 use crate::Deps;
 
-/// Every member has a gateway session, but only those that serve S3 must have the master keys.
+/// Decides which nodes may transfer objects. Every member has a gateway session, but only S3 nodes must have the master keys.
 pub trait NodeRoles: Debug + Send + Sync {
     fn may_transfer(&self, node: NodeId) -> bool;
 }
@@ -40,7 +40,7 @@ impl Owners {
     pub fn is_local(&self, name: &str, target: &TargetRow, bucket: BucketId) -> bool {
         let mut work = blake3::Hasher::new();
         work.update(name.as_bytes());
-        // A bandwidth limit is enforced in memory, so the buckets that share it stay together.
+        // Each node enforces a bandwidth limit on its own, so all buckets of a target with a limit go to the same node.
         if target.bandwidth.is_none() {
             work.update(&bucket.to_bytes());
         }

@@ -122,7 +122,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
     }
 }
 
-/// Whether a target is a Cairn bucket that replicates its first object below `prefix` itself.
+/// Whether the target is a Cairn bucket that is itself a replication source, judging by its first object below `prefix`.
 pub async fn is_replication_source(deps: &Deps, name: &str, prefix: &str) -> Result<bool, WorkerError> {
     let view = deps.client.read_stale();
     // A drill contacts no target.
@@ -200,7 +200,7 @@ impl Worker<'_> {
         if let Pending::Changes { changes, .. } = &mut pending {
             for (position, change) in std::mem::take(changes) {
                 let is_relevant = match change.event {
-                    // Before version 12, this marks a change that another site has sent. It must not return there.
+                    // Before version 12, `replica` marks a change received from another site. Do not send such a change back.
                     _ if change.replica.is_some() => false,
                     // Removing a delete marker that hid nothing must not delete what the target has received since.
                     Event::Delete if change.subject.size.is_none() => change.current().is_some(),
@@ -235,7 +235,7 @@ impl Worker<'_> {
                 self.deps.client.idle().sleep(POLL_INTERVAL).await;
                 continue;
             }
-            // The local rows may not have the last report yet.
+            // Read the row again linearizably, because the stale read may have missed the last report.
             let row = self.row(&self.deps.client.read().await?)?;
             if let Some(retry) = row.retry {
                 let failures = query::failures(&self.deps.client.read_stale(), self.id.0, &self.id.1)?;

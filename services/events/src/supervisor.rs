@@ -112,7 +112,7 @@ impl<T: Transfer> Job for Supervisor<T> {
         self.reconcile(cx, &view, work)?;
         drop(view);
         if needs_lease {
-            // The next step finds the winner in the rows.
+            // Ignore the outcome: the next step reads from the rows which node got the lease.
             self.deps.client.propose(vec![Operation::TakeLease { lease: Lease::Events, session }]).await?;
         }
         Ok(problem.map_or(if self.targets.is_empty() { Step::Idle } else { Step::Delegated }, Step::Blocked))

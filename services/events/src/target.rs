@@ -29,7 +29,7 @@ pub(crate) const UPLOAD_BYTES: u64 = 128 * MIB;
 /// One account gets four of them.
 const MIGRATIONS: usize = 5;
 
-/// What the migrations from one target buffer.
+/// The memory for the download buffers of all migrations from one target.
 const DOWNLOAD_BYTES: u64 = 96 * MIB;
 
 /// Encrypts the settings of targets with a key that is derived from the cluster secret, and opens targets.
@@ -52,7 +52,7 @@ pub struct Target {
     pub row: TargetRow,
     pub settings: TargetSettings,
     pub breaker: Breaker,
-    /// A notification worker holds a permit while it holds a page in memory. A hung target exhausts only its own.
+    /// A notification worker holds a permit while it has a page in memory. They are per target, so a hung target blocks no other.
     pub slots: FairSemaphore,
     /// The memory of the bodies that replication sends.
     pub(crate) uploads: FairSemaphore,
@@ -78,7 +78,7 @@ impl Target {
         Ok(client)
     }
 
-    /// The limit that all readers share, if the target consists of files. The migration opens those by the target's address.
+    /// The shared bandwidth limit of a target of files, or `None` for other kinds. The migration opens the files itself.
     pub fn files(&self) -> Option<&Bandwidth> {
         if let TargetClient::Files(bandwidth) = &self.client { Some(bandwidth) } else { None }
     }
@@ -171,7 +171,7 @@ impl Targets {
 
     /// Does not connect.
     pub fn open(&self, name: &str, row: &TargetRow) -> Result<Target, TargetError> {
-        // Files have no credentials, and must stay readable if the cluster secret is lost.
+        // Do not decrypt for a target of files: it has no credentials, and must stay readable if the cluster secret is lost.
         let settings = if row.kind == TargetKind::Files { TargetSettings::default() } else { self.decrypt(name, row)? };
         let (clock, entropy) = (self.clock.clone(), self.entropy.clone());
         let client = match row.kind {

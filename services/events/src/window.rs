@@ -24,7 +24,7 @@ const PLACES_MAX: usize = 256;
 /// A window grows to the size that allows 8,000 requests a second at the target's latency.
 const LATENCY_PER_PLACE: Duration = Duration::from_micros(125);
 
-/// The fixed places have enough data in flight if the objects are larger than this.
+/// Larger objects get no extra places, because the fixed places already keep enough of their data in flight.
 const SMALL_BYTES_MAX: u64 = 4 * MIB;
 
 /// A key that takes this much longer than its round trips shows that the link, the target or the bandwidth limit is saturated.

@@ -29,7 +29,7 @@ impl Schedules {
         now: WallTime,
     ) -> Result<bool, RowError> {
         let Some(schedule) = schedule_of(history) else { return Ok(false) };
-        // A snapshot would be incomplete. The period gets its snapshot when the migration has ended.
+        // Postpone this period's snapshot until the migration has ended, because it would be incomplete.
         if MigrationRow::get(view, &bucket)?.is_some_and(|migration| !migration.state.has_ended()) {
             return Ok(false);
         }

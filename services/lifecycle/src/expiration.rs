@@ -102,7 +102,7 @@ impl ExpirationCursor {
         for version in page.versions {
             let Some(expiry) = version.expiry(policy) else { continue };
             if expiry <= policy.now {
-                // A delete marker that must stay has no expiry until the bucket changes.
+                // Record no expiry for a delete marker that must stay. It cannot expire until the bucket changes.
                 let Some(operation) = deletion(rows, policy, version)? else { continue };
                 found.operations.push(operation);
             }

@@ -32,7 +32,7 @@ pub(crate) fn due(context: &RewriteContext, applies: RuleFilter) -> Result<BTree
         }
         ControlFlow::Continue(())
     })?;
-    // During a migration, a delete marker may only seem to be the last version of its key.
+    // Skip buckets that are being migrated: a delete marker there may only seem to be the last version of its key.
     for (bucket, migration) in MigrationRow::all(&rows)? {
         if migration.state.is_open() {
             found.remove(&bucket);
@@ -62,7 +62,7 @@ impl Policy {
     /// Opens the view for a page, and reads the rules in it. `None` if they no longer apply.
     pub(crate) async fn open(context: &RewriteContext, bucket: BucketId) -> Result<Option<(View, Self)>, RepairError> {
         let client = &context.stripes.client;
-        // The time may step either way while the view is opened.
+        // Use the earlier of two readings, because the time may step either way while the view is opened.
         let before = client.confirmed_time();
         let view = client.read().await?;
         let now = client.confirmed_time().min(before);

@@ -61,7 +61,7 @@ pub(crate) struct Transition {
 struct Round {
     /// The versions with outdated extents.
     again: Versions,
-    /// The changes of class for the other versions.
+    /// The operations that change the class of the versions without outdated extents.
     complete: Vec<Operation>,
     has_moves: bool,
     skipped: u64,
@@ -163,12 +163,14 @@ fn due_versions(rows: &impl RowSource, policy: &Policy, versions: &[Version]) ->
         }
         let class = by_id(attributes.profile).filter(|_| attributes.headers.class.is_none());
         let is_local = class.is_some_and(|profile| !profile.is_remote());
-        // If a profile has taken the name of a version's class since, the data still has to move there.
+        // Ignore the version's class name if a profile has taken that name since, because the data must still move to that
+        // profile.
         let name = attributes.headers.class.as_deref().filter(has_no_profile);
         let class = class.map(|profile| profile.class.as_str()).or(name).unwrap_or_default();
         let time = (policy.day, policy.now);
         let mut to = due_transition(&policy.rules, time, (key.as_str(), class), version.info(), *newer);
-        // After an interrupted offload, a version has the class of the rule that must bring its data back.
+        // After an interrupted offload, a version can have remote data although it is in its rule's local class. Move that data
+        // back.
         if has_offloaded
             && is_local
             && due_transition(&policy.rules, time, (key.as_str(), ""), version.info(), *newer) == Some(class)
@@ -179,7 +181,7 @@ fn due_versions(rows: &impl RowSource, policy: &Policy, versions: &[Version]) ->
         if let Some(id) = to.and_then(|to| targets.get(to)) {
             due.moves.entry(*id).or_default().push_back((key.clone(), row.version));
         } else if let Some(class) = to.filter(|to| INSTANT_ACCESS_CLASSES.contains(to) && has_no_profile(to))
-            // The name of a remote class tells users where the only copy of the data is.
+            // Never rename a remote class: its name tells users where the only copy of the data is.
             && by_id(attributes.profile).is_some_and(|profile| !profile.is_remote())
         {
             let (bucket, key, version) = (policy.bucket, key.clone(), row.version);
@@ -229,7 +231,7 @@ impl Transition {
             }
             drop(view);
             if !renames.is_empty() {
-                // A version that was deleted meanwhile is rejected.
+                // Rejections can be ignored: they concern versions that were deleted meanwhile.
                 self.context.stripes.client.propose(renames).await.map_err(RepairError::from)?;
             }
             examined.add(page.examined.into());
@@ -306,7 +308,7 @@ impl Transition {
         let stripes = &self.context.stripes;
         let bucket = policy.bucket;
         let mut round = Round::default();
-        // The offset in the first version, and whether it has an outdated extent before that.
+        // How far the first of `versions` has been examined, and whether it had an outdated extent so far.
         let mut at = 0;
         let mut is_outdated = false;
         while !versions.is_empty() {

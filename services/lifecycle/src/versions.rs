@@ -47,7 +47,7 @@ impl Version {
         }
     }
 
-    /// When the next transition that is not due yet will be.
+    /// The time at which the next future transition becomes due.
     pub fn next_transition(&self, policy: &Policy) -> Option<WallTime> {
         next_transition(&policy.rules, (policy.day, policy.now), self.key.as_str(), self.info(), self.newer)
     }

@@ -26,7 +26,7 @@ const LATE_VERSION: &str = "a client has written or deleted it here, and the sou
 const UNRECORDED_REMOVAL: &str = "the source has versions that are not here, and a client may have removed them before the \
     upgrade from 0.1.0 was finalized; resolve it by hand";
 
-/// A key in the destination. Its ETags must be revealed before a comparison.
+/// A key in the destination. Call `reveal_etags` on it before a comparison.
 #[derive(Debug, Default)]
 pub struct LocalKey {
     /// Newest first.
@@ -57,12 +57,12 @@ pub struct Difference<'a> {
     pub extra: Vec<VersionId>,
     /// Whether the source has a version that cannot be inserted, because its place is taken.
     has_conflict: bool,
-    /// The versions that a client's change has superseded, and that only their dates show to be older: the time of each by the
-    /// source's clock, and the latest time that it may have by the cluster's clock.
+    /// Source versions that are taken to predate a client's change only because of their dates. Each pair is the version's time
+    /// by the source's clock, and the latest time that is no conflict by the cluster's clock.
     superseded: Vec<(WallTime, WallTime)>,
-    /// Whether versions are absent from a key whose removals have no records.
+    /// Whether source versions are absent here, and no record shows whether a client removed them.
     is_uncertain: bool,
-    /// Whether the source has a version that is not here, and that may never have been.
+    /// Whether a source version is absent here, and is only assumed to be superseded. It may never have been copied.
     is_assumed: bool,
 }
 
@@ -104,8 +104,9 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
     let unmatched = |end| (0..end).filter(|at| matched.binary_search(at).is_err()).map(|at| &source[at]);
     if changed {
         if has_unrecorded {
-            // Read-through copies the whole key before a delete by id, so only a replaced null version interrupts a copy. In
-            // other cases the source may have changed, and the next versions may be those that the client removed.
+            // Without records of the removals, resume the copy only if a client merely replaced the null version. Nothing else
+            // interrupts a copy, because read-through copies the whole key before a delete by id. In other cases, resuming could
+            // bring back removed versions.
             let removed = &source[rest..source.len().min(rest + free_rank - rest_rank)];
             let is_settled = source.first().is_some_and(|version| migration.progress.settled.covers(&version.key));
             let has_grown = !removed.is_empty() && source.iter().any(|version| version.modified > migration.started);
@@ -117,7 +118,7 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
             if next_rank == RANKS_MAX {
                 rest = source.len();
             } else if let (Some((_, oldest)), []) = (imports.last(), &matched[..]) {
-                // The source has deleted or replaced all that was copied. Only older versions belong beneath that.
+                // None of the imports is still at the source. Import only the versions that are older than the oldest import.
                 let is_added = |version: &Listed| {
                     !all_versions || version.modified >= oldest.modified || is_same_time(oldest, is_s3, version)
                 };
@@ -126,12 +127,12 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
             difference.has_conflict = unmatched(rest).any(is_wanted);
         }
         if let Some(replaced) = unmatched(source.len()).find(|version| !is_wanted(version)) {
-            // The client has replaced another version than this one.
+            // If the client replaced an imported version, the source has overwritten that version since, which is a conflict.
             difference.has_conflict |= imports.iter().any(|(_, import)| import.null || !all_versions);
             difference.superseded.push((replaced.modified, migration.started));
             difference.is_assumed = true;
         }
-        // The copy may have put a later write to the source beneath the client's version.
+        // A version that was imported after the client's change lies beneath it, but may be newer. Record its date for the check.
         let (own, copies) =
             local.versions.split_at(local.versions.partition_point(|row| Some(row.version) >= changed_at));
         let is_at_source =
@@ -149,7 +150,7 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
         difference.has_conflict = unmatched(rest).count() > top;
         difference.above = source[..top].iter().rev().collect();
         rest = rest.max(top);
-        // The current version has replaced an earlier one, which the listing of current versions cannot show.
+        // A listing of current versions omits the older ones, so an import that was merely superseded is not extra.
         if !all_versions && !source.is_empty() {
             let is_current = matched.is_empty() || !difference.extra.contains(&local.versions[0].version);
             difference.extra.retain(|_| !is_current);

@@ -110,7 +110,7 @@ impl Importer {
         is_from_head: bool,
     ) -> Result<(Destination, Attributes), ImportError> {
         let mut attributes = attributes(head, Etag { md5: [0; 16], parts: None });
-        // Some servers report the number of tags only in response to GET, and some have no tags.
+        // Fetch the tags also if a HEAD gave no count, which some servers report only for GET. Tolerate servers without tagging.
         if head.tag_count.map_or(is_from_head, |count| count > 0) {
             attributes.tags = match self.source.tags(object).await {
                 Err(error) if head.tag_count.is_none() && error.kind == ErrorKind::Permanent => None,
@@ -208,7 +208,7 @@ impl Importer {
             }
             let computed = Etag { md5: md5.finish(), parts: u16::try_from(parts.len()).ok() };
             if is_verifiable && etag != Some(computed) {
-                // The parts that were found may be those of another version.
+                // In a resumed upload, a mismatch need not be corruption: the existing parts may belong to another version.
                 return Err(if is_resumed { ImportError::Changed } else { ImportError::corrupt() });
             }
             let crcs: Vec<_> = crcs.iter().map(Vec::as_slice).zip(sizes.iter().copied()).collect();

@@ -12,7 +12,7 @@ use crate::object::SourceKey;
 const PAGE_KEYS_MIN: usize = 4;
 const PAGE_KEYS_MAX: usize = 128;
 
-/// A page ends with the key that reaches this number.
+/// A page ends after the key that brings it to this many versions.
 const PAGE_VERSIONS_MAX: usize = 4096;
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl FileKeys {
         Self { query: Query { prefix: prefix.to_owned(), delimiter, ..self.query }, ..self }
     }
 
-    /// A key has versions, a problem or leftovers.
+    /// Returns the next entry. Skips keys that have no versions, no problem and no leftovers.
     pub(crate) async fn next(&mut self) -> Result<Option<Entry>, S3Error> {
         while self.entries.is_empty() && !self.query.has_ended {
             let mut query = self.query.clone();

@@ -19,10 +19,10 @@ use tokio::sync::Semaphore;
 
 use crate::object::{SourceBody, SourceObject};
 
-/// Enough to keep the disks of one machine busy. A disk that hangs takes no more than these.
+/// Enough threads to keep the disks of one machine busy. A hung disk blocks at most this many.
 const THREADS_MAX: usize = 16;
 
-/// How often a key is read again because a batch was pruned meanwhile.
+/// The maximum number of attempts to read a key. A read is repeated if a batch was pruned meanwhile.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Opens the directories that the address of a target names, if this node may read them. It is called for each use, and may block.
@@ -127,7 +127,7 @@ impl FileBucket {
         ))
     }
 
-    /// Blocks. `None` for a key that is being pruned, whose remaining files could look damaged or like an older state.
+    /// A blocking call. Returns `None` for a key that is being pruned, whose remaining files could look damaged or outdated.
     pub(crate) fn read_key(&self, drives: &Drives, key: &str) -> Result<Option<Key>, Error> {
         let pruning = || match &self.destination {
             Some((client, bucket)) => {
@@ -249,7 +249,7 @@ fn describe(version: &Version) -> Result<SourceObject, S3Error> {
         None => None,
         Some(Encryption::Server) => Some(EncryptionMode::Server),
         Some(Encryption::Kms(name)) => Some(EncryptionMode::Named(Some(name.clone()))),
-        // Only a response to a client contains the MD5 of the key.
+        // The MD5 of the key stays empty, because only responses to clients need it.
         Some(Encryption::Customer(Some(key))) => Some(EncryptionMode::Customer(CustomerKey {
             wrapping: WrappingKey::from_customer_key(key),
             md5: String::new(),

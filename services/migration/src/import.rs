@@ -35,7 +35,7 @@ pub struct Importer {
     pub(crate) client: Client,
     pub(crate) objects: Arc<ObjectStore>,
     pub(crate) target: Arc<Target>,
-    /// Is charged for the use of the target.
+    /// The share to which this importer's use of the target is charged.
     pub(crate) share: Share,
     pub(crate) source: Source,
     pub(crate) bucket: BucketId,
@@ -100,7 +100,7 @@ impl Importer {
                 return Ok(());
             }
             let head = match self.source.head(ObjectRef::current(key.as_str())).await {
-                // A response to HEAD does not say whether the key or the bucket is missing.
+                // Check that the bucket exists, because a failed HEAD does not show whether the key or the bucket is missing.
                 Err(error) if error.kind == ErrorKind::NotFound => return Ok(self.source.check().await?),
                 object => object?.head,
             };
@@ -155,7 +155,7 @@ impl Importer {
                     newest = self.import(key, version, ImportPlace::After(newest.ok_or(ImportError::Changed)?)).await?;
                 }
                 match newest.filter(|_| !extra.is_empty()) {
-                    // A new version may have replaced an extra one.
+                    // Compare again before removing anything: a version that was just imported may have replaced an extra one.
                     Some(_) if !difference.above.is_empty() => Err(ImportError::Changed),
                     Some(newest) => self.remove(key, newest, extra, source.is_empty()).await,
                     None => Ok(()),
@@ -163,7 +163,8 @@ impl Importer {
             };
             match step.await {
                 Err(ImportError::Changed) => {}
-                // An importer with a newer listing may have put a version with the same id on top.
+                // Retry if the key has changed meanwhile: an importer with a newer listing may have added a version with the same
+                // id.
                 Err(error @ ImportError::Refused(_)) => {
                     let current = self.retry(|| self.local(key, true)).await?;
                     if current.versions.first().map(|row| row.version) == newest {

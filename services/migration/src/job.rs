@@ -135,7 +135,7 @@ async fn report_unusable(deps: &Deps, bucket: BucketId, error: &TargetError) -> 
     if let Some(row) = row.filter(|row| row.state.is_open() && row.progress.error != reason) {
         let progress = MigrationProgress { error: reason, ..row.progress };
         let change = MigrationChange::Advance { step: row.step, progress, report: None, is_complete: false };
-        // After a rejection, the next run reads the row again.
+        // A rejection can be ignored, because the next run reads the row again.
         deps.client.propose(vec![Operation::Migration(bucket, change)]).await?;
     }
     Err(error.clone().into())
@@ -290,7 +290,7 @@ impl Pass {
         let bucket = self.importer.bucket;
         let progress = &mut self.row.progress;
         let outage = self.importer.outage().filter(|_| !is_complete).map(|error| truncate(error, MESSAGE_BYTES_MAX));
-        // A successor keeps the error of its predecessor until it has made progress.
+        // A new worker keeps showing the previous worker's error until the migration advances or `OUTAGE_INTERVAL` has passed.
         let has_advanced = is_complete || progress.cursor != self.saved.0.progress.cursor;
         if has_advanced || progress.error.is_none() || self.saved_at.elapsed() >= OUTAGE_INTERVAL {
             progress.error = outage;

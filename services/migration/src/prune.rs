@@ -94,7 +94,7 @@ struct Round<'a> {
     bucket: BucketId,
     /// The source's files, without hiding the keys whose pruning is pending.
     source: FileBucket,
-    /// As it was when the round began.
+    /// The migration's row at the start of the round.
     migration: MigrationRow,
     /// As it is committed.
     row: PruneRow,
@@ -212,8 +212,8 @@ impl Round<'_> {
         removal.await
     }
 
-    /// Two targets may name the same files, so only the name of the source bucket is compared. Also ends the round if another pass has
-    /// begun, whose copies the backups may lack.
+    /// Fails if another open migration has a source bucket of the same name, even at another target, which may name the same
+    /// files. Also fails if this migration has begun another pass, whose copies the backups may lack.
     async fn require_sole_reader(&self) -> Result<(), WorkerError> {
         let mut result = Ok(());
         let own = &self.migration;

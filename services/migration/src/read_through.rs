@@ -69,12 +69,12 @@ async fn list(source: &RemoteBucket, query: ListQuery<'_>) -> Result<Option<Obje
 
 /// `None` if the source cannot have this key.
 async fn is_listed(source: &RemoteBucket, key: &str) -> Result<Option<bool>, RemoteError> {
-    // Asked for one key, MinIO looks the prefix up as an object, and lists it under the name that was sent.
+    // Request two keys. With a limit of one, MinIO looks the prefix up as an object, and lists it under the name that was sent.
     let page = list(source, ListQuery { prefix: key, max_keys: Some(2), ..ListQuery::default() }).await?;
     Ok(page.map(|page| page.objects.iter().any(|listed| listed.key == key)))
 }
 
-/// At an S3 server, reading by version id would need another permission.
+/// Passes the version id only to a source of files. At an S3 server, reading by id would need another permission.
 fn object_ref<'a>(source: &Source, RemoteRef { key, version }: RemoteRef<'a>) -> ObjectRef<'a> {
     ObjectRef { key: key.as_str(), version: version.filter(|_| matches!(source, Source::Files(_))), etag: None }
 }
@@ -122,7 +122,8 @@ async fn s3_head(source: &RemoteBucket, key: &str) -> Result<Option<ObjectHead>,
     let is_doubtful = match &head {
         Ok(_) => is_ambiguous(key),
         Err(error) if error.code == "NoSuchKey" => return Ok(None),
-        // The response has no body that would tell a missing key from a missing bucket, or a bad name from a denial.
+        // Check with a listing: a failed HEAD has no body to distinguish a missing key from a missing bucket, or a bad name from
+        // a denial.
         Err(error) => matches!(error.kind, ErrorKind::NotFound | ErrorKind::Permanent),
     };
     if is_doubtful && is_listed(source, key).await? != Some(true) { Ok(None) } else { head.map(Some).map_err(failed) }

@@ -36,7 +36,7 @@ impl Source {
         }
     }
 
-    /// An upper bound of the milliseconds by which the source's clock is behind `now`. `None` if it may agree, or is ahead.
+    /// An upper bound of the milliseconds by which the source's clock is behind `now`. `None` if no lag is measurable.
     pub(crate) async fn clock_lag(&self, now: WallTime) -> Result<Option<u64>, S3Error> {
         let Self::S3(bucket) = self else { return Ok(None) };
         let sent = Instant::now();
@@ -60,7 +60,8 @@ impl Source {
         }
     }
 
-    /// The time of a key's newest version with the milliseconds that an HTTP header lacks, unless it is no longer the newest.
+    /// Looks up the time of `newest` with the milliseconds that an HTTP header lacks. `None` if it is no longer the newest
+    /// version.
     pub(crate) async fn exact_time(&self, newest: &Listed) -> Result<Option<WallTime>, S3Error> {
         let Self::S3(bucket) = self else { return Ok(Some(newest.modified)) };
         let current = ListQuery { prefix: &newest.key, max_keys: Some(1), ..ListQuery::default() };
@@ -69,7 +70,7 @@ impl Source {
             None => bucket.list(current).await?.objects,
         };
         let is_same = |it: &&Listed| (&it.key, &it.version) == (&newest.key, &newest.version);
-        // A null version may have been replaced.
+        // Compare the seconds too, because a null version may have been replaced by another with the same id.
         let time = versions.iter().find(is_same).map(|it| it.modified);
         Ok(time.filter(|time| time.0 / 1000 == newest.modified.0 / 1000))
     }

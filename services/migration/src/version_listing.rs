@@ -53,7 +53,8 @@ pub(crate) async fn extend(
     let settings = &importer.migration.settings;
     let start = request.start_after.as_ref().map(of_marker);
     let mut added = Vec::new();
-    // The client chooses the marker, and was authorized only for the prefix and the delimiter.
+    // Read the marker's key only if it fits the prefix and the delimiter. The client chooses it, and is authorized for no other
+    // keys.
     if let Some(VersionStart::Version { key, .. } | VersionStart::Before(key)) = &request.start_after
         && key.strip_prefix(request.prefix).is_some_and(|rest| request.delimiter.is_none_or(|it| !rest.contains(it)))
     {
@@ -83,7 +84,7 @@ pub(crate) async fn extend(
                 end
             }
         };
-        // The local page says nothing about the keys beyond its end.
+        // Stop at the end of the local page, because the local state of later keys is unknown.
         if next.as_ref().is_some_and(|next| of_marker(next) <= of_marker(&end)) {
             break;
         }

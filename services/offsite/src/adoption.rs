@@ -68,7 +68,8 @@ impl PointData {
             }
             data.proposals.push(operations(&backup, addition(file, &toc, None, false)));
         }
-        // All packs of a complete point were found, so the rest of its queue belongs to excluded buckets.
+        // If all packs of a complete point were found, the data still queued for upload belongs to excluded buckets, and is not
+        // missing.
         if point.is_complete && has_list && data.missing_files.is_empty() && !data.excluded.is_empty() {
             data.bytes -= data.missing_bytes - totals.lost_bytes;
             data.missing_bytes = totals.lost_bytes;
@@ -100,7 +101,7 @@ impl Copies {
     }
 }
 
-/// A pack that is missing or damaged has no table.
+/// Reads the table of contents of each pack. Yields `None` for a pack that is missing or damaged.
 fn read_tables(
     repository: &Repository,
     files: Vec<PackFile>,

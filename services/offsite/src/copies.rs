@@ -41,7 +41,8 @@ impl Copies {
         progress.failure.is_none() && progress.last.is_some_and(|last| last.index >= index.max(self.backup.configured))
     }
 
-    /// Whether this cluster still writes that timeline, and no copy of it has been refused. Such a copy may need any pack.
+    /// Whether this cluster still writes `timeline`, and no clone of the cluster has been refused as a writer. A clone may need
+    /// any pack.
     pub(crate) async fn is_sole_owner(&self, timeline: LogIndex) -> Result<bool, BackupError> {
         let ownership = self.repository.ownership().await?;
         Ok(ownership.rival(timeline).is_none() && self.is_owner(&ownership, timeline).await?)
@@ -131,7 +132,7 @@ pub(crate) fn horizon(view: &View) -> Result<Option<LogIndex>, RowError> {
     Ok(points.map(|points| points.oldest.into_iter().chain(cut).fold(view.index(), LogIndex::min)))
 }
 
-/// Whether the rows or a known restore point may refer to a pack. Any other may be in the middle of its deletion.
+/// Whether the rows or a known restore point may refer to the pack. If not, its deletion may already have begun.
 pub(crate) fn is_needed(pack: &PackRow, horizon: Option<LogIndex>) -> bool {
     let was_never_used = pack.timeline.is_none() && pack.dead_since == Some(pack.created.index);
     !was_never_used && pack.dead_since.is_none_or(|dead| horizon.is_some_and(|horizon| dead > horizon))

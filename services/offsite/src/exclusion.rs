@@ -31,7 +31,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// The tables whose rows have content.
 const TABLES: [Table; 4] = [Table::Object, Table::OlderVersion, Table::Past, Table::Part];
 
-/// Whether a restore has left an extent behind that had no copy. Its bucket is then unknown, and the verdict reports its loss.
+/// Whether the extent was lost in a restore because it had no copy. Its bucket is then unknown, and the verdict reports the loss.
 fn was_lost_with_the_site(rows: &impl RowSource, extent: &ExtentRow) -> Result<bool, RowError> {
     let (ExtentPlace::Stripe { stripe, .. }, None) = (&extent.place, extent.packed()) else { return Ok(false) };
     for placed in StripeRow::require(rows, stripe)?.positions.iter() {
@@ -129,7 +129,7 @@ impl Offsite {
         Ok(is_complete)
     }
 
-    /// Marks the buckets whose uploaded extents are packs themselves. Two sites that copy each other's backup would fill both.
+    /// Marks the buckets that hold the packs of another backup. Two sites that backed up each other's backup would both fill up.
     pub(crate) async fn mark_nested_backups(&self, entries: &[TocEntry]) -> Result<(), BackupError> {
         let client = self.client();
         let buckets: BTreeSet<BucketId> =
@@ -137,7 +137,7 @@ impl Offsite {
         for bucket in buckets {
             let is_undecided = BucketRow::get(&client.read_stale(), &bucket)?.is_some_and(|row| row.backup.is_none());
             if is_undecided && client.machine_version() >= RELEASE_0_3_VERSION {
-                // It is rejected only if the bucket has just been deleted.
+                // Ignore the outcome: the operation is rejected only if the bucket has just been deleted.
                 let mark = Operation::Backup(BackupChange::SetBucket(bucket, BucketBackup::HoldsBackup));
                 client.propose(vec![mark]).await.map_err(BackupError::metadata)?;
             }

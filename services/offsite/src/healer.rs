@@ -31,16 +31,16 @@ const BLOCKED_INTERVALS: u32 = 6;
 /// How often a recovery lists the packs: every ten minutes by default.
 const LISTING_INTERVALS: u32 = 60;
 
-/// What a pass depends on. It is repeated when this changes.
+/// The inputs of a healing pass. The pass is repeated when any of them changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Losses {
     stripes: u64,
     pack_bytes: u64,
     configured: LogIndex,
     is_recovering: bool,
-    /// The scan, if it has found stripes that are certain to be in the backup.
+    /// The log index of the last scan, if it found lost stripes whose data is certain to be in the backup.
     scan: Option<LogIndex>,
-    /// Advances during a recovery, when no other job notices that a pack has disappeared.
+    /// Advances during a recovery to force periodic passes, because no other job then notices that a pack has disappeared.
     period: u64,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Healer {
     started: Instant,
     healed_bytes: u64,
     is_blocked: bool,
-    /// The settings and the lost bytes of packs that the scan has been asked to count.
+    /// The index of the backup's settings and the lost bytes of packs, as last seen by `keep_scan_current`.
     scanned_with: Option<(LogIndex, u64)>,
 }
 
@@ -69,7 +69,7 @@ impl Job for Healer {
         self.keep_scan_current(&ledger)?;
         let Redundancy { stripes_lost, stripes_in_backup, as_of_index, .. } = status.redundancy();
         let is_recovering = RecoveryRow::unfinished(&self.offsite.client().read_stale())?.is_some();
-        // Remote data has no stripe whose loss a scan could find.
+        // A recovery checks remote data even if no loss is known: it has no stripes, so a scan cannot find its loss.
         let checks_remote = is_recovering && ledger.totals.remote_bytes > 0;
         if stripes_lost + stripes_in_backup + ledger.totals.lost_bytes == 0 && !checks_remote {
             (self.losses, self.after) = (None, None);
@@ -136,7 +136,7 @@ impl Healer {
         }
     }
 
-    /// What the scan counts as lost depends on the packs.
+    /// Requests a new scan when the backup's settings or lost packs change, because they affect what the scan counts as lost.
     fn keep_scan_current(&mut self, ledger: &CopyLedgerRow) -> Result<(), BackupError> {
         if ledger.totals.packs > 0 {
             let configured = self.offsite.open()?.map_or(LogIndex(0), |copies| copies.backup.configured);

@@ -31,7 +31,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// `rows` are older than the listing, so each of their packs was written before it.
+    /// `rows` must be older than the listing, so that every pack with a row was written before the listing began.
     pub async fn read(
         repository: &Repository,
         rows: &(impl RowSource + Sync),
@@ -90,7 +90,7 @@ impl Copies {
         self.compare_after(None, adds_unknown).await
     }
 
-    /// The same for the packs after this one.
+    /// Like [`Self::compare_listing`], but only for the packs with ids greater than `after`.
     pub(crate) async fn compare_after(
         &self,
         mut after: Option<WriteId>,
@@ -112,7 +112,7 @@ impl Copies {
         let horizon = horizon(&view)?;
         let mut page = Page::read(&self.repository, &view, after).await?;
         drop(view);
-        // The listings of some servers lag, so only a read decides.
+        // The listings of some servers lag, so confirm with a read that each pack is missing.
         page.missing.retain(|pack| !pack.is_lost && is_needed(pack, horizon));
         let confirm = |pack: PackRow| async move { self.read_toc(&pack.file).await.map(drop) };
         stream::iter(page.missing).map(confirm).buffered(REQUESTS_IN_FLIGHT).try_collect::<()>().await?;

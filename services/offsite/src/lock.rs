@@ -29,7 +29,7 @@ impl Job for LockRenewal {
     async fn step(&mut self, cx: &Context, (): &mut ()) -> Result<Step, JobError> {
         let is_locked = BackupRow::of(&self.0.client().read_stale(), BackupTarget::External)?.is_locked();
         let Some(copies) = (if is_locked { self.0.open()? } else { None }) else { return Ok(Step::Idle) };
-        // A round of the shipper that began under the earlier settings may still write files without a lock.
+        // Wait until the shipper uses the new settings. A round that began earlier may still write files without a lock.
         if !copies.has_shipped(copies.backup.configured) && copies.is_being_written() {
             return Ok(Step::Idle);
         }

@@ -117,7 +117,8 @@ impl Maintenance {
         let totals = self.offsite.ledger()?.totals;
         let now = Instant::now();
         if now >= self.next_check {
-            // A check that keeps failing must not prevent the collection: the location may be full.
+            // Reschedule first, so that a check that keeps failing cannot block the deletion of dead packs. The location may be
+            // full.
             self.next_check = now + HOUR;
             self.collected = None;
             let is_writable = copies.has_shipped(LogIndex(0));
@@ -206,7 +207,8 @@ impl Maintenance {
             let mut extents = Vec::new();
             for pack in &due {
                 let Some(toc) = copies.read_toc(&pack.file).await? else { continue };
-                // A pack of tiny extents only seems sparse, because of its table of contents.
+                // Compare with the size of the extents, not of the file: its table of contents makes a pack of tiny extents look
+                // sparse.
                 let is_mostly_dead = pack.live_bytes <= toc.entries.iter().map(|entry| entry.length).sum::<u64>() / 2;
                 if is_mostly_dead || (due.len() > 1 && toc.entries.len() < cairn_backup::PACK_EXTENTS_MAX / 2) {
                     let view = copies.client.read_stale();

@@ -37,7 +37,7 @@ type QueueKey = (LogIndex, ExtentId);
 
 pub(crate) struct Uploader {
     offsite: Arc<Offsite>,
-    /// The settings and the last loss under which the whole listing was compared with the rows.
+    /// The values of `configured` and `last_loss` when the whole listing was last compared with the rows.
     compared: Option<(LogIndex, Option<LogIndex>)>,
     /// The packs after this one are compared before the next cut.
     recent_after: Option<WriteId>,
@@ -69,7 +69,7 @@ impl Job for Uploader {
             return Ok(self.drain(&ledger).await?);
         }
         let copies = if ledger.is_enabled || ledger.totals.remote_bytes > 0 { offsite.open()? } else { None };
-        // The shipper reports a location that fails.
+        // If the location fails, stay idle without an error, because the shipper reports it.
         let Some(copies) = copies.filter(|copies| copies.has_shipped(LogIndex(0))) else { return Ok(Step::Idle) };
         tokio::select! {
             biased;

@@ -135,7 +135,7 @@ impl Copies {
     }
 }
 
-/// During a recovery the rows know no points, and are themselves the point that is verified.
+/// During a recovery the rows list no restore points. They are themselves the point to verify, so their cut decides.
 fn has_complete_point(rows: &View, ledger: &CopyLedgerRow) -> Result<bool, BackupError> {
     let backup = BackupRow::of(rows, BackupTarget::External)?;
     if RecoveryRow::unfinished(rows)?.is_some() || backup.options().as_of.is_some() {

@@ -119,7 +119,7 @@ impl Standby {
         Ok(StandbyChange::PutSiteKey(id.to_owned(), self.encrypt_secret(id, secret)?))
     }
 
-    /// Returns the token for the other site. It replaces one that has not been used.
+    /// Returns the pairing token for the other site. It replaces any earlier token that has not been used.
     pub async fn allow(
         &self,
         address: PeerAddress,

@@ -29,7 +29,7 @@ const ABORTS_PER_STEP: usize = 512;
 pub(crate) struct Follower {
     standby: Arc<Standby>,
     site: Site,
-    /// The index of the last update, and of the last one that was applied completely.
+    /// `since` is the index of the last update received, and `synced` that of the last update applied completely.
     since: Option<LogIndex>,
     synced: Option<LogIndex>,
     catalog: Catalog,
@@ -158,7 +158,7 @@ impl Follower {
         Ok(())
     }
 
-    /// A former primary cannot finish its rewinds, forks and multipart uploads.
+    /// Ends the rewinds, forks and multipart uploads that this site began as the primary, and cannot finish as a standby.
     async fn end_own_work(&self) -> Result<()> {
         loop {
             let view = self.standby.view().await?;
@@ -200,7 +200,7 @@ impl Follower {
         result.and(self.receive(created?).await)
     }
 
-    /// Replaces the id of the bucket that receives access logs.
+    /// Translates the primary's id of the bucket that receives access logs into this site's id for it.
     fn localize(&self, view: &View, settings: &BucketSettings) -> Result<Box<BucketSettings>> {
         let mut settings = Box::new(settings.clone());
         for config in &mut settings.configs {

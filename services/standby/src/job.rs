@@ -95,7 +95,7 @@ impl Job for StandbyJob {
 }
 
 impl Standby {
-    /// Both sites do this, so that roles spread also over a link that only one of them can open.
+    /// Sends `Hello` periodically. Both sites do, so that they learn of role changes even if only one of them can connect.
     async fn keep_contact(self: Arc<Self>, site: Site) {
         if site.pairing != Pairing::Paired {
             return;

@@ -47,7 +47,7 @@ use zeroize::Zeroizing;
 pub use self::control::{FollowPlan, Invitation};
 pub use self::error::{Result, StandbyError};
 
-/// What one transfer of extents can hold: the response, and its stripe.
+/// The most memory that one transfer of extents needs, for the response and for the stripe made from it.
 const TRANSFER_BYTES: u64 = 3 * EXTENT_BYTES_MAX;
 const TRANSFERS_MAX: usize = 8;
 
@@ -60,7 +60,7 @@ pub struct Deps {
     pub entropy: Arc<dyn Entropy>,
     /// `None` uses the network.
     pub transport: Option<Arc<dyn S3Transport>>,
-    /// The memory for uploads, which clients do not use at a standby.
+    /// The memory for transfers. It is the budget for client uploads, which is unused at a standby.
     pub transfer_bytes: u64,
     /// Whether the last verdict said that this site may be unable to read some of its data.
     pub is_unreadable: Arc<AtomicBool>,

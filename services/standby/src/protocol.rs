@@ -27,7 +27,7 @@ use zeroize::Zeroizing;
 
 pub const PATH: &str = "/.cairn/standby";
 
-/// Lets a gateway refuse strangers before it reads their bodies.
+/// Lets a gateway refuse requests that are not from the paired site before it reads their bodies.
 pub const PASS_HEADER: &str = "x-cairn-standby";
 
 /// The limit on a whole response. It has room for the largest extent.
@@ -79,7 +79,7 @@ pub enum Request {
     Keys(#[n(0)] BucketId, #[n(1)] LogIndex, #[n(2)] Selection),
     #[n(6)]
     Manifest(#[n(0)] ManifestId),
-    /// The response has as many of them as fit, and at least one.
+    /// Requests extents. The response has as many extents as fit, and at least one.
     #[n(7)]
     Extents {
         #[n(0)]
@@ -184,7 +184,8 @@ pub struct Catalog {
     pub targets: BTreeMap<String, TargetRow>,
     #[n(5)]
     pub buckets: BTreeMap<BucketId, BucketSettings>,
-    /// The bases from the time when the sender was the standby, by the receiver's ids and from its point of view.
+    /// The bases that the sender recorded while it was the standby. They are keyed by the receiver's bucket ids, and `local`
+    /// refers to the receiver.
     #[n(6)]
     pub bases: BTreeMap<BucketId, Base>,
 }
@@ -247,7 +248,7 @@ pub struct KeyVersions {
     /// Newest first.
     #[n(0)]
     pub versions: Vec<SentVersion>,
-    /// Whether older versions may exist. They are left alone.
+    /// Whether the key may have older versions than those listed. The receiver leaves its older versions unchanged.
     #[n(1)]
     pub is_partial: bool,
 }
@@ -289,7 +290,7 @@ impl PairKey {
         message
     }
 
-    /// `None` unless the other site has made the message for this request.
+    /// Returns `None` unless the other site encrypted the message, and did so for this `request`.
     pub fn decrypt<T: for<'b> Decode<'b, ()>>(&self, request: &Salt, message: Bytes) -> Option<(Header, T, Bytes)> {
         let mut message = Vec::from(message);
         let (salt, encrypted) = message.split_first_chunk_mut()?;

@@ -167,7 +167,7 @@ impl Round {
         self.transfer(steps).await
     }
 
-    /// A standby accepts only what it can decrypt, and no rewrap that would make a locked version unreadable.
+    /// On a standby, refuses a version that this site cannot decrypt, and a rewrap that would make a locked version unreadable.
     async fn check_data_key(
         &self,
         step: &RoundStep,

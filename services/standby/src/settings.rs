@@ -25,7 +25,7 @@ use crate::error::{invalid_response, refused};
 use crate::protocol::{Catalog, SentEntity, SentKey};
 use crate::{Result, Standby};
 
-/// Each kind refers only to earlier ones.
+/// An entity refers only to entities of the kinds that come earlier in this list.
 const CREATION_ORDER: [EntityKind; 6] = [
     EntityKind::Account,
     EntityKind::Policy,
@@ -44,7 +44,7 @@ pub(crate) fn bucket(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket
     Ok(BucketSettings { name, owner, created, versioning, lock, quota, rate_limit, history, feed, configs })
 }
 
-/// The valid bases as the other site sees them, also those of deleted buckets.
+/// The bases of the current epoch, converted to the other site's point of view. Includes deleted buckets.
 pub(crate) fn bases(view: &View, site: &Site) -> Result<BTreeMap<BucketId, Base>> {
     let reverse = |(id, history): (BucketId, HistoryRow)| {
         let base = history.tracking.filter(|tracking| tracking.epoch == Some(site.tokens.epoch))?.base?;
@@ -125,7 +125,7 @@ impl Standby {
         for (id, key) in &own.keys {
             match wanted.keys.get(id) {
                 Some(other) if is_same(key, other) => {}
-                // A node that has this key in its environment must not put it back.
+                // Retire a root key, so that a node that has the key in its environment does not add it again.
                 None if key.owner == EntityId::DEFAULT_ACCOUNT => {
                     changes.push(setting(IdentityChange::RetireKey(id.clone())))
                 }
@@ -178,7 +178,7 @@ impl Standby {
     }
 
     fn plan_entities(&self, view: &View, own: &Catalog, wanted: &Catalog, changes: &mut Vec<Received>) -> Result<()> {
-        // Another entity may take the name of one that is renamed or deleted.
+        // First free the names of renamed and deleted entities, because other entities may take those names.
         for (id, SentEntity { entity, .. }) in &own.entities {
             let name = format!("deleted-{id}");
             if entity.name != name && wanted.entities.get(id).is_none_or(|other| other.entity.name != entity.name) {
@@ -228,7 +228,8 @@ impl Standby {
         Ok(Box::new(entity))
     }
 
-    /// The operations before the rounds, and those after them, when no bucket uses the old targets any more.
+    /// Returns the target changes to apply before the rounds, and the changes to apply after the rounds, when no bucket uses the
+    /// old targets any more.
     pub(crate) fn plan_targets(&self, view: &View, own: &Catalog, wanted: &Catalog) -> Result<[Vec<Received>; 2]> {
         let mut additions = Vec::new();
         for (name, row) in wanted.targets.iter().filter(|(name, row)| own.targets.get(*name) != Some(row)) {

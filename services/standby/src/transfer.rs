@@ -32,11 +32,11 @@ use crate::protocol::{Request, Response};
 use crate::round::Round;
 use crate::{Result, TRANSFERS_MAX, versions};
 
-/// Well below the limits of a proposal, because extents and stripes are added.
+/// Well below the limits of a proposal, to leave room for the extents and stripes that are added to it later.
 const PROPOSAL_BYTES: f64 = 512.0 * 1024.0;
 const PROPOSAL_OPERATIONS: f64 = 1024.0;
 
-/// The data of one batch and of one request, unless a single step or extent has more.
+/// The limit on the data in one batch or request. A single step or extent may exceed it.
 const BATCH_BYTES: f64 = 8.0 * MIB as f64;
 
 /// The most pieces of one version. An object of 5 TiB normally has half as many.
@@ -71,7 +71,7 @@ fn share_of_request(range: &ExtentRange) -> f64 {
     (f64::from(range.length) / BATCH_BYTES).max(1.0 / STRIPE_EXTENTS_MAX as f64)
 }
 
-/// The object or part that extents belong to. Their stripes record it, for a salvage.
+/// The object or part that extents belong to. Stripes record the owner, so that a salvage can identify the data.
 #[derive(Clone)]
 struct Owner {
     key: ObjectKey,
@@ -93,7 +93,7 @@ impl Owner {
     }
 }
 
-/// An extent that a step refers to, at this offset of its owner.
+/// An extent range that a step refers to, its offset within the owning object or part, and that owner.
 #[derive(Clone)]
 struct Needed(ExtentRange, u64, Arc<Owner>);
 
@@ -276,7 +276,8 @@ impl Round {
         Ok(())
     }
 
-    /// Copies extents of one profile. That takes several requests if they are longer than the ranges that refer to them.
+    /// Copies extents of one profile. Whole extents are copied, so this may take several requests if the steps refer to only
+    /// parts of them.
     async fn copy(&self, mut needed: &[Needed]) -> Result<Vec<UncommittedStripe>> {
         let _permit = self.standby.transfers.acquire().await.expect("the semaphore is never closed");
         let mut stripes = Vec::new();
@@ -292,7 +293,7 @@ impl Round {
                 if !is_valid || data.len() as u64 > EXTENT_BYTES_MAX {
                     return Err(invalid_response());
                 }
-                // A salvage cannot tell that an object uses only a part of an extent.
+                // Never mark a partly used extent as the object's last: a salvage would assume that the object uses all of it.
                 let is_whole = range.length == frames.as_ref().map_or(length, |frames| frames.logical_length);
                 let is_last = is_whole && offset.saturating_add(range.length.into()) == owner.size;
                 pending.push(PendingExtent {

@@ -20,7 +20,7 @@ use crate::Result;
 use crate::error::{StandbyError, refused, unavailable};
 use crate::protocol::{KeyPage, KeyVersions, Selection};
 
-/// A request that names this many of the longest keys is below its limit of 1 MiB.
+/// Keeps a request below its limit of 1 MiB, even if all keys have the maximum length.
 const PAGE_KEYS: usize = 960;
 
 /// A page ends after the key with which it exceeds this size.
@@ -72,7 +72,8 @@ impl Reader {
         })
     }
 
-    /// The versions of a key with their positions, from the newest to the first that satisfies `is_last`, and whether one did.
+    /// Returns a key's versions and their positions, newest first, up to and including the first version that satisfies
+    /// `is_last`. The flag is true if `is_last` ended the list.
     pub(crate) fn versions(
         &self,
         key: &ObjectKey,
@@ -100,7 +101,8 @@ impl Reader {
         Ok((versions, is_partial))
     }
 
-    /// The other site knows neither the ids of this site's profiles nor the corrections of its clock.
+    /// Replaces the profile id with a storage class, and applies clock corrections to the lock, because the other site knows
+    /// neither this site's profile ids nor its corrections.
     fn convert(&self, row: &ObjectRow) -> SentVersion {
         let mut version = SentVersion::of(row);
         if let Some((attributes, _)) = version.object.as_deref_mut() {
@@ -167,7 +169,7 @@ pub(crate) fn page(
         Selection::Changed(after, base) => {
             let Some(changes) = changes(view, bucket, *after, index)? else { return Ok(None) };
             positions.extend(changes.iter().map(|(position, _)| *position));
-            // A new null version removes the old one, wherever that is.
+            // A new null version removes the old null version, which can be at any position, so read the whole key.
             changes
                 .into_iter()
                 .map(|(_, it)| (it.key, (!it.subject.null).then_some(it.subject.version.min(end_of(*base)))))

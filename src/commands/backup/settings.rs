@@ -131,7 +131,7 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
         );
         output::confirm(yes, "Start over?")?;
     }
-    // Only a new location gets a new key. An existing backup keeps its key, so there a missing file is a mistyped name.
+    // Create a key only for a new location. For an existing backup, a missing key file means a mistyped path.
     let key_path = location.key_path()?;
     let has_new_key =
         status.backups.iter().all(|it| it.location.as_ref() != Some(&new)) && create_key_if_missing(key_path)?;

@@ -41,7 +41,8 @@ fn what_can_be_added_can_be_listed_and_removed() {
         }
     });
     missing.sort();
-    // A drive is drained or replaced, stripes refer to their profile for good, and the status of Raft lists its members.
+    // These verbs are absent on purpose: a drive is drained or replaced instead, stripes refer to their profile forever, and
+    // `raft status` lists the members.
     assert_eq!(missing, ["cairn drive rm", "cairn profile rm", "cairn raft ls"]);
 }
 

@@ -148,7 +148,7 @@ pub async fn show(args: PlanArgs) -> anyhow::Result<ExitCode> {
 pub async fn start(args: &PlanArgs, no_read_through: bool, yes: bool) -> anyhow::Result<Vec<String>> {
     let client = args.connection.client()?;
     let plans = plan(&client, args).await?;
-    // The command for all buckets can be repeated while some of them are not finished.
+    // A finished migration is an error only if the user named buckets, or if every migration is finished.
     if let Some(BucketPlan { source_bucket, bucket, .. }) = plans.iter().find(|plan| plan.is_finished)
         && (!args.buckets.is_empty() || plans.iter().all(|plan| plan.is_finished))
     {

@@ -19,7 +19,8 @@ use crate::output::{self, Progress, Table};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long to wait for the metadata and the verdict after the last stripe. They normally follow within five seconds.
+/// How long to wait for a healthy verdict, including the metadata's redundancy, after the last stripe is re-encoded. That
+/// normally takes at most five seconds.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
@@ -87,7 +88,7 @@ pub async fn offer(client: &Client, args: &OfferArgs, json: bool) -> anyhow::Res
             return Ok(Offer::default());
         }
         Err(error) if args.yes => return Err(error),
-        // The server may run an earlier release, or the key may be allowed only to add drives.
+        // Not fatal: the server may run an earlier release, or the access key may be allowed only to add drives.
         Err(error) => {
             output::notice(format_args!("{error:#}"));
             return Ok(Offer::default());
@@ -150,7 +151,7 @@ pub async fn wait_until_reencoded(client: &Client) -> anyhow::Result<()> {
             progress.message("counting the data to re-encode");
         } else if let Some(job) = job {
             progress.remaining(job.bytes_left, &jobs::summary(job));
-            // Garbage collection may make space. When it has finished, only a new scan shows whether it did.
+            // Garbage collection may unblock the job by freeing space. Wait for it, and scan again before giving up.
             let has_garbage =
                 status.drives.iter().any(|drive| drive.state == DriveState::Active && drive.garbage_bytes > 0)
                     && status.unfinished_recovery().is_none();
@@ -168,7 +169,7 @@ pub async fn wait_until_reencoded(client: &Client) -> anyhow::Result<()> {
                     "all readable data is re-encoded, but some objects are unreadable: delete them or upload them again"
                 );
             }
-            // In a cluster, weak metadata needs more voters, not time.
+            // Wait for weak metadata to recover only on a single node. A cluster needs more voters, so waiting cannot help.
             let is_weak =
                 status.nodes.len() == 1 && verdict.findings.iter().any(|it| it.kind == FindingKind::WeakMetadata);
             if verdict.level.is_healthy() && !is_weak {

@@ -144,7 +144,7 @@ async fn finish(FinishArgs { dry_run, yes, force, connection }: FinishArgs) -> a
     }
     output::confirm(yes, "Finish the recovery? This cannot be undone.")?;
     let request = FinishRecoveryRequest { token: recovery.token.clone(), force };
-    // The result keeps the figures of what was deleted.
+    // Update only `finished`, so that the output still has the counts of what was deleted.
     recovery.finished = client.call(endpoints::FINISH_RECOVERY, &request).await?.finished;
     let done = "The recovery is finished; garbage collection will free the space\n";
     output::print(connection.json, &recovery, done.to_owned())?;

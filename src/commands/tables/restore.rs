@@ -79,7 +79,7 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let moment = MomentRequest { bucket: bucket.clone(), at: args.to.clone() };
     let past = transport.admin(endpoints::RESOLVE_MOMENT, &moment).await?;
     let history = transport.admin(endpoints::GET_HISTORY, &BucketRequest { bucket: bucket.clone() }).await?;
-    // An age such as 2h would name a later moment the next time.
+    // The retry command uses the resolved moment, because an age such as `2h` would mean a later moment by then.
     let repeat = args.command(&past.at.moment());
 
     let mut progress = Progress::new();
@@ -172,7 +172,7 @@ async fn execute(restore: Restore<'_>, plan: &Plan) -> Result<Vec<Error>, Error>
 
 fn explain(error: &Error, plan: &Plan, repeat: &str) -> String {
     if *error != Error::Stale {
-        // Backticks delimit the commands of a message.
+        // Replace backticks in the error, because in our messages they mark commands.
         let reason = output::escape(&error.to_string()).replace('`', "'");
         return format!("the restore is incomplete: {}. To complete it: {repeat}", reason.trim_end_matches('.'));
     }

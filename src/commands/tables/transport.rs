@@ -76,7 +76,8 @@ impl HttpTransport {
     }
 }
 
-/// The seconds to wait, if a rate limit has refused the request before it was executed. A proxy's 503 does not promise that.
+/// The seconds to wait before repeating a throttled request. A write is repeated only after `SlowDown`: after another 503, such
+/// as a proxy's, it may have been executed.
 fn throttled_seconds(response: &Response<Bytes>, method: &Method) -> Option<u64> {
     let seconds: u64 = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
     let code = xml::text(&String::from_utf8_lossy(response.body()), "Code");

@@ -20,7 +20,7 @@ use cairn_core::chunk::CHUNK_BYTES_MAX;
 /// begin within its range, so consecutive reads share no region.
 pub(super) const LONG_READ_BYTES_MIN: u32 = 256 * 1024;
 
-/// Faster than a hard disk, and slower than filling the page cache.
+/// The threshold for a fast read: above the speed of a hard disk, and below that of filling the page cache.
 const FAST_BYTES_PER_SECOND: f64 = 300e6;
 
 /// A drive is slow after this many slow reads in a row. A read from flash can be slow too, if it waits in a queue or for a core.

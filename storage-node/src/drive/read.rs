@@ -35,7 +35,8 @@ const FIXED_HEADER_BYTES_MAX: u64 = 256;
 /// Longer chunks rarely hold small objects.
 const SHARED_CHUNK_BYTES: u64 = 2 * 1024 * 1024;
 
-/// A chunk rarely moves twice, but concurrent readers can put its old location back into the cache.
+/// Retries for a read whose chunk has moved. A chunk rarely moves twice, but concurrent readers can put its old location back
+/// into the cache, which costs further retries.
 const MOVES_PER_READ_MAX: usize = 32;
 
 const INDEX_PAGE: usize = 1024;
@@ -70,7 +71,7 @@ impl DriveInner {
         let is_long = range.len() >= LONG_READ_BYTES_MIN as usize;
         let mut cache_use = if is_long { self.cache_policy.lock().decide(name, &range) } else { CacheUse::Hit };
         if cache_use == CacheUse::Hit {
-            // The first block of a longer range shows whether it is still cached.
+            // If the range is too long to read inline, read only its first block, to test whether the range is still cached.
             let inline =
                 if range.len() <= INLINE_BYTES_MAX as usize { range.clone() } else { range.start..range.start + 1 };
             match self.read_slice(name, &inline, ReadMode::CacheOnly) {
@@ -116,7 +117,7 @@ impl DriveInner {
     }
 
     fn fill_cache_after(self: &Arc<Self>, delay: Duration, name: ChunkName, range: Range<u32>) {
-        // The wait must not keep the drive open.
+        // Hold a weak reference, so that the delay does not keep the drive open.
         let inner = Arc::downgrade(self);
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
@@ -129,7 +130,7 @@ impl DriveInner {
             let fill = move |inner: &Self| {
                 steps.try_for_each(|step| expect_hit(inner.read_slice(name, &step, ReadMode::Blocking)).map(drop))
             };
-            // The drive has counted any error, and the next reader will report it.
+            // An error can be dropped here: the drive has counted it, and the next reader will report it.
             let is_filled = inner.run_blocking(fill).await.is_ok();
             inner.cache_policy.lock().end_fill(name, &range, is_filled);
         });

@@ -34,7 +34,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// Bounds the number of bytes that a rewrite copies per byte freed.
 const THRESHOLD_PERCENT_MIN: u64 = 5;
 
-/// Bounds the space that is lost if a snapshot has just been taken.
+/// Bounds the space that a round wastes if a new filesystem snapshot keeps the old segments from being freed.
 const ROUND_SEGMENTS_MAX: usize = 16;
 
 /// The size limit of a batch of moved chunks, for which other writes must wait. A batch exceeds it by at most one chunk.
@@ -46,7 +46,7 @@ fn threshold_percent(space: Space, headroom_bytes: u64) -> u64 {
         .clamp(THRESHOLD_PERCENT_MIN, 50)
 }
 
-/// The state of the drive after a round without a gain.
+/// The state of the drive after a round of rewrites that freed no space.
 struct Paused {
     until: Instant,
     live_bytes: u64,
@@ -59,7 +59,8 @@ pub(crate) struct SegmentRewriter {
     round_segments: usize,
     pause: Duration,
     paused: Option<Paused>,
-    /// Segments with a chunk that could not be copied, and their live bytes. Repair deletes that chunk, which changes the count.
+    /// The ordinal and live bytes of each segment with a chunk that could not be copied. When repair deletes that chunk, the live
+    /// bytes change, and the segment is tried again.
     stuck: BTreeSet<(u32, u64)>,
 }
 
@@ -197,7 +198,7 @@ impl DriveInner {
             && let Some(record) = records.pop_front()
         {
             let Some(name) = verify::chunk_name(&record.name) else { continue };
-            // No other task waits for a name while it holds one.
+            // Holding several name locks cannot deadlock, because no other task waits for a name lock while holding one.
             let held = self.names.lock(name).await;
             if self.lookup(&name)? != Some(record.location) {
                 continue;

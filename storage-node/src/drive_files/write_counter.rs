@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use cairn_core::lock::Mutex;
 use cairn_journal::files::File;
 
-/// The count wraps around, so that the file stays small in a copy that does not preserve holes.
+/// The count is the lock file's length. It wraps around, so that even a non-sparse copy of the file stays small.
 const COUNT_MAX: u64 = 1 << 20;
 
 #[derive(Debug)]

@@ -437,7 +437,7 @@ async fn loss_of_more_drives_than_the_parity_heals_from_the_backup() {
 async fn lock_is_refused_where_a_client_can_backdate_files() {
     let Some(target) = Target::start("--with-lock") else { return };
     let mut site = Site::server(&target, "");
-    // The second check finds the versions of the first.
+    // Try twice, because the second attempt finds the object versions that the first attempt's check left behind.
     for _ in 0..2 {
         expect(site.enable("--lock 1d"), 1, "lets a client backdate");
     }
@@ -454,7 +454,7 @@ async fn locked_backup_is_restored_as_of_before_an_attack() {
     let mut production = Site::server(&target, "");
     let mix = ObjectMix::write(&production.s3()).await;
     production.back_up("--data --lock 1d");
-    // The attack begins in the second that the restore names.
+    // Edge case: the attack begins within the same second that is later given as the restore's time.
     let next_second = (production.status().as_of_ms / 1000 + 1) * 1000;
     production.wait_until("the next second has begun", |status| status.as_of_ms >= next_second);
     let before = cairn_admin_api::format::timestamp(cairn_core::WallTime(next_second));

@@ -58,7 +58,7 @@ impl Site {
         fs::create_dir(&self.location).unwrap();
     }
 
-    /// The metadata can still be written, but no pack.
+    /// Makes writes of packs fail. The metadata can still be backed up.
     fn obstruct_packs(&mut self) {
         expect(self.run("mv ../backup/packs ../packs && touch ../backup/packs"), 0, "");
     }
@@ -202,7 +202,7 @@ async fn uploader_that_never_makes_a_cut_is_behind() {
     wait_for("the delay is reported", || external(&server).data.unwrap().behind_seconds > 2);
     expect(site.run("cairn alert threshold backup 2s"), 0, "");
     expect(run(&server, "status"), 3, "");
-    // A server that keeps restarting must not reset the delay.
+    // A restart must not reset how far behind the backup is reported to be.
     let _server = server.stop().0.start();
     expect(site.run("cairn status"), 3, "a backup is behind");
 }
@@ -332,7 +332,7 @@ async fn fill_location(home: &Path) {
     server.s3().put("films", "film", contents(48)).await.ok();
     enable("--data --window 1s");
     catch_up(&server);
-    // Packs leave 160 MiB of this filesystem free.
+    // The backup keeps 160 MiB of this filesystem free, so only 6 MiB remain for packs.
     leave_free(&home.join("disk"), 166 << 20);
     server.s3().put("films", "film", contents(12)).await.ok();
     wait_for("the way out is shown", || run(&server, "status").0.contains("--no-data --window 0"));

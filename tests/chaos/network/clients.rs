@@ -86,7 +86,7 @@ impl Workload {
     async fn rotate(&self, sessions: &[Session<'_>], generator: &mut StdRng) {
         for number in (1..).take_while(|_| !self.is_finished()) {
             tokio::time::sleep(ROUND_LENGTH).await;
-            // A violation is reported soon after the fault that caused it. Each round is checked again at its end.
+            // Check the latest rounds early, to report a violation soon after its cause. Each round is checked again at its end.
             self.rounds.borrow().iter().rev().take(2).for_each(|round| check(round));
             self.rounds.borrow_mut().push(Rc::new(Round::new(number)));
             while self.rounds.borrow().len() > ROUNDS_KEPT {
@@ -96,7 +96,7 @@ impl Workload {
                     break;
                 }
                 self.rounds.borrow_mut().remove(at);
-                // Operations that are still in flight must not see the deletes. They end within their timeouts.
+                // Wait for the round's operations to finish or time out, so that they do not see the deletes below.
                 while Rc::strong_count(&round) > 1 {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
@@ -216,7 +216,8 @@ impl Session<'_> {
         let document = json!({ "token": token, "members": members }).to_string();
         let mut result = self.commit(self.node, &document).await;
         if matches!(result, Err(Failure::Unknown(_))) {
-            // The token makes the retry succeed if the first attempt did. A condition that has failed never holds again.
+            // Retry to learn the outcome. If the first attempt succeeded, the token makes the retry succeed. If a condition
+            // fails, it never holds again, so the first attempt cannot succeed later.
             let retried = self.commit(generator.random_range(0..self.workload.nodes.len()), &document).await;
             if matches!(retried, Ok(()) | Err(Failure::Condition)) {
                 result = retried;

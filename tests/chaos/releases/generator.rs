@@ -247,7 +247,7 @@ async fn write_server(home: &Path) -> Expected {
     writer.history().await;
     writer.identities_and_configurations().await;
     cli(&server, "backup status --wait").await;
-    // The archive must not make a server write to this directory.
+    // Disable the backup, so that a server started from the archive does not write to the backup's directory.
     cli(&server, "backup disable --yes").await;
     writer.checkpoint().await;
     // These changes are only in the log.

@@ -67,7 +67,7 @@ async fn every_event_arrives_in_order_while_nodes_and_targets_are_killed() {
     let written: Vec<_> = (0..acknowledged.get()).map(|number| number.to_string()).collect();
     let last = written.last().unwrap();
     for records in [receiver.until(last).await, first_arrivals(nats.until(last).await)] {
-        // A write with an unknown outcome can be applied late, and add an event.
+        // Ignore extra events: a write with an unknown outcome can be applied late.
         let mut seen = std::collections::BTreeSet::new();
         let arrived: Vec<_> = keys(&records).into_iter().filter(|key| seen.insert(*key)).take(written.len()).collect();
         assert_eq!(arrived, written);

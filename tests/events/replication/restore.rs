@@ -62,7 +62,7 @@ async fn restore_the_source(is_replica_versioned: bool) {
     assert!(code == 3 && report.contains("left 4 differences"), "{report}");
     assert_eq!([site.bucket.status("deleted").await, site.bucket.status("overwritten").await], ["COMPLETED", "FAILED"]);
 
-    // These changes are meant for the restored objects, as those of a lifecycle rule would be.
+    // Change the restored objects, as a lifecycle rule might. That must not affect the replica's newer copies.
     site.bucket.set_tag("overwritten", "changed").await;
     site.bucket.delete("discarded").await;
     site.server.cli_async(&["replication", "status", "--wait"]).await;

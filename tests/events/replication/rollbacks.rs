@@ -72,7 +72,7 @@ async fn changes_by_another_copy_of_the_source_are_reported_and_kept() {
     assert_eq!(replica.bucket.contents().await, of_clone);
     clone.server.kill();
 
-    // A new rule starts a comparison that sends.
+    // Adding a rule starts a comparison that also sends objects to the replica.
     site.cli("replication add data copy --prefix unused/", 0).await;
     site.catch_up(3).await;
     assert_eq!([site.bucket.status("overwritten").await, site.bucket.status("deleted").await], ["FAILED", "COMPLETED"]);

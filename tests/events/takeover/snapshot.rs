@@ -196,7 +196,7 @@ async fn objects(s3: &S3) -> Facts {
     facts
 }
 
-/// During a migration, these requests copy their keys.
+/// Reads the tags of every version. During a migration, each such request also copies the key from the source.
 async fn tags(s3: &S3) -> Facts {
     let mut facts = Facts::new();
     for bucket in buckets(s3).await {

@@ -277,7 +277,7 @@ async fn imported_and_local_identities_merge_only_on_request() {
     }
     assert_refused(&server, &import, "policy reader, group team, user bob: already here");
 
-    // Release 0.2.0 gave the key of a service account to the user with its id as a name.
+    // Recreate what release 0.2.0 imported for a service account: a user named after the access key, who owns that key.
     let inline = json!({"put_inline": {"name": "minio-service-account", "document": document}});
     add_administrator(&server, "ops", &[inline, import_key("ops", "ops-secret")]).await;
     assert_refused(&server, &apply("[users.ops]"), "user ops: imported from MinIO");

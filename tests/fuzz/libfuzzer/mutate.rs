@@ -83,7 +83,7 @@ fn run_of(bytes: &[u8], is_member: impl Fn(u8) -> bool, rng: &mut StdRng) -> Ran
 fn cbor_item(input: &[u8], rng: &mut StdRng) -> Option<(Range<usize>, Vec<u8>)> {
     let mut decoder = minicbor::Decoder::new(input);
     decoder.set_position(rng.random_range(0..=input.len()));
-    // After a few items, the decoder has probably found the boundaries.
+    // The random position may be inside an item. Skipping a few items probably reaches a real item boundary.
     for _ in 0..rng.random_range(0..8) {
         if decoder.probe().array().is_ok() { decoder.array().map(drop) } else { decoder.skip() }.ok()?;
     }

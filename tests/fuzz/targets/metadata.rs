@@ -245,7 +245,7 @@ pub fn operations(input: &[u8]) -> bool {
     let operations = batch.proposals.iter().flat_map(|proposal| &proposal.operations);
     operations.for_each(|operation| _ = (format!("{:?}", operation.describe()), operation.min_version()));
     let Some([(index, original), following @ ..]) = FIXTURE.batches.get(step.into()..) else { return false };
-    // The leader supplies the version and the times.
+    // Take only the proposals from the input, because the leader supplies a batch's version and times.
     let batch = Batch { proposals: batch.proposals, ..original.clone() };
     let applied = apply(&STATES[usize::from(step)], *index, &batch).unwrap();
     if applied.outcomes.iter().flatten().any(|outcome| !matches!(outcome, Outcome::Rejected(_))) {

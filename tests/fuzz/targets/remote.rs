@@ -113,7 +113,7 @@ pub fn nats(input: &[u8]) -> bool {
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let result = runtime.block_on(targets.test("name", &row));
-    // The client resets the connection if it has not read everything.
+    // Ignore the server's I/O error: a client that has not read everything resets the connection.
     _ = server.join().unwrap();
     result.is_ok()
 }

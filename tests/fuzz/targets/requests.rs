@@ -51,8 +51,8 @@ fn send_all(input: &[u8]) -> Option<Vec<Response>> {
     })
 }
 
-/// Uses what an input has stored, because a value may do harm only when a request or a daemon reads it. Returns whether the
-/// fixture's users can still use its buckets, without which further inputs would reach little.
+/// Exercises the state that an input has stored, because a bad value may do harm only when it is read. Returns whether the
+/// fixture's users can still use their buckets; if not, further inputs would cover little code.
 async fn probe(session: &mut Session<'_>, may_wait: bool) -> bool {
     static REQUESTS: LazyLock<Vec<u8>> = LazyLock::new(|| sample_file("probe").remove(0));
     let mut is_usable = true;

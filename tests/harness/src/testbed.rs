@@ -160,7 +160,7 @@ impl Testbed {
     /// Runs a command that must fail with a one-line error containing all of `words`.
     pub fn assert_fails(&mut self, machine: &str, command: &str, words: &[&str]) {
         let (printed, code) = self.run(machine, command);
-        // A command that opens a stopped node also prints that node's log, which depends on how the node stopped.
+        // Ignore warnings from the node's log. A command that opens a stopped node may print some, depending on how it stopped.
         let is_log = |line: &&str| line.starts_with(|first: char| first.is_ascii_digit()) && line.contains("Z  WARN ");
         let lines = printed.trim_end().lines().filter(|line| !is_log(line));
         assert!(code == 1 && lines.count() == 1, "{machine}$ {command}\n{printed}");

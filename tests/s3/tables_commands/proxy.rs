@@ -4,7 +4,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 
-/// Sending forwards the commit. Dropping it closes the connection without a response.
+/// A commit that the proxy holds. Send `()` to forward it, or drop the sender to close the connection without a response.
 pub type HeldCommit = oneshot::Sender<()>;
 
 /// Returns the proxy's endpoint. Commits pass freely once the receiver is dropped.

@@ -183,7 +183,7 @@ impl World {
         }
         let machine = self.machine_to_damage();
         for _ in 0..4 {
-            // Repair is instantaneous on disks without latency.
+            // Add disk latency, because repair would otherwise finish instantly.
             machine.latency.set_longest(Duration::from_millis(100));
             self.rot(machine, "chunks");
             sleep(Duration::from_millis(self.draw(|rng| rng.random_range(0..700)))).await;

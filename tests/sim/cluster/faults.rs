@@ -358,7 +358,7 @@ impl World {
             machine.key_service.set_outage(None);
         }
         self.backup_location.set_plan(FaultPlan::default());
-        // The log does not return to a drive that has had an error.
+        // Restart machines whose log has had a drive error, because the log does not use that drive again until then.
         for machine in self.machines.iter().filter(|machine| machine.has_several_drives()) {
             let failures = machine.running().map(|it| it.metadata.status().log.failures).unwrap_or_default();
             if failures.iter().any(|failure| !failure.is_full()) {

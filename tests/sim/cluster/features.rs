@@ -40,7 +40,7 @@ const TABLE_CLIENTS: usize = 3;
 const PAUSED_JOBS: [&str; 7] =
     ["rewind-and-fork", "migration", "replication", "notification", "transition", "profile-change", "history"];
 
-/// Gives the objects several features before the first fault.
+/// The time before the first fault, in which the client applies several features to the objects.
 const WARM_UP: Duration = Duration::from_secs(8);
 
 /// Rows of about 1.5 KiB that fill the oldest level of the metadata.
@@ -67,7 +67,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
                 world.within(2 * REPAIR_TIMEOUT, "all serve after the upgrade", world.wait_until_serving()).await;
             }
         };
-        // The recovery expects the consent of every machine, so it must precede the loss of one.
+        // The recovery needs the consent of every machine, so run it first if a machine may be lost for good.
         let recovers_first = has(Kind::Recovery) && (has(Kind::SpareMember) || world.draw(|rng| rng.random()));
         if recovers_first {
             Box::pin(model.run(&Cell::new(Some(Instant::now() + WARM_UP / 2)))).await;
@@ -107,7 +107,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
         verify_tables(&world.machines[0].wait_until_running().await).await;
         audit(world).await;
         if has(Kind::Standby) {
-            // The restore below needs the backup of a primary.
+            // Do not switch the sites' roles if a restore follows, because the restore needs the backup of a primary.
             Box::pin(standby::compare(world, standby, !has(Kind::Backup))).await;
             model.record_on_all_objects(Kind::Standby);
         }
@@ -133,7 +133,7 @@ async fn start(world: &World, kinds: &[Kind], members: usize) -> FaultMix {
     let has_location = has(Kind::Backup) || has(Kind::RemoteClass);
     let mut mix = world.draw_mix();
     if has(Kind::SeveralDrives) {
-        // These faults, and the operator's response to them, treat the first disk as the whole machine.
+        // Exclude the faults whose injection or repair assumes that a machine has only one disk.
         mix.kinds.retain(|it| {
             !it.affects_redundancy() && !matches!(it, FaultKind::ReplacedDirectory | FaultKind::SwappedDirectories)
         });
@@ -151,7 +151,7 @@ async fn start(world: &World, kinds: &[Kind], members: usize) -> FaultMix {
         machine.default_key.set(has(Kind::KeyService).then_some(key_service::DEFAULT_KEY));
         machine.lifecycle_day.set(Day::from_seconds(1));
         if has_location || has(Kind::Recovery) {
-            // Most objects exist for only a few seconds.
+            // Back up often, because most objects exist for only a few seconds.
             let interval = Duration::from_millis(if has_location { 600 } else { 2_000 });
             machine.backup.set(BackupConfig { interval, base_after_segments: 24, ..BackupConfig::default() });
         }
@@ -206,7 +206,7 @@ async fn maintain(world: &World, rewraps: bool) {
 async fn recover(world: &World, model: &mut ModelClient<'_>) {
     let pause_jobs = async |paused| {
         let operations = PAUSED_JOBS.map(|name| Operation::PauseJob(name.into(), paused));
-        // Before the upgrade is final, the jobs continue.
+        // The outcomes are not checked, because jobs cannot be paused until the upgrade is finalized.
         let outcomes = world.machines[0].wait_until_running().await.log.propose(operations.into()).await;
         world.note(&format!("jobs are paused: {paused}: {outcomes:?}"));
     };

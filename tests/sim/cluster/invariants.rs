@@ -23,12 +23,12 @@ pub struct InvariantChecker {
     index: u64,
     chunks: BTreeSet<(DriveId, ChunkName)>,
     pub checks: u64,
-    /// The rollback that a recovery has recorded, or zero.
+    /// The log index of the rollback that a recovery has recorded, or zero.
     recovered_at: u64,
 }
 
 impl InvariantChecker {
-    /// A recovery begins a new log, and records a rollback.
+    /// A checker for the new log that a recovery begins. It accepts the rollback that the recovery has recorded.
     pub fn after_recovery(view: &View) -> Self {
         Self { recovered_at: QuarantineRow::get(view, &()).unwrap().unwrap().rollback_before.0, ..Self::default() }
     }

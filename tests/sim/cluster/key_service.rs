@@ -44,7 +44,7 @@ impl KeyServiceLink {
         *self.outage.lock() = outage;
     }
 
-    /// This service, with or without the key file.
+    /// Master keys that use this key service, and also the key file if `has_key_file`.
     pub fn master_keys(&self, has_key_file: bool, default_key: Option<&str>, clock: Arc<dyn Clock>) -> MasterKeys {
         let mut keys = if has_key_file { MasterKeys::parse(MASTER_KEYS).unwrap() } else { MasterKeys::default() };
         let external = ExternalKeys::new(Box::new(self.clone()), default_key.map(Into::into), CACHE_TIME, clock);

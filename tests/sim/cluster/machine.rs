@@ -429,7 +429,7 @@ impl Machine {
             () = power.wait_until_off() => None,
             result = Box::pin(command(&env, options)) => Some(result).filter(|_| !power.is_off()),
         };
-        // Whatever the command has reported as done must survive this.
+        // Cut the power, to check that everything that the command reported as done is durable.
         self.cut_power();
         sleep(REBOOT_DELAY).await;
         self.disk().crash();

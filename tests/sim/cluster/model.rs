@@ -205,7 +205,7 @@ impl<'w> ModelClient<'w> {
         drop(self.features.observe_rows(self.world, &running));
     }
 
-    /// Reads from any bucket. The objects in earlier ones stay long enough for slow jobs, and for all faults.
+    /// Reads from a random bucket, including earlier buckets, whose objects live long enough to meet slow jobs and all faults.
     async fn revisit(&mut self) {
         let is_useful =
             |it: &Checker| it.possibilities() <= POSSIBILITIES_MAX / 4 && it.state().labels().next().is_some();
@@ -266,7 +266,7 @@ impl<'w> ModelClient<'w> {
         }
         let mut unknown = self.round(requests, may_disconnect).await;
         if !unknown.is_empty() {
-            // These requests promise that a retry has no second effect.
+            // Retry only the idempotent requests.
             unknown.retain(|it| matches!(it, Request::Rename { .. } | Request::Commit { .. } | Request::Complete(..)));
             self.wait_for_quorum().await;
             self.round(unknown, false).await;
@@ -320,7 +320,7 @@ impl<'w> ModelClient<'w> {
         for (request, response) in exchanges {
             steps.extend(wire::decode(&request, response.as_ref()));
             let outcome = &mut steps.last_mut().unwrap().1;
-            // An object gets the default encryption only when it is imported. Reads after the migration check that.
+            // Skip the encryption check until the migration ends: an object gets the default encryption only once it is imported.
             if let (Request::Get(..), Outcome::Replied(reply)) = (&request, &mut *outcome)
                 && self.migrating == Some(bucket)
                 && self.checkers[&bucket].state().configs.contains_key("encryption")
@@ -348,7 +348,7 @@ impl<'w> ModelClient<'w> {
             self.setup.clone(),
             self.call(&admin("GET", "migrations", &Value::Null)).await
         );
-        // Only a completion makes the data of a part readable.
+        // Complete the open uploads, because the data of their parts cannot be read before that.
         for upload in self.state().uploads.clone() {
             let parts = Vec::from_iter(upload.parts.iter().map(|(number, data)| (*number, data.md5())).take(1));
             if let Some(id) = upload.id.filter(|_| !parts.is_empty()) {

@@ -27,7 +27,7 @@ const DAY_MS: i64 = 24 * HOUR_MS;
 
 const STEPS_MS: [i64; 4] = [20_000, 10 * HOUR_MS, 3 * DAY_MS, 365 * DAY_MS];
 
-/// Steps of up to a minute are not corrected, and a few can add up.
+/// The allowed clock error. Clock steps of up to a minute are not corrected, and a few of them can add up.
 const TOLERANCE_MS: i64 = 300_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,7 +153,7 @@ impl Checker<'_> {
                 }
             }
             4 => {
-                // The date is held while true time passes.
+                // Set the clocks back, so that the cluster's date stands still while true time passes.
                 self.set_all(-365 * DAY_MS);
                 self.paused_ms += step;
                 self.turn().await;
@@ -253,7 +253,7 @@ impl Checker<'_> {
         self.set_all(0);
         self.world.wait_until_serving().await;
         self.confirm_clock().await;
-        // A step of running clocks would extend the periods. Downtime does not.
+        // Advance the time while the machines are off, because a clock step on running machines would extend the periods.
         self.world.machines.iter().for_each(|machine| machine.cut_power());
         sleep(Duration::from_secs(1)).await;
         self.paused_ms += 3 * 365 * DAY_MS;

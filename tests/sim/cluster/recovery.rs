@@ -136,7 +136,8 @@ async fn strike_and_recover(world: &World, disaster: Disaster) {
     assert_eq!(cairn_state_machine::check::check(&running.log.read().await.unwrap()).unwrap(), []);
 }
 
-/// Destroys the metadata of a majority or of all members, and recovers all of it from a random source. Returns where that ran.
+/// Destroys the metadata of a majority or of all members, and recovers all of it from a random source. Returns the machine that
+/// ran the recovery.
 pub(super) async fn lose_and_recover_metadata(world: &World) -> &Machine {
     let status = until(&world.machines[0], "backup", is_shipped).await;
     world.machines.iter().for_each(|machine| machine.cut_power());

@@ -19,7 +19,7 @@ use super::{BUCKET, POLL_INTERVAL, SERVE_TIMEOUT, World, bootstrapped, run, run_
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl World {
-    /// Rolls one machine back by some seconds, and perhaps by a start. The cluster must not notice.
+    /// Rolls one machine's disk back by some seconds, sometimes to before a restart. The cluster must be unaffected.
     pub(super) async fn roll_back_a_machine(&self) {
         let machine = self.machine_to_damage();
         let snapshot = machine.disk().snapshot();
@@ -56,15 +56,15 @@ fn is_clock_after_last_start(machine: &Machine) -> bool {
     record.is_ok_and(|record| record.starts < machine.clock.wall().as_millis())
 }
 
-/// What the operator does about two histories.
+/// How the operator resolves two divergent histories of the log.
 #[derive(Debug, Clone, Copy)]
 pub enum Choice {
     KeepMajority,
     KeepMinority,
 }
 
-/// Three of five voters are rolled back and accept writes, before the other two return. `elections` are held in the lost history,
-/// so that its last term is below, equal to or above that of the new one.
+/// Three of five voters are rolled back, and accept writes before the other two return. The number of `elections` before the
+/// rollback decides whether the lost history's last term is below, equal to or above the new history's.
 pub fn majority_is_rolled_back(elections: u64, choice: Choice) {
     let scenario = async |world: &World| {
         world.form().await;
@@ -119,7 +119,7 @@ pub fn majority_is_rolled_back(elections: u64, choice: Choice) {
     run_on(elections, (5, true), Some(bootstrapped(5)), scenario);
 }
 
-/// The start counter is ahead of the clock, so only the peers can show that it was rolled back.
+/// A node's start counter is rolled back after it ran ahead of the clock, so only the peers can reveal the rollback.
 pub fn start_counter_is_rolled_back() {
     let scenario = async |world: &World| {
         let machine = &world.machines[1];

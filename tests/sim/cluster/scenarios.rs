@@ -102,7 +102,7 @@ pub fn conditional_write_races_with_rewrite() {
         world.form().await;
         let s3 = leader(world).await.wait_until_running().await.s3;
         let delay = Duration::from_millis(10);
-        // The two writes share their ReadIndex rounds. With a constant delay they would advance in step, and could not overtake.
+        // Vary the delay. The two writes share ReadIndex rounds, so with a constant delay neither could overtake the other.
         world.env.network.set_faults(Faults { delay: delay / 10..=2 * delay, ..Faults::default() });
         let path = &format!("/{BUCKET}/raced");
         let put = async |headers: &[(&'static str, &str)]| {
@@ -248,12 +248,12 @@ pub fn isolated_leader_plans_a_removal() {
         let running = leader.wait_until_running().await;
         let status = running.metadata.status();
         let others = || world.machines.iter().filter(|machine| machine.number != leader.number);
-        // While a voter is suspect, the leader does not demote the extra one.
+        // Switch off a voter first, so that the leader does not demote the extra voter that is promoted below.
         others().next().unwrap().cut_power();
         sleep(Duration::from_secs(7)).await;
         running.log.promote(status.members.iter().find(|it| !it.is_voter).unwrap().member).await.unwrap();
         others().for_each(|other| world.env.network.partition(ip(leader.number), ip(other.number)));
-        // The others are off meanwhile, or they would remove the leader, which would never learn of its successor.
+        // Switch the other nodes off, or they would remove the isolated leader, and it would never learn of its successor.
         others().for_each(|other| other.cut_power());
         sleep(Duration::from_secs(6)).await;
         // Start one machine later. Otherwise the new leader would demote the extra voter, and reject any other change meanwhile.

@@ -65,7 +65,7 @@ async fn spread(world: &World, preferred: usize) -> usize {
         admin(&s3, "nodes/zone", json!({"node": format!("{}:7000", ip(machine)), "zone": ZONES[machine % 3]})).await;
     }
     admin(&s3, "nodes/leader-zone", json!({"zone": ZONES[preferred]})).await;
-    // These machines have master keys, so only encrypted PUTs are authorized provisionally.
+    // Enable default encryption: on machines with master keys, only encrypted PUTs are authorized provisionally.
     let encryption = document("encryption").replace('$', "AES256");
     assert_eq!(s3.send("PUT", &format!("/{BUCKET}"), "encryption=", encryption.into()).await.0, 200);
     links_between_zones().for_each(|(from, to)| world.env.network.set_latency(ip(from), ip(to), ROUND_TRIP / 2));
@@ -118,9 +118,10 @@ pub fn latencies() {
         for (method, class, bytes, _) in table {
             let times = [round_trips(&near, method, class, bytes).await, round_trips(&far, method, class, bytes).await];
             println!("{method} of {bytes} bytes, {class}: {times:.2?} round trips");
-            // The table omits the transfer. A chunk that exceeds the window of a simulated connection adds half a round trip.
+            // Round down, because the table omits transfer time: a chunk larger than the connection's window adds half a round
+            // trip.
             measured.push((method, class, bytes, times.map(|[shortest, _]| shortest.floor())));
-            // A request may wait for a call that background work has in flight.
+            // The median may be higher, because a request may wait for a call that background work has in flight.
             let [[near_shortest, near_median], [far_shortest, far_median]] = times;
             assert!(near_median <= near_shortest + 1.0 && far_median <= far_shortest + 2.0);
             far_medians.push(far_median);

@@ -31,7 +31,7 @@ pub(super) async fn compare(world: &World, site: Option<Site>, switches_first: b
         Some(site) => site,
         None => pair(world).await,
     };
-    // A recovery may have rolled the cluster back.
+    // If a recovery has rolled the cluster back, the standby is fenced and must be told to follow again.
     if site.status().await.role == StandbyRole::Fenced {
         succeed(world, &site, "standby/follow", json!({})).await;
     }

@@ -57,7 +57,7 @@ pub fn garbage_collection() {
             assert_eq!(running.s3.send("PUT", &path, "", body.into()).await.0, 200);
             assert_eq!(running.s3.send("DELETE", &path, "", Bytes::new()).await.0, 204);
         }
-        // Garbage is due within seconds once a drive is low on space.
+        // Make a drive low on space, so that garbage is collected within seconds.
         let low = &world.machines[1];
         low.plan(FaultPlan { capacity_bytes: low.used_bytes() + (32 << 20), ..FaultPlan::default() });
         let collected = async || {
@@ -120,7 +120,7 @@ pub fn rebuild_on_every_node() {
             assert_eq!(running.s3.send("GET", &path(number), "", Bytes::new()).await, (200, body.clone()));
         }
     };
-    // This seed does not compact stripes early, which would replace them before their chunks are moved.
+    // Seed 7 has no early compaction, which would replace the stripes before their chunks are moved.
     run(7, MACHINES, None, scenario);
 }
 

@@ -68,7 +68,7 @@ const TABLE_WEIGHTS: &[(Action, u32)] = &[
     (Rename, 3), (DropTable, 1), (DropView, 3), (DropAndPurge, 2), (Purge, 2), (RestoreTable, 2), (RestoreAll, 1),
 ];
 
-/// For even seeds. With these, namespaces are often empty, so that their drops race with additions.
+/// The action weights for even seeds. Namespaces are then often empty, so dropping one races with adding to it.
 #[rustfmt::skip]
 const NAMESPACE_WEIGHTS: &[(Action, u32)] = &[
     (CreateNamespace, 6), (DropNamespace, 8), (CreateTable, 2), (CreateStaged, 1), (CreateView, 2), (Rename, 3), (DropTable, 6),

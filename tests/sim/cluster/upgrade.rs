@@ -45,7 +45,8 @@ pub async fn run(world: &World) {
     world.note("the upgrade is final");
 }
 
-/// Every member must respond, so the guide tells the operator to remove a failed one. A lost voter is removed automatically.
+/// Removes a lost learner, as the guide advises, because finalizing an upgrade needs a response from every member. A lost voter
+/// is removed automatically.
 async fn remove_lost_learner(world: &World) {
     let Some(running) = world.machines.iter().find_map(|machine| machine.running()) else { return };
     let members = running.metadata.status().members;

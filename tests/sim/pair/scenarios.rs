@@ -363,7 +363,7 @@ fn one_way_link_is_reported_and_prevents_a_switch() {
     story(async |pair| {
         pair.sites[B].incoming.0.lock().is_cut = true;
         wait(15).await;
-        // The standby's requests still arrive, but they could be replays.
+        // The lag must grow although the standby's requests still arrive, because those requests could be replays.
         assert!(pair.sites[A].status().await.lag_seconds > 10);
         assert_refused(pair.run(B, "promote", json!({})).await, "cannot reach this site");
     });

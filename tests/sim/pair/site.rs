@@ -47,7 +47,7 @@ pub struct LinkState {
     gateway: Option<(Gateway, Power)>,
     pub is_cut: bool,
     pub delay: Duration,
-    /// Every request with a number that is a multiple of this one loses its response, and arrives again later.
+    /// With `Some(n)`, every nth request loses its response, and is delivered again later.
     pub faulty: Option<u64>,
     pub tamper: Option<Tamper>,
     requests: u64,
@@ -103,7 +103,7 @@ pub struct Site {
     pub incoming: Arc<Link>,
     outgoing: Arc<dyn S3Transport>,
     drives: u16,
-    /// Its first root key, or the site key that `allow` has returned.
+    /// The site's first root key, or the site key that `allow` has returned.
     pub key: Credentials,
     running: Option<(NodeRuntime, Power)>,
 }
@@ -182,7 +182,7 @@ impl Site {
     }
 }
 
-/// A GET if the request is null. The error is the response.
+/// Calls the admin API, with GET if `request` is null and POST otherwise. On failure, the error has the response.
 pub async fn admin(client: &Client, path: &str, request: Value) -> Result<Value, String> {
     let (method, body) = if request.is_null() { ("GET", Bytes::new()) } else { ("POST", request.to_string().into()) };
     let (path, query) = path.split_once('?').unwrap_or((path, ""));

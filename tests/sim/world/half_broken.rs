@@ -181,7 +181,8 @@ impl Machine {
         }
     }
 
-    /// Checks that `unreadable` lists exactly the objects whose GET fails, before a GET can reveal anything. Returns their keys.
+    /// Checks that `unreadable` lists exactly the objects whose GET fails, and returns their keys. Fetches the list first, so
+    /// that the GETs cannot reveal the damage to the server.
     async fn check_unreadable(&self, client: &Client) -> BTreeSet<String> {
         let level = until(client, "a scan", |status| status.data.as_of_index.is_some()).await.verdict().level;
         let listed = self.compare_unreadable(client).await;
@@ -195,7 +196,7 @@ impl Machine {
         let listed = page["versions"].as_array().unwrap().iter();
         let listed: BTreeSet<String> = listed.map(|version| version["key"].as_str().unwrap().to_owned()).collect();
         let mut failing = BTreeSet::new();
-        // A write without a response may have taken effect too.
+        // Also read the listed keys, which may include writes that took effect without being acknowledged.
         for key in self.objects.keys().chain(&listed) {
             match client.send("GET", &format!("/{BUCKET}/{key}"), "", Bytes::new()).await {
                 (200, body) => {

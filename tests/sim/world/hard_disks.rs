@@ -137,7 +137,7 @@ impl Server {
         self.measure(&format!("{count} {prefix} {method}s by {clients} clients"), total).await
     }
 
-    /// Runs `work` beside as many writes as cold reads, at a fixed rate. Also returns their 99th percentile.
+    /// Runs `work` while alternating writes and cold reads at a fixed rate. Also returns the requests' p99 latency.
     async fn beside_requests<T>(&self, per_second: u32, first: usize, work: impl Future<Output = T>) -> (T, Duration) {
         let request = async |number: usize| {
             let started = Instant::now();

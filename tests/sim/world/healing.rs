@@ -86,7 +86,7 @@ impl Machine {
                 power: Power::default(),
             };
             let mut env = Environment { files: Arc::new(files), ..self.world.environment(clock) };
-            // The reserves then depend on the rows as those of a large store do.
+            // With small runs and a small memtable, the space reserves depend on the rows, as they do in a large store.
             env.memory.tree.run_bytes = 1 << 20;
             env.memory.memtable = 1 << 20;
             let (server, client) = start_server(env, &self.paths, !self.world.has_bucket, self.repair.clone()).await;
@@ -177,7 +177,7 @@ fn dead_drive_is_rebuilt_after_the_grace_period_and_can_still_be_replaced() {
             let healed = until_healed(client, 7).await;
             assert!(healed.advice.iter().any(|line| line.starts_with("/disk-3 is lost")), "{:?}", healed.advice);
         });
-        // Three dead drives on the command line are one more than the data, the log or the runs survive without healing.
+        // Now three listed drives are dead. The data, the log and the runs survive that only if the first loss was healed.
         [1, 2].into_iter().for_each(|number| machine.disks.fail(&disk(number)));
         machine.boot(async |machine, client| {
             machine.replace(client, 3, 9).await;

@@ -183,7 +183,7 @@ fn shutdown_records_the_idle_time() {
         machine.let_disks_spin_down().await;
         drop(machine.client);
         machine.server.stop().await.unwrap();
-        // A monitor that was waiting for its drive still holds the lock.
+        // Wait before restarting: a monitor that was waiting for its drive still holds the drive's lock.
         sleep(Duration::from_secs(1)).await;
         let (server, _) = start(&machine.env, &DISKS, false).await;
         assert_eq!(server.metadata().clock_offsets().late_ms, 0);
@@ -234,7 +234,7 @@ fn only_drive_starts_again_after_its_log_has_rotted_while_running() {
         machine.server.stop().await.unwrap();
         sleep(Duration::from_secs(1)).await;
         let (server, _) = start(&machine.env, &[1], false).await;
-        // The scrub that follows a start finds these, and no other copy exists.
+        // Corrupt blocks in the only copy of the log. The scrub that follows the start finds them.
         for block in 2..8 {
             files.flip_bit(&disk(1).join("log/0000000001.segment"), block * 4096 + 100, 0).unwrap();
         }

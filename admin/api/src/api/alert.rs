@@ -63,7 +63,7 @@ pub struct AlertRequest {
 pub struct ThresholdRequest {
     /// The protection.
     pub protection: Protection,
-    /// How long it may be behind; for certificates, how long they must remain valid. From a second to a year.
+    /// How long the protection may be behind; for certificates, how long they must remain valid. From a second to a year.
     pub seconds: u64,
 }
 

@@ -59,10 +59,11 @@ pub struct EnableExternalRequest {
     /// Whether object data is backed up too. By default it is in a new backup, and an existing one keeps its setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<bool>,
-    /// The most object data that is uploaded in a second, or 0 for no limit. By default, that is not changed.
+    /// The upload limit for object data, or 0 for no limit. If omitted, the current limit stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_per_second: Option<u64>,
-    /// How long each file stays under Object Lock after it was last needed, or 0 for no lock. By default, that is not changed.
+    /// How long each file stays under Object Lock after it was last needed, or 0 for no lock. If omitted, the current setting
+    /// stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock_seconds: Option<u64>,
     /// Whether to begin a new backup if the present location has lost all its files.
@@ -93,7 +94,8 @@ pub struct EnabledExternal {
     pub unchecked_nodes: Vec<String>,
     /// Whether the location is only read, because of a restore.
     pub read_only: bool,
-    /// Whether nothing is written until a change of owner, because the location is an outdated copy or has another writer.
+    /// Whether the backup is suspended until this cluster takes over the location, which is an outdated copy or has another
+    /// writer.
     pub needs_takeover: bool,
     /// Whether object data is backed up too.
     pub data: bool,
@@ -137,7 +139,7 @@ pub struct BackupStatus {
     pub failure: Option<BackupFailure>,
     /// The progress of a long upload.
     pub upload: Option<BackupProgress>,
-    /// Whether nothing is written because a recovery is unfinished, or because of `as_of_ms`.
+    /// Whether writes to the backup are paused, because a recovery is unfinished or `as_of_ms` is set.
     pub paused: bool,
     /// After `cairn restore --as-of`: the time as of which the location is read, in milliseconds since the Unix epoch.
     pub as_of_ms: Option<u64>,
@@ -151,7 +153,7 @@ pub struct BackupStatus {
     pub data: Option<DataBackupStatus>,
     /// Null unless its files are under Object Lock.
     pub lock: Option<BackupLock>,
-    /// Whether it has been behind or failing for longer than its threshold.
+    /// Whether the backup has been behind or failing for longer than its threshold.
     #[serde(default)]
     pub lapsed: bool,
     /// Why the latest upload of object data failed.
@@ -167,13 +169,15 @@ pub struct BackupStatus {
 /// The object data in the external backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DataBackupStatus {
-    /// Whether all object data is backed up. Otherwise there is only that of remote storage classes, or of an earlier setting.
+    /// Whether all object data is backed up. If not, the backup has only the data of remote storage classes, and data that was
+    /// uploaded under an earlier setting.
     pub enabled: bool,
-    /// The newest point that can be restored onto new drives with all its data. Null before the first, and after the loss of a file.
+    /// The newest point that can be restored onto new drives with all its data. Null until there is such a point, and after a
+    /// backup file is lost.
     pub complete_point: Option<BackupPoint>,
     /// The age of that point. It grows while the cluster is idle.
     pub age_seconds: Option<u64>,
-    /// The running time since the oldest change that no complete point has, or since the backup began to fail.
+    /// How long the cluster has run since the oldest change that is in no complete point, or since the backup began to fail.
     pub behind_seconds: u64,
     /// The data that awaits its upload. An estimate while `sweeping`.
     pub backlog_bytes: u64,
@@ -188,14 +192,15 @@ pub struct DataBackupStatus {
     pub packs: u64,
     /// Their size, including deleted data.
     pub stored_bytes: u64,
-    /// The part of that size which no object needs, and which stays for restore points or beside live data.
+    /// The part of `stored_bytes` that no object needs. It is kept for restore points, or because it shares a file with live
+    /// data.
     #[serde(default)]
     pub deleted_bytes: u64,
     /// The data in remote storage classes, which has no other copy.
     pub remote_bytes: u64,
     /// The data whose file is missing or damaged.
     pub lost_bytes: u64,
-    /// The part of that which is in remote storage classes.
+    /// The part of `lost_bytes` that is in remote storage classes.
     pub lost_remote_bytes: u64,
     /// The buckets with objects that are still only at the source of a migration, and thus in no restore point.
     pub uncopied_buckets: u64,
@@ -210,7 +215,7 @@ pub struct BackupLock {
     pub seconds: u64,
     /// Until when all files are locked, in milliseconds since the Unix epoch; null while they are being locked.
     pub until_ms: Option<u64>,
-    /// Whether that is sooner than it should be, because the renewal is late.
+    /// Whether the locks expire sooner than they should, because their renewal is late.
     pub overdue: bool,
 }
 
@@ -270,7 +275,7 @@ pub struct BackupContents {
 /// Consecutive log indexes, to any of which the metadata can be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupRange {
-    /// The history that they belong to. Each recovery, rollback or change of owner begins one with a higher number.
+    /// The timeline of these indexes. Each recovery, rollback or change of owner begins a timeline with a higher number.
     pub timeline: u64,
     /// The oldest point.
     pub first: BackupPoint,
@@ -299,7 +304,7 @@ pub struct VerificationRequest {
     pub wait: u64,
 }
 
-/// A running or finished verification, which reads and authenticates every file of the metadata, and a sample of the others.
+/// A running or finished verification, which reads and authenticates every metadata file and a sample of the data files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupVerification {
     /// It is valid only on the node that started the verification.
@@ -310,7 +315,7 @@ pub struct BackupVerification {
     pub finished: bool,
     /// The number of files read so far.
     pub files: u64,
-    /// How many of those have object data; null if the backup has none.
+    /// How many of the files read so far hold object data; null if the backup has no object data.
     pub packs: Option<u64>,
     /// The bytes read so far.
     pub progress: BackupProgress,

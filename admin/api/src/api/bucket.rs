@@ -71,7 +71,7 @@ pub enum Compression {
     Off,
     /// Those that are not encrypted.
     On,
-    /// All. The stored length of an encrypted object then depends on its content.
+    /// All objects, including encrypted ones. The stored length of an encrypted object then depends on its content.
     Encrypted,
 }
 

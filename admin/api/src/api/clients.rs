@@ -11,7 +11,7 @@ use super::jobs::MissingNode;
 /// How long the requests are counted.
 pub const SAMPLE_SECONDS: u64 = 2;
 
-/// What the requests of a group have in common.
+/// The property by which requests are grouped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientGroup {

@@ -10,7 +10,7 @@ use crate::format::duration::elapsed;
 pub struct ClockStatus {
     /// How far the date of new objects is ahead of the clocks.
     pub ahead_seconds: u64,
-    /// How far the time by which periods end is behind the clock of a sole voter.
+    /// How far the time that expires object locks, lifecycle rules and history is behind the clock of a sole voter.
     pub late_seconds: u64,
     /// Whether no majority of the clocks agrees.
     pub disputed: bool,
@@ -55,9 +55,10 @@ impl ClockStatus {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConfirmClockRequest {
-    /// The sole voter was off: the gap counts toward all periods.
+    /// Confirms that the sole voter was off, so the gap in time counts toward object locks, lifecycle rules and history.
     pub was_off: bool,
-    /// Its clock was behind since it showed this time, or 0: the dates from there on are moved forward by the gap.
+    /// Confirms that the sole voter's clock was behind ever since it showed this time (0 for always). Dates from then on are
+    /// moved forward by the gap.
     pub was_behind_since_ms: Option<u64>,
     /// Only returns the plan.
     pub dry_run: bool,
@@ -66,10 +67,10 @@ pub struct ConfirmClockRequest {
 /// What a confirmation of the clocks changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClockPlan {
-    /// What a majority of the clocks shows, or the only one.
+    /// The time on a majority of the clocks, or on the only clock.
     pub time_ms: u64,
     /// How far the date is set back.
     pub set_back_ms: u64,
-    /// How far the time by which periods end is advanced.
+    /// How far the time that expires object locks, lifecycle rules and history is advanced.
     pub advance_ms: u64,
 }

@@ -21,7 +21,7 @@ impl LoginLink {
     pub fn resolve(&self, endpoint: &str) -> Option<String> {
         let console = self.url.clone().or_else(|| {
             let endpoint: http::Uri = endpoint.parse().ok()?;
-            // Browsers do not connect to the unspecified address.
+            // Browsers do not connect to the unspecified address, so use the loopback address instead.
             let host = match endpoint.host()? {
                 "0.0.0.0" => "127.0.0.1",
                 "[::]" => "[::1]",

@@ -97,19 +97,21 @@ impl Consumer {
 /// A comparison of a bucket's listing with that of its replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Comparison {
-    /// Identifies it as the `plan` of a repair.
+    /// The id of the comparison. Pass it as `plan` to repair the differences.
     #[serde(default)]
     pub id: String,
     /// When it was started, in milliseconds since the Unix epoch.
     pub started_ms: u64,
-    /// Whether an administrator requested it, or it is the daily one. The others leave the keys that only the replica has on purpose.
+    /// Whether this is an administrator's or the daily comparison. Other comparisons deliberately keep the keys that only the
+    /// replica has.
     pub requested: bool,
     /// Whether it was started because changes had been missed.
     #[serde(default)]
     pub after_gap: bool,
     /// Whether the metadata was once recovered or rolled back, so that the replica may have the only copy of what differs.
     pub after_rollback: bool,
-    /// Whether it relies on the listings for keys that are known to be delivered. Otherwise it is deep, and requests every key.
+    /// Whether keys that are known to be delivered are compared only by their listings. If not, the comparison is deep: it
+    /// requests every key.
     pub by_listings: bool,
     /// Whether it repairs the differences.
     pub repair: bool,
@@ -119,10 +121,10 @@ pub struct Comparison {
     pub compared: u64,
     /// The keys that differed.
     pub different: u64,
-    /// Those of them that only the bucket has.
+    /// The differing keys that only the bucket has.
     #[serde(default)]
     pub missing: u64,
-    /// Those of them that only the replica has.
+    /// The differing keys that only the replica has.
     #[serde(default)]
     pub extra: u64,
     /// The differences that it has repaired.

@@ -58,9 +58,9 @@ pub struct Drive {
     /// Failed writes and syncs since then.
     #[serde(default)]
     pub write_errors: u64,
-    /// The chunks that have failed verification since then, whether repaired or not.
+    /// The chunks that have failed verification since the errors were last cleared, whether repaired or not.
     pub damaged_chunks: u64,
-    /// The same for its copies of parts of the log and of the runs.
+    /// Like `damaged_chunks`, for the drive's copies of parts of the operation log and of the runs.
     #[serde(default)]
     pub damaged_metadata: u64,
     /// How well it works. Release 0.2.0 omits it.

@@ -175,7 +175,7 @@ pub struct ActivityRequest {
 pub struct BucketActivity {
     /// The first change in each interval that has one, in milliseconds since the Unix epoch.
     pub times_ms: Vec<u64>,
-    /// Whether changes may be missing, because those outside the prefix were too many to search.
+    /// Whether changes may be missing, because there were too many changes outside the prefix to search through.
     pub is_partial: bool,
 }
 
@@ -345,8 +345,8 @@ pub struct RewindPlan {
     pub quota_free_bytes: Option<u64>,
     /// The versions that they leave.
     pub quota_free_objects: Option<u64>,
-    /// What the quotas of the account and of the caller leave for `restore_bytes`, since the replaced versions stay in history and
-    /// still count. Null without such a quota, and for an administrator.
+    /// The room for `restore_bytes` in the quotas of the account and of the caller. Replaced versions free no room, because they
+    /// stay in history. Null without such a quota, and for an administrator.
     pub restore_free_bytes: Option<u64>,
     /// Up to 20 keys, as a diff from the present to the moment.
     pub sample: Vec<KeyDiff>,

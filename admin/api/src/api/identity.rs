@@ -215,7 +215,7 @@ pub enum BucketAccess {
     ReadWrite,
     /// Upload objects, but not list, read or delete them.
     WriteOnly,
-    /// What replication from another cluster needs. It cannot delete noncurrent versions.
+    /// The access that replication from another cluster needs. It does not allow deleting noncurrent versions.
     Replica,
     /// Nothing: removes the grant.
     None,
@@ -448,7 +448,7 @@ pub struct Decision {
     pub resource: String,
     /// The deciding statement or rule, as a clause that can follow "because".
     pub reason: String,
-    /// If it is denied only because no statement allows it, the policy that lacks one.
+    /// The kind of policy that lacks an `Allow`, if that is the only reason why the request is denied.
     pub missing: Option<MissingAllow>,
 }
 

@@ -16,14 +16,14 @@ pub struct JobList {
 /// One job in the whole cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobReport {
-    /// The state that most needs attention, and the sums of the counters.
+    /// The combined status of all nodes: the state that most needs attention, and the sums of the counters.
     #[serde(flatten)]
     pub status: JobStatus,
     /// What the job does.
     pub description: String,
     /// Why it cannot be paused; null if it can.
     pub cannot_pause: Option<String>,
-    /// Its status on each node that has it.
+    /// The job's status on each node that has the job.
     pub nodes: Vec<NodeJobStatus>,
 }
 

@@ -15,7 +15,7 @@ pub struct LogRequest {
     pub key: Option<String>,
     /// Only changes by this user or access key id.
     pub user: Option<String>,
-    /// Only what clients have requested, and what has changed an object.
+    /// Only changes that a client has requested or that affect an object.
     #[serde(default)]
     pub hide_internal: bool,
     /// Only changes to the bucket with this name or id.

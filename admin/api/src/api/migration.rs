@@ -204,7 +204,7 @@ pub struct PruneRequest {
 /// The deletion of source files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Pruning {
-    /// Whether it is in progress. It follows the copy until that is complete.
+    /// Whether pruning is in progress. Pruning runs behind the migration's copy until the copy is complete.
     pub is_running: bool,
     /// Whether the latest run has examined every key.
     pub is_complete: bool,
@@ -216,7 +216,7 @@ pub struct Pruning {
     pub kept_keys: u64,
     /// The first 20 of those.
     pub kept: Vec<MigrationFinding>,
-    /// What it waits for; null if it is making progress.
+    /// What pruning is waiting for; null if it is making progress.
     pub last_error: Option<String>,
 }
 
@@ -257,7 +257,7 @@ pub struct MigrationReport {
     pub migration: Migration,
     /// The first 200 keys that failed or differ.
     pub findings: Vec<MigrationFinding>,
-    /// After a takeover, what MinIO's files may have that was not copied.
+    /// Warnings, after a takeover, about data in MinIO's files that may not have been copied.
     #[serde(default)]
     pub warnings: Vec<String>,
 }

@@ -14,7 +14,8 @@ pub struct Node {
     pub id: String,
     /// Its liveness, as seen by the reporting node.
     pub liveness: Liveness,
-    /// When its heartbeats stopped, in milliseconds since the Unix epoch, if the reporting node saw that. Only the status reports this.
+    /// When the node's heartbeats stopped, in milliseconds since the Unix epoch, if the reporting node saw them stop. Set only in
+    /// the cluster status.
     pub down_since_ms: Option<u64>,
     /// The address that other nodes connect to, if known.
     pub address: Option<String>,
@@ -38,11 +39,11 @@ pub struct Node {
     pub drives: usize,
     /// Where it keeps its metadata. Only the cluster status reports this, and only for nodes that respond and have a log.
     pub metadata: Option<MetadataLocation>,
-    /// What was seen, if its metadata has diverged from the cluster's. Only the status reports this.
+    /// The evidence, if the node's metadata has diverged from the cluster's. Set only in the cluster status.
     pub diverged: Option<String>,
-    /// The log entry that it cannot apply, because that panics. Only the status reports this.
+    /// The log entry at which the node has halted, because applying it panics. Set only in the cluster status.
     pub halted_at: Option<u64>,
-    /// Why it cannot flush its metadata, or which part of it is damaged in every copy. Only the status reports this.
+    /// Why the node cannot flush its metadata, or which part is damaged in every copy. Set only in the cluster status.
     pub metadata_error: Option<String>,
 }
 

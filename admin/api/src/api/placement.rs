@@ -62,7 +62,7 @@ pub struct Extent {
     pub references: u32,
     /// The stripe that stores it; null for an inline or remote extent.
     pub stripe: Option<Stripe>,
-    /// The file of the external backup that has a copy. Without a stripe, that is the only one.
+    /// The file of the external backup that has a copy of the extent. For a remote extent, this is the only copy.
     pub pack: Option<String>,
 }
 

@@ -56,7 +56,7 @@ pub struct ClassUsage {
     pub free_bytes: u64,
     /// An estimate of how many more bytes of objects fit, if no other class takes the space.
     pub usable_bytes: Option<u64>,
-    /// The free space that is left then, because it is on too few drives for a stripe.
+    /// The free space that remains after `usable_bytes` are written, because it is on too few drives for a stripe.
     pub stranded_bytes: Option<u64>,
     /// Whether too few of those drives have space for a new stripe.
     pub full: bool,
@@ -183,7 +183,7 @@ pub struct GeometryEffect {
     pub drives: usize,
     /// How many of them can fail without data loss.
     pub survives: usize,
-    /// The size of the further objects that fit, after garbage collection.
+    /// How many more bytes of objects fit, after garbage collection.
     pub usable_bytes: u64,
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReportRequest {
-    /// Its id. By default, it is the node that receives the request.
+    /// The id of the node to report on. The default is the node that receives the request.
     pub node: Option<String>,
 }
 

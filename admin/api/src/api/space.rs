@@ -76,7 +76,8 @@ pub struct SpaceEntry {
 /// A part of a scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SpacePage {
-    /// The largest entries, and those that other pages may add to. The one that the next page may continue is last.
+    /// The largest entries, and the entries whose size may grow with other pages. An entry that may continue on the next page
+    /// comes last.
     pub entries: Vec<SpaceEntry>,
     /// The sum of this page, including the entries that it leaves out.
     pub total: SpaceUsage,
@@ -84,7 +85,7 @@ pub struct SpacePage {
     pub next: Option<String>,
 }
 
-/// The sum of the pages so far. Its size does not depend on the number of folders or objects.
+/// The sum of the pages so far. Its memory use does not depend on the number of folders or objects.
 #[derive(Debug, Default)]
 pub struct Ranking {
     entries: BTreeMap<String, SpaceUsage>,

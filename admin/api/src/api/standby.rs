@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a site is to the other one.
+/// The role of a site in a pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum StandbyRole {
-    /// It accepts writes, and no site has used its token yet.
+    /// The site accepts writes and has issued a pairing token, which no other site has used yet.
     Inviting,
     /// It accepts writes.
     Primary,
@@ -19,7 +19,7 @@ pub enum StandbyRole {
     Standby,
     /// A standby that is becoming the primary.
     Candidate,
-    /// It neither accepts writes nor follows, until an operator decides.
+    /// The site neither accepts writes nor follows the other site, until an operator chooses its role.
     Fenced,
     /// It accepts writes, and has ended the pairing.
     Unpaired,
@@ -36,13 +36,13 @@ pub struct StandbyStatus {
     pub term: u64,
     /// The URL of the other site.
     pub peer: String,
-    /// The standby has everything that the primary had this long ago. During the first copy, the time since that began.
+    /// The standby has everything that the primary had this long ago. During the first copy, the time since the copy began.
     pub lag_seconds: u64,
-    /// Whether the standby has never been complete.
+    /// Whether the standby has yet to finish its first complete copy.
     pub first_copy: bool,
     /// Why the standby does not catch up.
     pub problem: Option<String>,
-    /// How long this site keeps what received changes replace.
+    /// How long this site keeps data that changes from the primary have replaced.
     pub keep_seconds: u64,
     /// The buckets whose first copy to this site is unfinished.
     pub incomplete: Vec<String>,
@@ -52,7 +52,7 @@ pub struct StandbyStatus {
     pub unsent: Vec<UnsentSnapshot>,
 }
 
-/// A bucket as it was before this site began to follow again.
+/// A snapshot of a bucket with unsent writes, from before this site became a standby again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnsentSnapshot {
     /// The name of the bucket.
@@ -75,7 +75,7 @@ pub struct AllowRequest {
     pub own_url: String,
     /// CA certificates for verifying the standby.
     pub ca_pem: Option<String>,
-    /// How long this site keeps what it replaces as a standby. The default is seven days.
+    /// How long this site, as a standby, keeps data that changes from the primary have replaced. The default is seven days.
     pub keep_seconds: Option<u64>,
 }
 
@@ -83,15 +83,15 @@ pub struct AllowRequest {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct FollowRequest {
-    /// From the primary. A fenced site needs none.
+    /// The pairing token from the primary. A fenced site needs no token.
     pub token: Option<String>,
     /// Replaces the URL in the token.
     pub url: Option<String>,
     /// CA certificates for verifying the primary. Needs a token.
     pub ca_pem: Option<String>,
-    /// How long this site keeps what received changes replace. Needs a token. The default is seven days.
+    /// How long this site keeps data that changes from the primary have replaced. Needs a token. The default is seven days.
     pub keep_seconds: Option<u64>,
-    /// Only reports what a fenced site would do.
+    /// Returns the plan for making this fenced site the standby, and changes nothing. Not allowed with a token.
     pub dry_run: bool,
 }
 
@@ -100,9 +100,9 @@ cairn_core::opaque_debug!(FollowRequest);
 /// The result of inviting or following.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PairingResult {
-    /// For the standby. It can be used once.
+    /// The pairing token to pass to the standby. It can be used once.
     pub token: Option<String>,
-    /// A root key of this site that is never copied. Empty if a fenced site follows.
+    /// A root key of this site that is never copied to the other site. Empty when a fenced site becomes the standby.
     pub site_access_key: String,
     /// Its secret. Empty if the key existed before.
     pub site_secret_key: String,
@@ -120,7 +120,7 @@ cairn_core::opaque_debug!(PairingResult);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PromoteRequest {
-    /// Does not wait for the other site, or for the changes that only it has.
+    /// Promotes this site without waiting for the other site, or for changes that only the other site has.
     pub force: bool,
 }
 
@@ -132,6 +132,6 @@ pub struct StandbySettings {
     pub url: Option<String>,
     /// CA certificates for verifying it.
     pub ca_pem: Option<String>,
-    /// How long this site keeps what received changes replace.
+    /// How long this site keeps data that changes from the primary have replaced.
     pub keep_seconds: Option<u64>,
 }

@@ -184,7 +184,7 @@ pub struct Usage {
     pub history_jobs: u64,
     /// The size of all compressed data before compression. Data that objects share counts once.
     pub compressed_bytes: u64,
-    /// How much of that compression saves, not counting parity.
+    /// The part of `compressed_bytes` that compression saves, not counting parity.
     pub compression_saved_bytes: u64,
 }
 

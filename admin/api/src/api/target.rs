@@ -92,7 +92,7 @@ pub struct TargetRequest {
 pub struct RemoveTargetRequest {
     /// The target's name.
     pub name: String,
-    /// Whether to remove that of a takeover although MinIO's files may have objects that were not copied.
+    /// Whether to remove the target of a takeover even if MinIO's files may have objects that were not copied.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub force: bool,
 }

@@ -111,9 +111,9 @@ pub struct SafetyFinding {
     pub message: String,
     /// What to do; null if repair resolves it, or if `cairn doctor` derives the remedy from the drive or node.
     pub remedy: Option<String>,
-    /// The id of the node that is down or the drive that has failed, if it is about one.
+    /// The id of the down node or failed drive that the finding is about, if any.
     pub subject: Option<String>,
-    /// Whether it normally follows from such a failure, so that a summary that names one can omit it.
+    /// Whether the finding normally results from a node or drive failure. A summary that names the failure can omit the finding.
     pub is_effect: bool,
 }
 
@@ -149,9 +149,9 @@ pub enum FindingKind {
     NoParity,
     /// Drives share a physical disk.
     SharedDisk,
-    /// Drives or keys are in a container's own layer.
+    /// Drives or keys are in a container's writable layer, and not on a volume.
     NoVolume,
-    /// A filesystem cannot keep one of Cairn's promises.
+    /// A filesystem cannot support one of Cairn's guarantees.
     WeakFilesystem,
     /// Stripes would survive the loss of a node or a zone if they were rebalanced.
     TooFewNodes,

@@ -144,7 +144,7 @@ pub fn for_moving(drive: &Drive) -> String {
     format!("run {}, keep the geometry, and run `cairn drive drain {}`", add_command(drive), drive.id)
 }
 
-/// The command that adds a drive to the node of this one.
+/// The command that adds a new drive to the node of `drive`.
 fn add_command(drive: &Drive) -> String {
     format!("`cairn drive add DIR{}` (DIR is an empty directory on a new disk)", node_option(drive))
 }
@@ -256,7 +256,8 @@ pub fn metadata_advice(status: &ClusterStatus) -> Vec<String> {
     by_node(status, MetadataLocation::advice).into_iter().chain(quorum_advice(status)).collect()
 }
 
-/// The metadata's margin counts complete logs, but a voter stops as soon as it cannot write all copies of its log.
+/// Warns if a number of drive failures that the metadata survives can still stop the cluster. Survival counts complete logs, but
+/// a voter stops as soon as it cannot write all copies of its log.
 fn quorum_advice(status: &ClusterStatus) -> Option<String> {
     let failures_to_stop = |node: &Node| {
         let location = node.metadata.as_ref()?;

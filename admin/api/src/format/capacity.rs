@@ -35,7 +35,7 @@ pub fn usable_bytes(status: &ClusterStatus) -> Option<u64> {
     status.classes.get("STANDARD")?.usable_bytes
 }
 
-/// The free space that STANDARD cannot use, unless it is the little that is left even on equal drives.
+/// The free space that STANDARD cannot use. Up to 5% is not reported, because even equal drives leave a little.
 pub fn stranded_bytes(status: &ClusterStatus) -> Option<u64> {
     let standard = status.classes.get("STANDARD")?;
     // Report no stranded space while a drive has failed, because the remedy then is to restore that drive.

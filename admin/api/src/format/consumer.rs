@@ -91,7 +91,7 @@ pub fn summary(transfers: &Transfers) -> Option<String> {
     targets.into_iter().chain(migrations).reduce(|targets, migrations| format!("{targets}; {migrations}"))
 }
 
-/// At most one warning for each target and one for all migrations, followed by those of a takeover.
+/// At most one warning for each target and one for all migrations, followed by the warnings about a takeover.
 pub fn warnings(transfers: &Transfers) -> Vec<String> {
     let join = |parts: &[Option<String>]| parts.iter().flatten().cloned().reduce(|all, part| format!("{all}; {part}"));
     let count = |count: u64, noun, rest| (count > 0).then(|| format!("{} {rest}", counted(count, noun)));

@@ -30,7 +30,7 @@ const DENIED_TOGETHER: [(&str, &str); 11] = [
     ("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging"),
 ];
 
-/// An action, and another one whose requests MinIO also accepts if the first is allowed.
+/// Pairs of actions: if a policy allows the first, MinIO also allows the second.
 const ALLOWED_TOGETHER: [(&str, &str); 7] = [
     ("s3:GetObject", "s3:GetObjectVersion"),
     ("s3:DeleteObject", "s3:DeleteObjectVersion"),
@@ -127,14 +127,14 @@ fn with_denials(mut statement: Value) -> Vec<Value> {
             None => BTreeSet::from(["*".to_owned()]),
         };
     } else if !allows {
-        // Unlike in an Allow, it is safe here that a wildcard in the bucket's name also matches keys.
+        // A wildcard in a bucket name also matches keys. That is safe in a Deny, unlike in an Allow.
         let resources = resources.unwrap_or_else(|| vec!["*".to_owned()]);
         let buckets = resources
             .iter()
             .map(|it| it.trim_end_matches('*').strip_suffix('/').unwrap_or(it))
             .filter(|it| !it.contains('/'));
         if statement.get("Resource").is_some() {
-            // MinIO removes the final slash of a key before it compares it with a resource that has no wildcard.
+            // Also deny `KEY/`: MinIO removes a key's final slash before comparing it with a resource that has no wildcard.
             let keys = resources.iter().filter(|it| it.contains('/') && !it.ends_with('/') && !it.contains(['*', '?']));
             let mut denied = BTreeSet::from_iter(keys.map(|key| format!("{key}/")));
             denied.extend(resources.iter().cloned().chain(buckets.clone().map(str::to_owned)));
@@ -194,7 +194,8 @@ fn translate_operators(conditions: &Map<String, Value>) -> Result<Map<String, Va
     Ok(translated)
 }
 
-/// Replaces MinIO's user id, which is the user's name. Fails if a condition would give more access here than in MinIO.
+/// Replaces `aws:userid` with `aws:username`, which are equal in MinIO. Fails if a condition would give more access here than in
+/// MinIO.
 fn translate_conditions(statement: &mut Value) -> Result<(), String> {
     let allows = statement["Effect"] == "Allow";
     let is_anonymous = statement.get("Principal").is_some();
@@ -237,7 +238,8 @@ fn restrict_local_users(mut statement: Value) -> Vec<Value> {
     vec![statement]
 }
 
-/// MinIO takes the client's address from the headers of any peer. The address of a proxy is often in an allowed private network.
+/// A warning for a policy that tests `aws:SourceIp`. MinIO trusts the forwarding headers of any peer. By default Cairn uses the
+/// proxy's own address, which is often in an allowed private network.
 pub fn proxy_note(original: &Value) -> Option<String> {
     let note = "aws:SourceIp from forwarding headers; behind a proxy, set --trusted-proxies, or every client has the proxy's address";
     original.to_string().contains("\"aws:SourceIp\"").then(|| note.to_owned())

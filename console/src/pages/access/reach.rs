@@ -22,7 +22,7 @@ use crate::url::url;
 const REQUESTS_MAX: usize = 150;
 const POLICY_BYTES_MAX: usize = 2 << 20;
 
-/// The entries of each effect in a row of a list.
+/// The most Allow entries, and the most Deny entries, that one row of a list shows.
 const ROW_ENTRIES_MAX: usize = 3;
 
 /// Reads the identities of one page, and each of their groups and policies only once.
@@ -32,7 +32,7 @@ pub struct Reader<'a> {
     policies: BTreeMap<String, Summary>,
     requests: usize,
     policy_bytes: usize,
-    /// A failure that each further request would probably repeat, perhaps after a timeout.
+    /// An error that further requests would probably get too, perhaps after a timeout. Once it is set, they fail at once.
     outage: Option<Error>,
 }
 
@@ -163,7 +163,7 @@ fn items(entries: &Entries, is_denial: bool, entries_max: usize) -> Markup {
     }
 }
 
-/// A denial that leaves out versions says so, because a request with a version id evades it.
+/// The verbs as text. A denial that does not cover versions is marked, because a request with a version id evades it.
 fn words(verbs: &BTreeSet<Verb>, is_denial: bool) -> String {
     let word = |verb: &Verb| match verb {
         Verb::Read if is_denial && !verbs.contains(&Verb::ReadVersions) => Some("read (except by version)"),

@@ -77,7 +77,8 @@ fn revision(provider: &IdentityProvider) -> Result<String> {
     Ok(setting::revision(&serde_json::to_string(provider).map_err(Error::internal)?))
 }
 
-/// The provider that a form edits, which is empty if the form adds one. It must not have changed since its page was shown.
+/// The provider that a form edits, or an empty provider if the form adds one. Fails if the provider has changed since the form
+/// was shown.
 async fn edited_provider(cx: &Context<'_>) -> Result<IdentityProvider> {
     if cx.optional("name").is_none() {
         return Ok(IdentityProvider::default());

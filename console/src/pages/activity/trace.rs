@@ -220,7 +220,7 @@ fn details(record: &TraceRecord) -> Markup {
             (ui::notice(Tone::Warning, html! {
                 (text(reason))
                 @if let Some(link) = access_check(record) {
-                    // Leaving the page would discard the requests that it has collected.
+                    // Open a new tab, because leaving the page would discard the requests that it has collected.
                     p { a href=(link) target="_blank" { "Why was this denied?" } " " (icon("chevron-right")) }
                 }
             }))

@@ -6,7 +6,8 @@ use super::json::{from_xml, to_xml};
 use crate::ui::Command;
 use crate::xml::Element;
 
-/// `stored` is the root of the current configuration. It is empty if the bucket has none.
+/// Converts between a bucket's XML configuration and a list of items. `stored` is the root element of the current configuration,
+/// and is empty if the bucket has none.
 pub trait Document: Sync {
     fn items(&self, stored: &Element) -> Vec<Value>;
 

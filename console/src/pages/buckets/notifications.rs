@@ -50,7 +50,7 @@ const EVENTS: [(&str, &str); 7] = [
 /// Those of `cairn notification add`.
 const DEFAULT_EVENTS: [&str; 2] = ["s3:ObjectCreated:*", "s3:ObjectRemoved:*"];
 
-/// The name of one of the three forms of a rule. They have the same effect, and a rule keeps its form.
+/// The XML and CLI names of one of the three rule types. The types have the same effect, and a rule keeps its type.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct RuleForm {
     xml: &'static str,
@@ -74,7 +74,7 @@ impl Document for Configuration {
         stored.children.iter().map(json::from_xml).collect()
     }
 
-    /// S3 has no request that deletes this configuration.
+    /// Returns a document even without rules, because S3 has no request that deletes this configuration.
     fn xml(&self, _: &Element, rules: &[Value]) -> Option<Element> {
         let element = |rule: &Value| json::to_xml(&format!("{}Configuration", form_of(rule).xml), rule);
         let children = rules.iter().map(element).collect();

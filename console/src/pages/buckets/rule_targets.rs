@@ -50,7 +50,7 @@ impl RuleTargets {
         Reply::dialog("Add a target for the rule", body)
     }
 
-    /// A warning if none of `remaining` has the target of `original`.
+    /// A warning if no rule in `remaining` uses the target of the rule `original`.
     pub fn unused_warning(&self, original: &Value, remaining: &[Value]) -> Markup {
         let is_unused = |name: &&str| remaining.iter().all(|rule| (self.name_in)(rule) != Some(*name));
         html! {

@@ -91,7 +91,7 @@ impl<'a> Map<'a> {
     /// Renders one page, which begins with the node at position `start`.
     pub fn render(&self, start: usize) -> Markup {
         let widest = self.drives.values().map(Vec::len).max().unwrap_or(1);
-        // The stale page has no pager, so it shows as many nodes as fit, those that are down first.
+        // A read-only (stale) map has no pager. If not all nodes fit, show the nodes that are down first.
         let mut nodes = self.nodes.clone();
         let count = (PAGE_TILES_MAX / widest).clamp(1, PAGE_NODES_MAX);
         if self.is_read_only && nodes.len() > count {
@@ -186,7 +186,7 @@ pub fn node_name(node: &Node) -> &str {
     node.name.as_deref().or(node.address.as_deref()).unwrap_or("This server")
 }
 
-/// The last component of its path that the other paths of its node do not have, or else the whole path.
+/// The last component of the drive's path that no other drive of its node has, or else the whole path.
 pub fn drive_name<'a>(drive: &'a Drive, of_node: &[&Drive]) -> &'a str {
     let others = || of_node.iter().filter(|other| other.path != drive.path).flat_map(|other| other.path.split('/'));
     let unique = drive.path.rsplit('/').find(|name| !name.is_empty() && others().all(|other| other != *name));

@@ -19,13 +19,13 @@ use crate::zip::{Directory, KeyLog, REPORT_NAME, Writer, ZipError};
 
 const FRAME_BYTES: usize = 64 * 1024;
 
-/// For the frame, the report, and one page of a listing while it is parsed.
+/// The memory for the output frame, the report, and one page of a listing while it is parsed.
 const BUFFER_BYTES: usize = 1024 * 1024;
 
 /// Memory is reserved in units of this size.
 const UNIT_BYTES: usize = 128 * 1024;
 
-/// Keys up to this size are kept even if memory is scarce.
+/// The list of keys is kept up to this total size even if memory is scarce.
 const KEY_BYTES_MIN: usize = UNIT_BYTES;
 
 fn selection<'a>(cx: &'a Context<'_>) -> Result<Selection<'a>> {
@@ -91,7 +91,7 @@ fn count(cx: &Context<'_>, result: &'static str) {
     cx.site.archive_counts.get_or_create(&[("result", result)]).inc();
 }
 
-/// The reservations of one archive, and its keys for as long as there is spare memory for them.
+/// The memory reservations of one archive. Also keeps the archive's keys while there is spare memory for them.
 struct Memory {
     fixed_bytes: usize,
     required: Vec<Reservation>,
@@ -139,7 +139,8 @@ impl Memory {
     }
 }
 
-/// Object data is copied into frames, so that its reservation is released before the next object waits for one (invariant 14).
+/// Copies object data into frames, so that one object's memory is released before the next object waits for memory (invariant
+/// 14).
 struct Output {
     frame: Vec<u8>,
     sender: BodySender,

@@ -47,7 +47,7 @@ impl View<'_> {
 }
 
 pub async fn page(cx: &Context<'_>) -> Result<Reply> {
-    // A search with a slash enters a folder. That is the way in for a user who may list only one prefix.
+    // A search with a slash opens that folder. This is how a user who may list only one prefix reaches it.
     let prefix = ["prefix", "search"].map(|name| cx.optional(name).unwrap_or_default()).concat();
     let bucket = cx.required("bucket")?;
     let (folder, search) = split_folder(&prefix);
@@ -147,7 +147,7 @@ fn denied(versions: bool) -> Markup {
     ui::empty("lock", "You may not list this folder", help)
 }
 
-/// The actions on a selection. `assets/browse.js` posts it to the URL of the button.
+/// The buttons that act on a selection. `assets/browse.js` posts the selection to the button's URL.
 fn selection_buttons(view: View<'_>, is_one_row: bool) -> Markup {
     let button = |url: Url, symbol: &str, label: &str| {
         html! {

@@ -42,7 +42,7 @@ pub fn copy_source(source: Target<'_>, key: impl core::fmt::Display) -> String {
 #[derive(Debug, Clone)]
 pub struct Parts {
     upload: String,
-    /// The source as it was at the start. It can be replaced between two parts.
+    /// The source's ETag at the start of the copy. It is kept because the source can be replaced between two parts.
     etag: String,
     pub size: u64,
     pub copied: u64,
@@ -77,7 +77,7 @@ pub struct ObjectCopy<'a> {
 }
 
 impl ObjectCopy<'_> {
-    /// Makes the copy or, if it needs parts, starts it. `head` is that of the source.
+    /// Copies a small object whole, or starts a multipart copy of a large one. `head` describes the source.
     pub async fn start(&self, cx: &Context<'_>, head: &Head) -> Result<Option<Parts>> {
         if head.size() <= COPY_BYTES_MAX {
             return self.copy_whole(cx, head).await.map(|()| None);

@@ -284,7 +284,7 @@ fn with_total(url: Url, total: Option<u64>) -> Url {
 }
 
 async fn delete_batch(cx: &Context<'_>, bucket: &str, entries: &[Entry], tally: &mut Tally) -> Result<()> {
-    // XML cannot represent most control characters, so each of those keys needs its own request.
+    // XML cannot represent most control characters, so each key that contains one needs its own request.
     let is_special = |character: char| character.is_control() || matches!(character, '\u{FFFE}' | '\u{FFFF}');
     let (single, batched): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| entry.key.contains(is_special));
     let mut failures = Vec::new();

@@ -56,7 +56,7 @@ pub fn media_type(stored: Option<&str>, key: &str) -> Option<&'static str> {
 /// The value of `Content-Disposition` (RFC 6266).
 pub fn attachment(name: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
-    // A character that reverses the text could disguise the extension.
+    // Make the name printable, because a character that reverses the text direction could disguise the extension.
     let name = ui::printable(name).replace(['/', '\\'], "_");
     format!("attachment; filename*=UTF-8''{}", utf8_percent_encode(&name, ESCAPED))
 }

@@ -33,7 +33,7 @@ const BATCH_OBJECTS: usize = 100;
 const GROUP_OBJECTS_MAX: usize = 10;
 const GROUPED_BYTES_MAX: u64 = 64 << 20;
 
-/// Bounds a key and a message in the URL of the next batch.
+/// The key and the message of a failure are cut to this length, because they go into the URL of the next batch.
 const FAILURE_CHARACTERS_MAX: usize = 200;
 
 /// How far the action has come. It is carried in the URL of the next batch.

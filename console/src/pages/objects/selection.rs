@@ -20,7 +20,7 @@ pub const COUNTED_MAX: u64 = 5000;
 /// The most names that a plan shows.
 const NAMES_MAX: usize = 5;
 
-/// With the longest keys, such a listing has 300 KiB.
+/// With the longest keys, a listing page of this size takes 300 KiB.
 const KEYS_PER_PAGE: usize = 100;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,7 +96,7 @@ impl<'a> Selection<'a> {
         format!("s3://{}/{key}", alias(self.bucket, self.at))
     }
 
-    /// A key without the folder that is shown.
+    /// The key relative to the folder that is shown.
     pub fn relative<'k>(&self, key: &'k str) -> &'k str {
         key.strip_prefix(self.prefix).unwrap_or(key)
     }
@@ -157,7 +157,7 @@ impl<'a> Selection<'a> {
 pub struct Walk<'a> {
     selection: &'a Selection<'a>,
     rest: &'a [Item],
-    /// The position within the first of those items.
+    /// The position within the first remaining item.
     after: Position,
 }
 

@@ -64,7 +64,7 @@ impl<'a> Target<'a> {
     pub async fn head(self, cx: &Context<'_>) -> Result<Head> {
         let response = self.request(cx, Method::HEAD).header("x-amz-checksum-mode", "ENABLED").send().await;
         response.map(|response| Head(response.into_parts().0.headers)).map_err(|error| {
-            // The response to a HEAD request has no message.
+            // The response to a HEAD request has no error message, so derive one from the status.
             let message = match error.status {
                 StatusCode::BAD_REQUEST => "the object needs a customer-provided key (SSE-C), or its name is invalid",
                 StatusCode::FORBIDDEN => "you do not have permission to read this object",

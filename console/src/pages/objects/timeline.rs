@@ -53,7 +53,7 @@ impl Past {
 }
 
 async fn activity(cx: &Context<'_>, bucket: &str, folder: &str) -> Result<BucketActivity> {
-    // A refresh keeps the slider that the page has.
+    // A refresh keeps the page's existing slider, so it needs no activity data.
     if cx.is_fetch() {
         return Ok(BucketActivity::default());
     }
@@ -130,7 +130,7 @@ pub async fn slider(
                 // The script hides this button.
                 button.small { "Show this time" }
             }
-            // Only the script knows the browser's time zone.
+            // The script handles this form, because only the script knows the browser's time zone.
             form data-time-field data-keep {
                 input type="datetime-local" step="1" aria-label="Date and time" required;
                 button { "Go" span.visually-hidden { " to this time" } }

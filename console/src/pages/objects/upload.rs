@@ -89,7 +89,7 @@ pub async fn put_part(cx: &Context<'_>) -> Result<Reply> {
 
 pub async fn complete(cx: &Context<'_>) -> Result<Reply> {
     let request = with_condition(cx, Target::of(cx)?.request(cx, Method::POST));
-    // One field, because a form cannot have 10,000.
+    // All ETags are in one field, because a form cannot have 10,000 fields.
     let etags: Vec<&str> = cx.required("etags")?.split(' ').take(PARTS_MAX + 1).collect();
     if etags.len() > PARTS_MAX {
         return Err(Error::invalid(format!("an upload has at most {PARTS_MAX} parts")));

@@ -118,7 +118,7 @@ pub async fn backup_dialog(_: &Context<'_>) -> Result<Reply> {
 pub async fn enable_backup(cx: &Context<'_>) -> Result<Reply> {
     let text = |name| cx.required(name).map(str::to_owned);
     text("saved")?;
-    // A dialog that was left open must not replace a backup.
+    // A backup may have been enabled while this dialog was open. Do not replace it.
     if cx.admin(endpoints::GET_BACKUPS, &Empty {}).await?.backups.iter().any(|backup| backup.location.is_some()) {
         return Ok(Reply::Result(ui::notice(Tone::Warning, "A backup is enabled already. Nothing was changed.")));
     }

@@ -138,8 +138,8 @@ impl Access<'_> {
         Ok(())
     }
 
-    /// The required suffix of the key ids that the caller chooses; empty in the default account. Ids are unique in the cluster, so a
-    /// tenant that could choose any would find and take those of other accounts.
+    /// The required suffix of the key ids that the caller chooses; empty in the default account. Ids are unique in the cluster,
+    /// so without the suffix a tenant could discover or claim the ids of other accounts.
     pub fn key_id_suffix(&self) -> String {
         if self.principal().account() == Some(EntityId::DEFAULT_ACCOUNT) {
             return String::new();

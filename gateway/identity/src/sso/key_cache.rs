@@ -211,7 +211,7 @@ struct Fetch {
     ca_pem: Option<String>,
     bearer_token: Option<Zeroizing<String>>,
     reach: Reach,
-    /// False for a provider from before version 11, whose endpoints have the reach of its issuer.
+    /// False for a provider from before version 11: its discovered endpoints then get the same `Reach` as its issuer.
     checks_referrals: bool,
 }
 

@@ -7,7 +7,7 @@ use cairn_state_machine::rows::identity::provider::Provider;
 use super::{key_cache, ldap};
 use crate::Directory;
 
-/// The reason can quote the provider, which chooses its length.
+/// A failure reason is truncated to this length, because it can quote text of any length from the provider.
 const REASON_CHARS_MAX: usize = 500;
 
 /// Why a provider does not work. Only an administrator may see it.

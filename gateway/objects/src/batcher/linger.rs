@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The batcher does not linger after a smaller batch.
+/// The batcher lingers only after a batch of at least this size.
 const BATCH_SIZE_MIN: usize = 4;
 
 /// A batch with this many objects, or bytes, amortizes its syncs and stops lingering.

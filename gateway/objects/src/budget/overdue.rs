@@ -58,7 +58,8 @@ pub fn is_eligible(usage: &Usage, client: Share, bytes: u64) -> bool {
         && bytes <= usage.entity_allowance(client)
 }
 
-/// The current turn, if any. A request for which too little can be evicted gets none, because it would only hold up the others.
+/// The current turn, if any. A request gets no turn if eviction cannot free enough for it, because it would only delay the
+/// others.
 pub fn plan(usage: &Usage, line: &[Waiter], holders: &[Holder], timeout: Duration) -> Option<Turn> {
     let (age_min, turn, deadline) = (timeout / 20, timeout * 3 / 40, timeout * 9 / 10);
     if !line.iter().zip(1..).any(|(waiter, turns)| waiter.waited + turn * turns >= deadline) {
@@ -95,11 +96,11 @@ fn make_room<'h>(mut usage: Usage, waiter: &Waiter, holders: &[&'h Holder]) -> O
 mod tests {
     use super::*;
 
-    /// Of a holder: the account, the bytes, and `f` for fast, `s` for slow, `y` for young or `n` for not evictable.
+    /// A holder's account, its bytes, and its kind: `f` for fast, `s` for slow, `y` for young or `n` for not evictable.
     type Held = (u64, u64, char);
 
-    /// The turn in a budget of 160 bytes, of which 150 can be granted. The line has the bytes and the seconds of each request,
-    /// and their accounts count from 100.
+    /// Plans the turn for a budget of 160 bytes, of which 150 can be granted. `line` gives each request's bytes and seconds
+    /// waited. The accounts of those requests are numbered from 100.
     fn turn(held: &[Held], line: &[(u64, f64)]) -> Option<(usize, Vec<u64>)> {
         let holder = |(&(account, bytes, kind), id): (&Held, u64)| Holder {
             id,

@@ -71,7 +71,8 @@ struct Queue {
     ids: BTreeSet<u64>,
 }
 
-/// The order of service: what the client holds at each level, its turn; then the id of its first waiting request.
+/// The sort key of a waiting client: the bytes held at each level of its share, its turn, and the id of its first waiting
+/// request.
 type Rank = ([u64; 3], u64, u64);
 
 #[derive(Debug)]
@@ -80,11 +81,12 @@ pub struct State {
     small: SmallPool,
     timeout: Duration,
     entries: BTreeMap<u64, Entry>,
-    /// By user or role, which is a share without a source.
+    /// The queues of waiting requests, by user or role (a `Share` without a source), and then by source.
     waiting: BTreeMap<Share, BTreeMap<Option<Source>, Queue>>,
     /// When each account was last served from the queue. Without it, an account would have a turn for each of its users and sources.
     account_turns: BTreeMap<ShareAccount, u64>,
-    /// The accounts whose next request waits for the account's limit. No other request of that account may overtake it.
+    /// The accounts whose next request would exceed the account's limit. No other request of the account may overtake that
+    /// request.
     blocked_accounts: BTreeSet<ShareAccount>,
     /// Set while a request that is within its share waits for free memory. Another request may overtake the waiter only if its
     /// own account would then hold less than this. The value is zero unless lasting reservations leave no room for the waiter.
@@ -385,7 +387,8 @@ impl State {
         (usage, holders)
     }
 
-    /// Removes from the line what has been served or withdrawn, adds the next request of the other accounts, and returns its front.
+    /// Removes served and withdrawn requests from the line, and adds the next eligible request of each account that is not in it.
+    /// Returns the front of the line.
     fn update_line(&mut self) -> Vec<Waiter> {
         let is_eligible = |id: u64| {
             let entry = self.entries.get(&id).filter(|entry| matches!(entry.status, Status::Waiting(_)));
@@ -419,7 +422,7 @@ impl State {
         heads.take(DEMANDS_MAX).map(demand).collect()
     }
 
-    /// The ids of the reservations that [`eviction`] takes from those that are slow or lasting.
+    /// The ids of the slow or lasting reservations that [`eviction`] chooses to evict.
     fn ordinary_victims(&self, usage: Usage, demands: &[Demand], holders: &[Holder]) -> Vec<u64> {
         let is_candidate =
             |it: &&Holder| it.is_evictable && it.is_waiting && (it.is_slow || it.age >= self.timeout / 4);

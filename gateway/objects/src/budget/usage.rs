@@ -5,7 +5,7 @@
 
 use cairn_core::share::{Holdings, Share, ShareAccount};
 
-/// The accounts for which waits are bounded: eight hostile ones, their anonymous requests, and one more.
+/// Waits are bounded for up to this many accounts: eight hostile ones, one for anonymous requests, and one more.
 pub const ACCOUNTS_MAX: u64 = 10;
 
 #[derive(Debug, Clone)]

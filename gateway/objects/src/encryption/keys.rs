@@ -122,7 +122,7 @@ impl MasterKeys {
         Ok(Self { local: Arc::new(RwLock::new(keys.into())), ..Self::default() })
     }
 
-    /// Adds a key that a reload keeps. A key of that name in the file takes precedence.
+    /// Adds a key that survives a reload of the key file. A key of that name in the file takes precedence.
     pub fn add(&mut self, name: String, key: &[u8; 32]) {
         self.added = Some(MasterKey { name, wrapping: WrappingKey::from_master_key(key) });
         let keys = self.with_added(&self.local());

@@ -58,7 +58,7 @@ impl Packs {
         }
     }
 
-    /// Returns how long reads have been waiting in vain.
+    /// Records that a read is waiting, and returns how long reads have waited without a result.
     fn note_wait(&self) -> Duration {
         let mut since = self.waiting_since.lock();
         since.take_if(|since| since.elapsed() >= STALLED.end);
@@ -67,7 +67,7 @@ impl Packs {
 }
 
 impl ObjectReader {
-    /// Reads the stored bytes of a range from their pack. `local` is why the stripe cannot be read, if there is one.
+    /// Reads the stored bytes of a range from their pack. If the range has a stripe, `local` is the error from reading it.
     pub(super) async fn read_copy(
         &self,
         rows: &(impl RowSource + Sync),

@@ -33,7 +33,7 @@ impl ObjectReader {
         stream::iter(reads).buffered(CONCURRENT_READS).try_concat().await
     }
 
-    /// Reads neighbors in a stripe at once. If that fails, each one gets its own attempt and error.
+    /// Reads adjacent extents of a stripe together. If that fails, each extent is read separately and gets its own error.
     async fn read_run(&self, view: &View, run: &[(ExtentId, ExtentRow)]) -> Result<Vec<Vec<Bytes>>, ObjectError> {
         let spans = Vec::from_iter(run.iter().filter_map(|(_, row)| span(row)));
         if let [(id, first), .., (_, last)] = &spans[..]

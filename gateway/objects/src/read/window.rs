@@ -69,7 +69,7 @@ const RUNNING_MAX: usize = 48;
 /// Bounds the queue if the extents are very small.
 const QUEUED_MAX: usize = 128;
 
-/// Shorter parts are copied, because each would keep the whole block or inline extent from which it was read.
+/// Parts shorter than this are copied, because a slice would keep its whole block or inline extent in memory.
 const SHARED_PART_BYTES_MIN: usize = 4096;
 
 /// Ends a read whose drives all hang, so that its view is released.
@@ -284,7 +284,7 @@ impl Window {
 
     fn grown_window(&self) -> u64 {
         let affordable = self.reader.budget.suggested_size(WINDOW_SHARES, self.step_bytes, WINDOW_BYTES_MAX);
-        // With long requests the client waits less often, so each wait must add more.
+        // With long requests the client waits less often, so each wait must grow the window by more.
         let steps = if self.prefers_long_requests { 2 * GROWTH_STEPS } else { GROWTH_STEPS };
         (self.window_bytes + steps * self.step_bytes).min(affordable)
     }
@@ -293,7 +293,8 @@ impl Window {
         self.slow_until = self.delivered + GROWTH_STEPS * self.step_bytes;
     }
 
-    /// A slow client would hold the memory of a long request for seconds, or have it read and discarded again and again.
+    /// A slow client gets no long requests: it would hold their memory for seconds, or their data would be read and discarded
+    /// repeatedly.
     fn is_client_slow(&self) -> bool {
         self.delivered < self.slow_until
     }
@@ -332,8 +333,8 @@ impl Window {
         Ok(true)
     }
 
-    /// Queues the part of `rest` that is in its first chunk, if that is not cached and memory allows. Returns whether it did. The
-    /// request may end beyond the window.
+    /// Queues one request for the part of `rest` in its first chunk, if that part is not cached and memory allows. Returns
+    /// whether it queued one. The request may end beyond the window.
     fn plan_long_request(&mut self, location: &Arc<Location>, rest: Range<u64>) -> bool {
         let Some((stripe, _)) = location.stripe.as_ref().filter(|_| !self.is_client_slow()) else { return false };
         let next = location.next_step(rest.clone(), self.step_bytes, false);

@@ -69,7 +69,7 @@ impl<'r> SigV4Signature<'r> {
         Self::parse(head, pairs, context).filter(|signature| signature.is_eligible)
     }
 
-    /// Like [`Self::from_request`], but also returns a signature that is not eligible.
+    /// Like [`Self::from_request`], but also returns a signature that is not eligible for the fast path.
     pub fn parse(head: &'r request::Parts, pairs: &'r [Pair<'r>], context: SignatureContext<'_>) -> Option<Self> {
         let signature_fields = match head.headers.contains_key(header::AUTHORIZATION) {
             true => SignatureFields::by_header(&head.headers, pairs, context.bodiless)?,

@@ -34,7 +34,7 @@ pub const SIGNED_CHUNK_BYTES_MAX: u64 = MIB;
 /// The longest signed chunk that needs no reservation, with its framing. Most clients send 64 to 128 KiB.
 const UNRESERVED_CHUNK_BYTES: u64 = 2 * UNRESERVED_BYTES + 4096;
 
-/// The limits of a body that is read without having been declared.
+/// The limits for a body that is read without having been declared a document or a stream.
 const UNDECLARED: DocumentLimits = DocumentLimits::new(UNRESERVED_BYTES, 2);
 
 #[derive(Debug, Clone, Copy)]

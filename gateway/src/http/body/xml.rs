@@ -91,7 +91,7 @@ enum Content {
 /// What a new element may contain. `parent` is `None` for the root.
 fn open_element(start: &BytesStart<'_>, parent: Option<&mut Content>) -> Result<Content, BodyError> {
     let name = start.name().into_inner();
-    // Only the type of a grantee is an attribute in S3.
+    // Allow only namespace declarations and attributes of `Grantee`: a grantee's type is the only XML attribute in S3.
     let is_allowed = |key: QName<'_>| key.as_namespace_binding().is_some() || name == "Grantee";
     if !start.attributes().with_checks(false).all(|attribute| attribute.is_ok_and(|it| is_allowed(it.key))) {
         return Err(BodyError::Xml);

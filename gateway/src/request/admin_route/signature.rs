@@ -67,8 +67,8 @@ fn check_not_from_page(hosts: &Hosts, headers: &HeaderMap, has_public_key: bool)
     Ok(())
 }
 
-/// While a bucket named `minio` exists, applications sign requests for its keys. A request for MinIO's admin API must then be one
-/// that no S3 client sends.
+/// If a bucket named `minio` exists, requests for its keys can look like MinIO's admin API. In that case, accepts only an admin
+/// request that no S3 client would send.
 pub fn check_unambiguous(view: &View, headers: &HeaderMap) -> S3Result<()> {
     // MinIO's admin clients sign with an empty region, and MinIO's S3 clients never do. Other S3 clients may, but they have a
     // different `User-Agent`.

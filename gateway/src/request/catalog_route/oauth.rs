@@ -44,7 +44,8 @@ pub async fn grant(service: &Service, head: &request::Parts, body: Body, monitor
     monitor.buffer(DocumentLimits::new(BODY_BYTES_MAX, 0));
     let body = document::read(body).await.map_err(catalog_error)?;
     let form = str::from_utf8(&body).map_err(Error::invalid)?;
-    // The Java client renews a token with an exchange. That needs the secret too, or a leaked token would never expire.
+    // The Java client renews a token with a token exchange. Require the secret for that too, or a leaked token could be renewed
+    // forever.
     if !matches!(field(form, "grant_type").as_deref(), Some("client_credentials" | TOKEN_EXCHANGE)) {
         return Err(Error::invalid("grant_type must be client_credentials"));
     }

@@ -116,7 +116,7 @@ impl Transport for Subrequests<'_> {
     fn reserve(&self, bytes: u64) -> BoxFuture<'_, Result<Memory>> {
         Box::pin(async move {
             let memory = self.service.budgets.tables.reserve(bytes).await.map_err(|_| out_of_memory())?;
-            // Parsing and serializing large metadata takes as long as a listing.
+            // Take a turn as a listing does, because parsing and serializing large metadata takes just as long.
             transfer::take_turn().await;
             Ok(Memory::new(move |bytes| memory.shrink(bytes)))
         })

@@ -31,7 +31,7 @@ fn is_ignored(spec: &OperationSpec, name: &str) -> bool {
         return !parameters::is_subresource(name) && !FOREIGN_HEADERS.iter().any(|prefix| lower.starts_with(prefix));
     }
     let is_clients_own = lower.starts_with("x-") && !VENDOR_PREFIXES.iter().any(|prefix| lower.starts_with(prefix));
-    // Bun adds `response-content-type` to the URL of an upload.
+    // Ignore response overrides, because the S3 client of Bun adds `response-content-type` even to the URL of an upload.
     is_clients_own || RESPONSE_OVERRIDES.contains(&name) || spec.ignored_parameters.contains(&name)
 }
 

@@ -91,7 +91,7 @@ pub fn member_error(position: usize, key: &str, error: impl Into<S3Error>) -> S3
 impl Document {
     pub fn parse(body: &[u8]) -> S3Result<Self> {
         let document: Self = serde_json::from_slice(body).map_err(|error| {
-            // The message can quote a value of any length.
+            // Truncate the message, because it can quote a value of any length.
             let reason: String = error.to_string().chars().take(512).collect();
             s3_error!(InvalidRequest, "The commit is malformed: {}.", names::xml_text(reason))
         })?;

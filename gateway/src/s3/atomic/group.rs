@@ -151,7 +151,7 @@ impl<'a> Group<'a> {
         version: Option<&str>,
         headers: &HeaderMap,
     ) -> Result<Decision, GatewayError> {
-        // Policies are evaluated for up to a hundred members; other requests must not wait for all of them.
+        // Yield, so that other requests do not wait while policies are evaluated for up to a hundred members.
         tokio::task::yield_now().await;
         if !transfer::throttle_between_evaluations().await {
             return Err(ObjectError::Busy.into());
@@ -246,7 +246,7 @@ impl<'a> Group<'a> {
             Outcome::Committed { index, repeated: false } => {
                 return Ok(Verdict::Committed(Committed { index, outcomes }));
             }
-            // A concurrent request had the same token. The next attempt finds its row.
+            // A concurrent request used the same token. Try again: the next attempt finds the token's row.
             Outcome::Committed { .. } | Outcome::Rejected(Rejection::TokenReused) => return Ok(Verdict::Stale),
             Outcome::Rejected(Rejection::MemberRejected { member }) => match outcomes.swap_remove(member as usize) {
                 Outcome::Rejected(rejection) => ((member as usize).checked_sub(check_count), rejection),

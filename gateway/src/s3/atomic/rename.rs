@@ -193,6 +193,6 @@ async fn evaluate(
         return Ok(());
     }
     let etag = context.objects.keys().visible_etag(attributes).await?;
-    // A read ignores a date in the future, but a write must not ignore a condition.
+    // A read ignores a condition with a future date, but a write must not. With `LATEST` as the time, no date is in the future.
     conditions.evaluate(&etag, modified, WallTime::LATEST).map_err(|_| ObjectError::PreconditionFailed.into())
 }

@@ -13,7 +13,7 @@ use crate::s3::object::copy::needs_rewrite;
 /// How much of a source is checked between pauses. This covers from 64 to about a thousand extents.
 const SLICE_BYTES: u64 = GIB;
 
-/// The cost of a slice, in the steps of policy evaluation by which clients are throttled.
+/// What checking one slice costs the client, in policy evaluation steps, which are the unit of throttling.
 const SLICE_STEPS: usize = 100_000;
 
 /// The sources that a commit has checked, in any of its attempts.
@@ -24,7 +24,7 @@ pub struct CheckedSources {
 }
 
 impl CheckedSources {
-    /// Fails unless all extents of `source` have this profile. The commit must then end.
+    /// Fails unless all extents of `source` have this profile. After a failure, the commit must not be attempted again.
     pub async fn check(&mut self, source: &ObjectVersion, profile: ProfileId) -> Result<(), GatewayError> {
         let size = source.attributes.size;
         if !self.admit(&source.content, profile, size)? {

@@ -200,7 +200,8 @@ pub async fn list(
     document.value("IsTruncated", page.next.is_some());
     page.write(&mut document)?;
     document.key("Delimiter", delimiter);
-    // Without a delimiter, S3 omits `NextMarker` and clients use the last key, which an empty page lacks.
+    // Without a delimiter, S3 omits `NextMarker` and clients continue from the last key. An empty page has no last key, so it
+    // gets the marker anyway.
     let next = page.next.as_ref().filter(|_| delimiter.is_some() || page.entries.is_empty());
     document.key("NextMarker", next.map(ListStart::text));
     document.encoding();

@@ -62,7 +62,7 @@ pub async fn put(
     let build = |decision: &Decision| {
         let (view, id, now) = (decision.view(), decision.bucket(), context.clock.wall());
         let (target, _) = query::bucket_by_name(view, &target_name)?.ok_or_else(no_such_target)?;
-        // Release 0.2.0 stored a missing format as the simple one, which names the logs in the same way.
+        // Until the upgrade is finalized, store a missing format as `Simple`, as release 0.2.0 did. Both give the same log names.
         let is_finalized = decision.machine_version()? >= RELEASE_0_3_VERSION;
         let key_format =
             if key_format == LogKeyFormat::Unspecified && !is_finalized { LogKeyFormat::Simple } else { key_format };

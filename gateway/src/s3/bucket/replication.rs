@@ -54,7 +54,7 @@ pub async fn put(
     authorized.put_config(BucketConfig::Replication(Replication { role: sent.role, rules })).await
 }
 
-/// The targets that admit the bucket and do not receive it yet, each with the prefix of one of its rules.
+/// The targets that the bucket may use but does not replicate to yet, each with the prefix of one rule for that target.
 fn new_targets<'r>(decision: &Decision, rules: &'r [ReplicationRule]) -> Result<Vec<(&'r str, &'r str)>, GatewayError> {
     let (view, id) = (decision.view(), decision.bucket());
     let Some(bucket) = BucketRow::get(view, &id)? else { return Ok(Vec::new()) };

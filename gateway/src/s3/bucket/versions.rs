@@ -128,7 +128,8 @@ impl Marker<'_> {
             ObjectKey::new(key).map_err(|_| s3_error!(InvalidArgument, "The key marker is not a valid object key."))?;
         let position = match parse_marker(decision.target().row.id_prefix, version) {
             Some(position) => Some(position),
-            // The client took the id from an entry. If that version has been deleted, its position is unknown.
+            // The marker is the version id of a listed entry, so look it up. If that version has been deleted, its position is
+            // unknown.
             None => {
                 let choice = decision.resolve_version(&named, Some(version))?.ok_or_else(names::invalid_version_id)?;
                 query::version(view, bucket, &named, choice)?.map(|row| row.version)

@@ -182,7 +182,7 @@ impl Copy {
         let (view, (md5, checksum)) = match stored_digests(&attributes, &range, kind) {
             Some(stored) => (view, stored),
             None => {
-                // The read can take long, so it gets the only copy of the view and can renew it.
+                // Move the view into the read, which can take long, so that no other copy stays open when the read renews it.
                 let source = |view| ReadSource { view, content: content.clone(), cipher: None };
                 let digests = compute_digests(context, source(view), range.clone(), kind).await?;
                 let fresh = source(context.client.read_stale());

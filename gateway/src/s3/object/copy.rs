@@ -116,7 +116,7 @@ impl OpenedSource {
     ) -> Result<Option<Checksum>, GatewayError> {
         let Attributes { size, etag, .. } = self.found.attributes;
         let digests = DigestView::new(self.found.attributes.encryption.as_ref(), self.cipher.as_ref());
-        // All parts but the last have at least 5 MiB, so a source has at most 1,025.
+        // Listing all parts at once is safe: each but the last has at least 5 MiB, so a copy source has at most 1,025 parts.
         let parts = query::parts(&self.found.view, &self.found.content, 0, PART_NUMBER_MAX.into())?;
         let combined = parts.and_then(|listed| {
             let parts = listed.parts.into_iter().map(|part| {
@@ -275,7 +275,7 @@ impl Copy {
             )
             .into());
         }
-        // As on AWS, the default encryption of the bucket counts as a requested one.
+        // As on AWS, a bucket's default encryption counts as a requested change, so it allows a copy onto itself.
         if in_place && !self.changes_something() && EncryptionMode::bucket_default(&found.view, found.bucket)?.is_none()
         {
             return Err(s3_error!(

@@ -30,7 +30,7 @@ pub async fn read(
     }
     let sent = sent.filter(|_| preconditions::range_applies(headers, &etag, modified));
     let (mut range, mut body) = (range::resolve(sent.as_ref(), size)?, None);
-    // Only the source knows where a part begins.
+    // Request a part by its number, because only the migration's source knows where the part begins.
     let part = number.filter(|_| etag.parts.is_some());
     if (with_bytes || part.is_some()) && !range.is_empty() {
         let memory = context.objects.read_budget().reserve((range.end - range.start).min(BODY_BUFFER_BYTES)).await?;

@@ -165,7 +165,7 @@ pub fn parse(tag: &str) -> Option<Etag> {
     Some(Etag { md5, parts })
 }
 
-/// Rejects a write's condition that names nothing, which is what an unset variable in a script produces.
+/// Rejects a write condition with an empty value, which is what an unset variable in a script produces.
 pub fn require_value(name: &str, value: &[u8]) -> S3Result<()> {
     let value = value.trim_ascii();
     if value.strip_prefix(b"W/").unwrap_or(value).iter().all(|byte| b"\"', \t".contains(byte)) {

@@ -65,7 +65,7 @@ pub async fn put(
         // Confirm a provisional plan before writing plaintext. The bucket may have just been given a default encryption, and even
         // a rejected write reaches the drives.
         Ok(plan) if is_provisional && has_master_keys && plan.to.cipher.is_none() => request.replan().await?,
-        // The error may be due to stale local rows.
+        // The error may be due to stale local rows, so confirm the decision and plan again.
         Err(_) if is_provisional => request.replan().await?,
         planned => planned?,
     };
@@ -95,7 +95,7 @@ pub async fn put(
     Ok(response_headers.0)
 }
 
-/// What is needed to plan the write, which is done again if its decision was provisional and stale.
+/// The inputs for planning the write. They are kept so that a stale provisional plan can be made again.
 struct PutRequest<'r> {
     context: &'r Context,
     authorized: AuthorizedWrite,

@@ -70,7 +70,7 @@ pub fn is_undecodable_metadata(name: &HeaderName, value: &HeaderValue) -> bool {
         && std::str::from_utf8(value.as_bytes()).is_ok_and(|text| s3s_rfc2047::decode(text).is_err())
 }
 
-/// Makes s3s store such metadata as it was sent.
+/// Escapes user metadata that s3s cannot decode, so that it is stored as it was sent.
 pub fn escape_metadata(headers: &mut HeaderMap) {
     for (_, value) in headers.iter_mut().filter(|(name, value)| is_undecodable_metadata(name, value)) {
         *value = literal_metadata(value.as_bytes());

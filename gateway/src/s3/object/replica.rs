@@ -29,7 +29,7 @@ pub fn stamp(headers: &HeaderMap, context: &Context) -> Result<Option<Stamp>, Ga
 /// The value of `x-amz-replication-status`.
 pub fn status(found: &ObjectVersion) -> Result<Option<&'static str>, RowError> {
     let ObjectVersion { view, bucket, key, version, .. } = found;
-    // Every read comes here, so the version's row is read again only in a bucket with consumers.
+    // This runs for every read, so avoid a second lookup of the version's row unless the bucket has consumers.
     if found.at().is_some() || HistoryRow::get(view, bucket)?.is_none_or(|history| history.consumed.is_none()) {
         return Ok(None);
     }

@@ -37,7 +37,7 @@ impl Transaction {
     }
 }
 
-/// Iceberg's form of a name: a counter and a UUID.
+/// Names the next metadata file as Iceberg does, with a counter and a UUID.
 fn next_metadata_path(previous: Option<&Entry>, random: [u8; 16]) -> String {
     let counter = |entry: &Entry| entry.metadata.rsplit('/').next()?.split('-').next()?.parse::<u32>().ok();
     let number = previous.and_then(counter).map_or(0, |number| number.saturating_add(1));
@@ -75,7 +75,7 @@ impl Catalog<'_> {
         }
     }
 
-    /// Recognizes a repeated request by its snapshots.
+    /// Detects a repeated request that was already committed: the tables then have the snapshots that it adds.
     async fn find_committed(&self, changes: &[(Identifier, Change<'_>)]) -> Result<Option<Loaded>> {
         let mut last = None;
         let mut is_contained = Vec::new();

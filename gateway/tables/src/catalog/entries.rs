@@ -18,7 +18,7 @@ impl Catalog<'_> {
         }
     }
 
-    /// Like [`Self::claim_name`], but returns what has the name.
+    /// Like [`Self::claim_name`], but if the name is taken, returns the kind of entry that has it instead of an error.
     async fn occupant(&self, kind: Kind, id: &Identifier, batch: &mut Batch) -> Result<Option<Kind>> {
         self.require_namespace(id.namespace()).await?;
         for kind in Kind::ALL {
@@ -31,7 +31,7 @@ impl Catalog<'_> {
         Ok(None)
     }
 
-    /// Gives a directory that the client has named to the entry with this key.
+    /// Makes the entry at `key` the owner of a directory that the client has chosen.
     pub(super) async fn claim_directory(&self, directory: &Directory, key: &str, batch: &mut Batch) -> Result<()> {
         let owner = self.require_unowned(directory, batch).await?;
         let is_marked = owner.valid().is_some_and(|record| Identifier::from_key(&record.owner).is_none());
@@ -83,7 +83,7 @@ impl Catalog<'_> {
         })?;
         let former = slot.entry.valid().map(|former| &former.directory);
         if former == Some(&entry.directory) {
-            // Stops an earlier commit from deleting the file as obsolete.
+            // Rewrite the owner record, which stops an earlier commit from deleting the registered file as obsolete.
             batch.add(entry.directory.owner_key(), slot.owner, OwnerRecord::put(&id.key(kind)));
         } else {
             self.claim_directory(&entry.directory, &id.key(kind), &mut batch).await?;

@@ -62,7 +62,8 @@ impl Catalog<'_> {
         Ok(contents)
     }
 
-    /// Fails if the bucket or the moment does not exist. A caller who may use only some namespaces cannot find that out.
+    /// Fails if the bucket or the moment does not exist. If the caller may use only some namespaces, the listing is denied and
+    /// the check passes.
     pub(crate) async fn require_warehouse(&self) -> Result<()> {
         match self.store.list(CATALOG_PREFIX, Depth::OneLevel, None, 1).await {
             Ok(_) | Err(Error::Forbidden(_)) => Ok(()),
@@ -94,7 +95,7 @@ impl Catalog<'_> {
         let bytes = (2 * size.min(PAGE_KEYS_MAX) + size) as u64 * LISTED_BYTES_MAX;
         let memory = self.store.transport.reserve(bytes).await?;
         let mut page = Page { items: Vec::new(), next: token.map(str::to_owned), memory };
-        // A few more requests than full pages need, because a namespace's own objects are omitted.
+        // Allow a few extra requests: a namespace's own objects are filtered out, so a listing can yield less than a full page.
         for _ in 0..size / PAGE_KEYS_MAX + 8 {
             let keys_max = (size - page.items.len()).min(PAGE_KEYS_MAX);
             let listing = self.store.list(prefix, Depth::OneLevel, page.next.as_deref(), keys_max).await?;

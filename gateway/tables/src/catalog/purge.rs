@@ -102,8 +102,8 @@ impl Catalog<'_> {
         }
     }
 
-    /// Returns the owner record of a directory, unless the entry that it names may still use the directory. A record outlives its
-    /// entry if that was dropped while it was damaged.
+    /// Returns the owner record of a directory. Fails if the entry that the record names may still use the directory. A record
+    /// can exist without its entry, if the entry was dropped while damaged.
     pub(super) async fn require_unowned(
         &self,
         directory: &Directory,
@@ -120,8 +120,8 @@ impl Catalog<'_> {
         Ok(owner)
     }
 
-    /// The directories that entries name, including entries whose owner record is missing. Fails if an entry is
-    /// unreadable, because any directory could be its own.
+    /// The directories that entries name, including entries whose owner record is missing. Fails if an entry is unreadable,
+    /// because that entry could name any directory.
     async fn directories_in_use(&self) -> Result<BTreeSet<Directory>> {
         let read = |(kind, id): (Kind, Identifier)| async move {
             let entry = self.store.unverified_entry(&id.key(kind)).await?;

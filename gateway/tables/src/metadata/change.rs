@@ -54,7 +54,8 @@ const TABLE_UPDATES: &[&str] = &[
 const EXPIRY_UPDATES: &[&str] = &["remove-snapshots", "remove-statistics", "remove-partition-statistics"];
 const VIEW_UPDATES: &[&str] = &["add-view-version", "set-current-view-version"];
 
-/// A `CommitTableRequest` or `CommitViewRequest`. It builds no trees until it is applied, and so needs little memory.
+/// A `CommitTableRequest` or `CommitViewRequest`. It needs little memory, because its JSON is parsed into trees only when it is
+/// applied.
 #[derive(Debug)]
 pub struct Change<'a> {
     identifier: Raw<'a>,
@@ -62,9 +63,9 @@ pub struct Change<'a> {
     updates: Raw<'a>,
     is_create: bool,
     location: Option<String>,
-    /// The first version that an update names, with which a new table starts.
+    /// The first format version that the updates name. A new table starts with this version.
     format_version: Option<i64>,
-    /// By the id of the added snapshot.
+    /// The URL of the manifest list of each added snapshot, by snapshot id.
     manifest_lists: BTreeMap<i64, String>,
     /// The parent of the first added snapshot.
     parent: Option<i64>,
@@ -166,7 +167,8 @@ impl<'a> Change<'a> {
         self.manifest_lists.values().next().map(String::as_str)
     }
 
-    /// Whether the table has every snapshot that this change adds, with the same manifest list. That is so if it adds none.
+    /// Whether the table has every snapshot that this change adds, with the same manifest list. True if the change adds no
+    /// snapshot.
     pub fn is_contained_in(&self, metadata: &Metadata) -> bool {
         let Body::Table(table) = &metadata.body else { return false };
         self.manifest_lists.iter().all(|(id, url)| {
@@ -225,7 +227,7 @@ impl<'a> Change<'a> {
             unlogged.append(&mut metadata.limit_growth(&size_before)?);
             if is_enabled(&metadata.properties, "write.metadata.delete-after-commit.enabled") {
                 obsolete_files.extend(unlogged.into_iter().filter_map(|entry| logged_file(&entry.text, env.location)));
-                // Concurrent requests may still be reading the file that this commit replaces.
+                // Keep the file that this commit replaces, because concurrent requests may still be reading it.
                 obsolete_files.retain(|file| file != url);
             }
         }

@@ -11,7 +11,8 @@ use super::{Body, Environment, Metadata};
 use crate::error::{Error, Result};
 use crate::names::Kind;
 
-/// Engines show fields of the metadata under these names, and pass them on when they copy the properties of a table.
+/// Properties that are dropped from a new table. Engines show metadata fields under these names, and pass them on when they copy
+/// a table's properties.
 const RESERVED_PROPERTIES: [&str; 9] = [
     "format-version",
     "uuid",
@@ -37,7 +38,7 @@ impl Metadata {
         let mut metadata = Self::new(body, env);
         if kind == Kind::Table {
             RESERVED_PROPERTIES.iter().for_each(|name| drop(properties.take(name)));
-            // Other catalogs record this too. Without it, the Java client uses gzip.
+            // Default to zstd, as other catalogs do. Without this property, the Java client uses gzip.
             metadata.change_property("write.parquet.compression-codec", Some("zstd"), true)?;
         }
         for (name, value) in properties.members() {

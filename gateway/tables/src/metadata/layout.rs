@@ -70,7 +70,7 @@ fn check_spec(spec: &mut Value) -> Result<()> {
     Ok(())
 }
 
-/// Only the current spec and order need their source fields; those of earlier ones may have been dropped.
+/// Only the current partition spec and sort order need their source columns. Earlier ones may name dropped columns.
 pub fn validate(specs: &Definitions, orders: &Definitions, fields: &Fields) -> Result<()> {
     for id in specs.ids() {
         for field in specs.get(id)?.items("fields") {
@@ -78,7 +78,8 @@ pub fn validate(specs: &Definitions, orders: &Definitions, fields: &Fields) -> R
             let source = field.integer("source-id")?;
             let is_ambiguous = fields.by_id.contains_key(&source) && fields.id_of(name).is_some_and(|id| id != source);
             ensure!(!is_ambiguous, "The partition field {name} has the name of a column that is not its source");
-            // The Java client binds `bucket` and `truncate` to the current type even in earlier specs.
+            // Check `bucket` and `truncate` even in earlier specs, because the Java client binds them to the column's current
+            // type.
             if fields.by_id.contains_key(&source) && field.string("transform")?.contains('[') {
                 check_source(field, fields)?;
             }

@@ -4,7 +4,8 @@ use super::json::Value;
 use super::{Body, Metadata};
 use crate::error::{Error, Result};
 
-/// The bucket that the paths in a relocated table name. Such a table is read-only, so the catalog never stores this property.
+/// The property that names the bucket to which a relocated table's paths point. Such a table is read-only, so the catalog never
+/// stores the property.
 const SOURCE_BUCKET: &str = "cairn.source-bucket";
 const GC_ENABLED: &str = "gc.enabled";
 const PATH_PROPERTIES: [&str; 4] =
@@ -15,12 +16,13 @@ fn split(url: &str) -> Option<(&str, &str)> {
     url.strip_prefix("s3://")?.split_once('/').filter(|(bucket, _)| is_bucket_name(bucket))
 }
 
-/// The name of an alias can be longer than that of a bucket.
+/// Accepts up to 255 bytes, because the name of an alias can be longer than that of a bucket.
 fn is_bucket_name(name: &str) -> bool {
     (3..=255).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
-/// Some clients resolve dot segments, decode escapes, or cut a URL at `?` or `#`.
+/// Whether `path` stays inside `directory`, even for clients that resolve dot segments, decode escapes, or cut a URL at `?` or
+/// `#`.
 fn is_inside(path: &str, directory: &str) -> bool {
     let Some(rest) = path.strip_prefix(directory) else { return false };
     let decoded = rest.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/");
@@ -35,7 +37,7 @@ pub fn check_file(url: &str, location: &str) -> Result<()> {
     Ok(())
 }
 
-/// The file of an entry of the metadata log, unless a forged entry names a data file or a file of another table.
+/// The URL in an entry of the metadata log. `None` if a forged entry names a data file or a file of another table.
 pub fn logged_file(entry: &str, location: &str) -> Option<String> {
     let entry = Value::parse(entry).ok()?;
     let url = entry.string("metadata-file").ok()?;
@@ -85,7 +87,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// A new table has no files of another bucket, even if an engine has copied the properties of a relocated table.
+    /// Removes the relocation properties that an engine may have copied into a new table, which has no files in another bucket.
     pub(super) fn forget_source(&mut self) {
         if self.properties.remove(SOURCE_BUCKET).is_some() {
             self.properties.remove(GC_ENABLED);

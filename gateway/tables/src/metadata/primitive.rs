@@ -69,7 +69,7 @@ impl Primitive {
         matches!(self, Self::Unknown | Self::Opaque | Self::Timestamp { has_nanoseconds: true, .. })
     }
 
-    /// The format requires readers to tolerate transforms that they do not know.
+    /// Whether `transform` applies to this type. Unknown transforms are tolerated, as the Iceberg format requires.
     pub fn supports(self, transform: &str) -> bool {
         match transform.to_ascii_lowercase().split('[').next().unwrap_or_default() {
             "bucket" => !matches!(self, Self::Boolean | Self::Float | Self::Unknown | Self::Opaque),

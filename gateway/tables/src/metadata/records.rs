@@ -14,7 +14,7 @@ pub struct Records {
     list_field: &'static str,
     key_field: &'static str,
     shape: &'static Shape,
-    /// By the JSON text of the key.
+    /// The index of each element in `texts`, by the JSON text of its key.
     positions: BTreeMap<String, usize>,
     /// A removed element leaves a gap.
     texts: Vec<Option<String>>,
@@ -117,7 +117,8 @@ impl Log {
         self.entries.push(LogEntry { timestamp_ms, id: entry.integer(self.subject_field).ok(), text: entry.to_text() });
     }
 
-    /// Removes everything up to the last entry whose subject is gone. With a gap, a query by time would find the wrong entry.
+    /// Removes all entries up to the last one whose snapshot or view version is gone. If a gap were left, a query by time would
+    /// find the wrong entry.
     pub fn expire(&mut self, exists: &dyn Fn(i64) -> bool) {
         if let Some(last) = self.entries.iter().rposition(|entry| !entry.id.is_some_and(exists)) {
             self.entries.drain(..=last);

@@ -49,7 +49,7 @@ pub struct Field {
 #[derive(Default)]
 pub struct Fields {
     pub by_id: BTreeMap<i64, Field>,
-    /// By the hash of the dotted name. The names themselves could take quadratic memory.
+    /// Field ids by the hash of the dotted name. Storing the names themselves could take quadratic memory.
     by_name: BTreeMap<u64, i64>,
     /// A type or attribute in the schema that needs format version 3.
     pub needing_version_3: Option<String>,

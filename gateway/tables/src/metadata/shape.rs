@@ -21,7 +21,8 @@ pub const LONG: Shape = Shape::Integer(i64::MIN, i64::MAX);
 pub const UNSIGNED: Shape = Shape::Integer(0, i64::MAX);
 
 impl Shape {
-    /// Also removes known fields that are null, which some clients send and others cannot read.
+    /// Checks that `value` has this shape. Also removes known fields that are null, which some clients send and others cannot
+    /// read.
     pub fn check(&self, name: &str, value: &mut Value) -> Result<()> {
         let is_valid = match (self, &mut *value) {
             (Self::Optional(_), Value::Null) | (Self::Bool, Value::Bool(_)) | (Self::Text, Value::String(_)) => true,

@@ -131,7 +131,8 @@ impl Snapshots {
         if format_version >= 2 {
             let number = snapshot.integer("sequence-number").unwrap_or(0);
             let last = self.last_sequence_number;
-            // A snapshot without a parent inherits no files to be ordered against. `REPLACE TABLE` relies on this exception.
+            // A snapshot without a parent may have an old sequence number, because it inherits no files. `REPLACE TABLE` relies
+            // on this.
             if number <= last && !snapshot.get("parent-snapshot-id").is_null() {
                 return Err(Error::Conflict(format!("The sequence number {number} is stale: the table is at {last}")));
             }
@@ -167,7 +168,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Ends a change. The log gets at most one entry, because no reader has seen the states between its updates.
+    /// Ends a change. The snapshot log gets at most one entry, because no reader has seen the change's intermediate states.
     pub fn finish(&mut self, now_ms: i64) {
         let exists = |id| self.records.get(&Value::Integer(id)).is_some();
         self.refs.retain(|_, target| exists(target.snapshot_id));
@@ -175,7 +176,8 @@ impl Snapshots {
         let current = self.current();
         let logged = self.log.entries.last().and_then(|entry| entry.id);
         if let Some(id) = current.filter(|_| current != self.previous || current != logged) {
-            // A client with a wrong clock must neither put the log out of order nor move all later entries into the future.
+            // Clamp the client's timestamp, so that a wrong clock neither puts the log out of order nor moves all later entries
+            // into the future.
             let claimed_ms = self.added.get(&id).copied().unwrap_or(now_ms);
             let time_ms = claimed_ms.min(now_ms.saturating_add(CLOCK_SKEW_MS_MAX)).max(self.log.last_ms());
             self.log.push(time_ms, Value::Integer(id));

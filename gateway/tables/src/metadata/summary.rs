@@ -105,7 +105,7 @@ fn partitioning(spec: &Value, schema: &Value) -> Result<Vec<String>> {
     }
     let mut terms = Vec::new();
     for field in spec.items("fields") {
-        // Names are shortened, because many partition fields can have the same source.
+        // Many partition fields can repeat the same source column, so its name is cut to 128 characters.
         match (field.string("transform")?, names.get(&field.integer("source-id")?)) {
             ("void", _) => {}
             (_, None) => terms.push(field.string("name")?.to_owned()),

@@ -217,7 +217,7 @@ impl Table {
             }
             "add-encryption-key" => {
                 let mut key = update.take("encryption-key");
-                // Replacing a key would make the files that it encrypts unreadable.
+                // Keep an existing key with this id: replacing it would make the files that it encrypts unreadable.
                 if self.encryption_keys.get(key.get("key-id")).is_none() {
                     self.encryption_keys.put(&mut key)?;
                 }

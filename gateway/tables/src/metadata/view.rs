@@ -120,7 +120,8 @@ impl View {
         Ok(())
     }
 
-    /// Ends a change: logs the current version, and expires the oldest ones that the change did not add.
+    /// Call after all updates of a change. Logs the current version, and expires the oldest versions, except those that the
+    /// change added.
     pub fn finish(&mut self, properties: &Properties, now_ms: i64) -> Result<()> {
         let is_added = |id| Some(id) > self.previous_highest;
         let current = self.versions.current;

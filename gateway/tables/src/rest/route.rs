@@ -141,7 +141,7 @@ impl Route {
         Namespace::parse(&self.variables[1], SEPARATOR)
     }
 
-    /// An invalid name does not exist. Engines look up names such as `sales.my table.snapshots`, and expect 404.
+    /// Reports an invalid name as not found. Engines look up names such as `sales.my table.snapshots`, and expect 404.
     pub(super) fn identifier(&self, kind: Kind) -> Result<Identifier> {
         let name = &self.variables[2];
         let id = self.namespace().and_then(|namespace| Identifier::new(namespace, name));

@@ -44,7 +44,8 @@ impl KeyAccess {
     }
 }
 
-/// The policy that restricts a key to a directory. For an alias, `bucket` is the name of its bucket.
+/// The policy that restricts vended credentials to a directory. If the warehouse is an alias, `bucket` must be the underlying
+/// bucket.
 pub fn session_policy(bucket: &str, directory: &Directory, access: KeyAccess) -> String {
     let bucket = format!("arn:aws:s3:::{bucket}");
     let files = directory.prefix() + "*";
@@ -84,7 +85,7 @@ pub(super) async fn credentials(
         "s3.region": key.region,
         "client.region": key.region,
     });
-    // The Java client can refresh only a single credential.
+    // With a `source` bucket there are two credentials. The Java client can refresh only one, so offer no refresh then.
     if table.metadata_url.is_some() && source.is_none() {
         let namespace = encode_query_value(&id.namespace().levels().join(&SEPARATOR.to_string()));
         let path =

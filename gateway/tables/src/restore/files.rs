@@ -29,7 +29,7 @@ impl Restore<'_> {
         Ok(files)
     }
 
-    /// Returns the files that cannot be copied, such as those with a customer key.
+    /// Copies the lost files back. Returns the files that cannot be copied, such as those encrypted with SSE-C.
     pub(super) async fn copy_files(
         &self,
         directories: &[Directory],
@@ -53,7 +53,7 @@ impl Restore<'_> {
             batch.add(key.clone(), Expected::Any, copy);
         }
         match self.present.store.commit(&batch).await {
-            // A commit refuses a file whose encryption differs from the bucket's default.
+            // A commit refuses a file whose encryption differs from the bucket's default, so fall back to CopyObject.
             Err(Error::Invalid(_)) => {
                 for file in files {
                     match self.present.store.copy_from(&self.past.store, file).await {

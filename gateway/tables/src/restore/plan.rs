@@ -41,7 +41,7 @@ struct Former {
     lost_bytes: u64,
 }
 
-/// The state of a directory's owner record, and the name whose valid entry has the directory.
+/// The state of a directory's owner record, and the table or view that owns the directory, if any.
 async fn owner_of(store: &Store<'_>, directory: &Directory) -> Result<(Expected, Option<Identifier>)> {
     let record = store.owner(directory).await?;
     let Some((kind, id)) = record.valid().and_then(|it| Identifier::from_key(&it.owner)) else {
@@ -125,7 +125,8 @@ impl Restore<'_> {
         Ok(None)
     }
 
-    /// The catalog cannot read manifests, so it checks only the files that lead to them.
+    /// Checks the past metadata file, and that its current manifest list exists. The catalog cannot read manifests, so the files
+    /// that they list are not checked.
     async fn require_intact_past(&self, kind: Kind, entry: &Entry) -> Result<()> {
         let url = self.past.read_metadata(kind, entry, 0).await?.metadata.current_manifest_list().unwrap_or_default();
         match url.find(&entry.directory.prefix()).map(|start| &url[start..]) {
@@ -222,7 +223,8 @@ impl Comparison {
             batch.add(self.id.key(*kind), slot.entry.expected.clone(), action);
         }
         if former.has_owner {
-            // Until the owner record changes, the cleanup of an earlier commit can still delete this file.
+            // Require that the metadata file still exists: until the owner record changes, the cleanup of an earlier commit can
+            // delete the file.
             batch.add(former.entry.metadata_key(), Expected::Present, Action::Check);
         }
         batch.add_to_namespace(self.id.namespace());

@@ -9,7 +9,7 @@ use super::world::{BUCKETS, Condition, KEYS, LOCKED, List, Place, Request, State
 
 const READS: &str = "GetObject HeadObject GetObjectAttributes GetObjectTagging GetObjectAcl CopyObject";
 
-/// How many comparisons found both requests served, and how many found the direct one denied.
+/// How often a read was served both directly and through the alias, and how often the direct read was denied.
 #[derive(Default)]
 struct Comparisons {
     served: Cell<usize>,
@@ -23,7 +23,7 @@ impl Run {
         self.step(&Request { operation, tags, ..base }, findings).await;
     }
 
-    /// A read of `place` by a caller of the bucket's account, the only one that can use its aliases.
+    /// A read of `place` by a caller in the bucket's account. Other accounts cannot use the bucket's aliases.
     fn random_read(&self, operation: &'static str, place: &Place) -> Request {
         let owner = self.world.buckets[place.bucket].stored.acl.owner;
         let is_local = |caller: &usize| self.world.credentials[*caller].who.account() == Some(owner);
@@ -108,7 +108,7 @@ impl Run {
     }
 }
 
-/// The request with `place` as the object that it reads. A copy replaces the tags, so that it writes the same from every source.
+/// Returns `request`, changed to read `place`. A copy replaces the tags, so that it writes the same tags whatever its source is.
 fn reading(request: &Request, place: &Place) -> Request {
     match request.operation {
         "CopyObject" => Request { source: Some(place.clone()), tags: Some(Vec::new()), ..request.clone() },

@@ -269,7 +269,7 @@ impl Generator {
             }
             "Commit" => {
                 for offset in 0..=self.below(2) {
-                    // A copy reads its source before the other members change it.
+                    // Only the first member may be a copy, because a copy reads its source before other members change it.
                     let operations =
                         if offset == 0 { "CopyObject PutObject" } else { "PutObject DeleteObject HeadObject" };
                     let mut member = self.request(world, self.word(operations), &other_key(offset), None)?;

@@ -354,7 +354,8 @@ impl World {
                     _ => !self.denies(&as_version),
                 }
         });
-        // Only an administrator can read a removed version that had a lock. The model does not track who is one.
+        // Only an administrator can read a removed version that had a lock. The model does not track administrators, so such a
+        // read is `Maybe`.
         let is_open = now.is_some() || !(object.retained || object.held);
         history & permitted & (Maybe | is_open)
     }

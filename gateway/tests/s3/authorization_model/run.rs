@@ -40,7 +40,7 @@ use crate::support::{ACCESS_KEY, CLUSTER_SECRET, OTHER_KEY, OTHER_SECRET, SECRET
 const KEY_COUNT: usize = 16;
 const SESSIONS_MAX: usize = 16;
 
-/// The row of the report that counts the requests of sessions from a provider a second time.
+/// The report row for requests of federated sessions. These requests are also counted in their usual rows.
 pub const FEDERATED: &str = "(federated sessions)";
 
 /// The errors that an authorized request may get. Any other means that the generator made an invalid request.
@@ -135,7 +135,7 @@ pub fn results(request: &Request, response: &TestResponse) -> Vec<(Request, Resu
         405 if request.operation.ends_with("BucketPolicy") => Result::Denied,
         400 if request.operation == "AdminCluster" && contains("invalid_request") => Result::Served,
         400 if contains("InvalidIdentityToken") => Result::Denied,
-        // The keys of other accounts are hidden.
+        // The access keys of other accounts are hidden, so this 404 is a denial.
         404 if request.admin.as_ref().is_some_and(|call| call.path == "keys/change") => Result::Denied,
         _ => Result::Refused,
     };
@@ -281,7 +281,7 @@ impl Run {
     pub fn synchronize(&mut self) {
         for (bucket, name) in BUCKETS.into_iter().enumerate() {
             self.world.buckets[bucket].stored = self.observe(bucket).0;
-            // A change of tags or of an ACL may have raced with the removal of its version.
+            // Reload the tags and ACLs of removed versions, because a change to them may have raced with the removal.
             let prefix = bucket_prefix(Table::Past, self.server.id_of(name));
             let model = &mut self.world.buckets[bucket];
             let scanned = PastRow::scan(&self.server.metadata.read_stale(), &prefix, |_, past| {
@@ -308,7 +308,7 @@ impl Run {
             });
             scanned.unwrap();
         }
-        // The repair daemon removes the parts of aborted uploads at any time.
+        // Ignore the parts of aborted uploads, because the repair daemon may remove them at any time.
         let is_aborted =
             |key: &[u8]| UploadRetirementRow::get(&view, &PartRow::parse_key(key).unwrap().0).unwrap().is_some();
         rows.retain(|(key, _)| key[0] != Part as u8 || !is_aborted(key));
@@ -438,7 +438,7 @@ impl Run {
         self.check(std::slice::from_ref(&before), request, &response, findings);
         let served = Vec::from_iter(results(request, &response).into_iter().filter(|it| it.1 == Result::Served));
         served.iter().for_each(|(part, _)| self.world.apply(part));
-        // An object may have to be imported before its tags deny the request.
+        // Even a denied request can change rows: the object may be imported first, and then denied by its tags.
         let may_change_rows = !served.is_empty() || !self.source.requested.lock().unwrap().is_empty();
         if !self.is_in_state(&self.world) || (!may_change_rows && rows != self.rows()) {
             let place = &request.place;

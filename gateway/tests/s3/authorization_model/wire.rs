@@ -145,7 +145,7 @@ fn s3_body(request: &Request, case: Case) -> String {
             format!("<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>{RETAIN_UNTIL}</RetainUntilDate></Retention>")
         }
         "PutObjectLegalHold" if request.hold => case.body.replace("OFF", "ON"),
-        // The model does not predict what a rule removes.
+        // Disable the lifecycle rule, because the model does not predict what it would remove.
         "PutBucketLifecycleConfiguration" => case.body.replace("Enabled", "Disabled"),
         "PutBucketPolicy" => document(&request.policy),
         "PutPublicAccessBlock" => {
@@ -226,7 +226,7 @@ fn parameters(world: &World, request: &Request, action: &str) -> Pairs {
         "GetSessionToken" => Vec::new(),
         _ => vec![holder],
     };
-    // Without a role, AssumeRole is GetSessionToken with a session policy.
+    // To attach a session policy to GetSessionToken, send it as AssumeRole without a role.
     let action = if action == "GetSessionToken" && !request.policy.is_empty() { "AssumeRole" } else { action };
     parameters.extend(policy(if action.starts_with("AssumeRole") { "Policy" } else { "PolicyDocument" }));
     if let Some(login) = request.login {

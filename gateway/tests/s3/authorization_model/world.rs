@@ -237,7 +237,7 @@ pub enum AclHeader {
 #[derive(Debug, Clone, Copy)]
 pub struct Login {
     pub subject: &'static str,
-    /// The account whose provider has signed it.
+    /// The account whose identity provider signed the token.
     pub signed_by: usize,
     pub has_role: bool,
 }

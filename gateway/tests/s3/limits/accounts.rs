@@ -209,7 +209,7 @@ async fn holder_that_waits_for_another_budget_is_evicted() {
 
 #[tokio::test(start_paused = true)]
 async fn ordinary_overload_evicts_nothing_and_starves_no_large_request() {
-    // The accounts, the requests of each, their MiB and their seconds.
+    // Each case: the number of accounts, requests per account, MiB per request, and seconds that it holds them.
     for (accounts, each, mib, seconds) in
         [(1, 60, 12, 4), (4, 15, 12, 4), (60, 1, 12, 4), (200, 1, 2, 15), (2, 1, 150, 15)]
     {

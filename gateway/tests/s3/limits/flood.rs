@@ -96,7 +96,8 @@ async fn well_behaved_client_succeeds_among_thousands_of_hostile_connections() {
         start(GatewayConfig { idle_timeout: never, transfer_timeout: never, ..GatewayConfig::default() }).await;
     let (user, referer, mut attackers) = (user(&server), costly_policy(&server).await, Attackers::default());
 
-    // Requests that wait for memory are closed when they are rejected. The slower the machine, the more must be replaced.
+    // A request that is rejected for lack of memory loses its connection, so attack until enough connections are open. A slower
+    // machine needs more attempts.
     let mut number = 0;
     while number < 4000 || metric(&server, "connections ") < 3600 {
         assert!(number < 7000, "the connections are not kept open");

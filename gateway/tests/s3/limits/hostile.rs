@@ -21,7 +21,8 @@ pub async fn connect(server: &Server, source: usize) -> TcpStream {
     let address = Ipv4Addr::new(127, 0, u8::try_from(source / 250).unwrap(), (source % 250) as u8 + 2);
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4096).unwrap();
-    // With the large segments of loopback and without `TCP_NOTSENT_LOWAT`, the kernel would buffer 3 MB of an unread response.
+    // Use small TCP segments. With loopback's large ones and without `TCP_NOTSENT_LOWAT`, the kernel would buffer 3 MB of an
+    // unread response.
     SockRef::from(&socket).set_tcp_mss(1400).unwrap();
     socket.bind(SocketAddr::from((address, 0))).unwrap();
     within("a connection is established", socket.connect(server.address)).await.unwrap()

@@ -46,7 +46,7 @@ async fn unfinished_signed_chunk_of_a_small_object_reserves_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn temporary_keys_share_the_memory_of_their_owner() {
-    // A request that has to wait for memory fails, so eviction cannot hide a share that is too large.
+    // With a zero timeout, a request fails instead of waiting for memory, so eviction cannot hide an oversized share.
     let server = start(GatewayConfig { memory_timeout: Duration::ZERO, ..small_budget() }).await;
     let user = user(&server);
     let mut held = Vec::new();
@@ -112,7 +112,7 @@ async fn listing_overtakes_the_queued_listings_of_another_account() {
     assert!(served < QUEUED as u64 / 2, "{served} listings were served first");
 }
 
-/// A page that reads 60 MB in small pieces, and shows the first error.
+/// A frontend that reads 60 MB in small subrequests, and responds with the first error.
 struct Collector;
 
 impl Frontend for Collector {

@@ -8,7 +8,7 @@ use super::{metric, requests_seen, small_budget, start, until, user, well_behave
 use crate::support::client::HttpClient;
 use crate::tables::{documents, post, rest};
 
-/// Parsing metadata of this length takes all the memory of its user.
+/// Parsing table metadata of this length takes a user's whole share of the memory.
 const WHOLE_SHARE_BYTES: usize = 400_000;
 
 /// Creates a table so large that both the request and the metadata need memory reservations.
@@ -36,7 +36,7 @@ async fn stalled_bodies_stay_within_the_anonymous_share() {
     until("all requests have arrived", || requests_seen(&server) >= before + BODIES as u64).await;
     until("the bodies are counted", || metric(&server, "reserved_bytes") >= 4 * MIB).await;
     assert!(metric(&server, "reserved_bytes") <= 24 * MIB);
-    // The stalled requests name the same key, but have not proved that they have it.
+    // The stalled requests name this client's access key, but are not verified, so they must not use up its share.
     create_large_table(&server.http, "honest", 100_000).await;
     well_behaved(&server.http, "honest").await;
     drop(held);

@@ -82,7 +82,7 @@ async fn large_parts_have_manifests_and_small_ones_are_batched() {
     let server = server_with_small_extents().await;
     let http = &server.http;
     let upload = Upload::create(http, "/bucket/k").await;
-    // More than one page of 32 extents, more than a row of 8, a single row, batched, and empty.
+    // The five parts: more than a page of 32 extents, more than a row of 8, a single row, batched, and empty.
     let bodies: Vec<_> =
         [40, 9, 5].into_iter().zip(1..).map(|(mib, seed)| seeded_bytes(seed, mib * MIB as usize)).collect();
     let mut parts = Vec::new();

@@ -188,7 +188,7 @@ async fn commit_that_always_loses_the_race_gets_429() {
     assert_eq!(count_metadata_files(&user).await, files);
 }
 
-/// The cleanup of an earlier commit can be delayed until the restore has compared the files.
+/// The delayed cleanup of an earlier commit can delete a metadata file after the restore has compared the files.
 #[tokio::test]
 async fn restore_does_not_name_a_metadata_file_that_was_just_deleted() {
     let (server, user) = start().await;

@@ -65,7 +65,7 @@ async fn catalog_accepts_only_recent_header_signatures_of_its_own_services() {
     for signer in [scoped(&user, "s3"), scoped(&user, "iam"), scoped(&user, "sts"), wrong, old] {
         assert_refused(&load().signer(signer).send().await, 401, "");
     }
-    // Even a public bucket is no public warehouse.
+    // The catalog refuses anonymous requests even if the bucket is public.
     let public = json!({"Statement": {"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "*"}});
     user.put("/bucket?policy=", public.to_string()).await.ok();
     assert_refused(&load().anonymous().send().await, 401, "");

@@ -19,7 +19,7 @@ async fn set_policy(server: &Server, bucket: &str, effect: &str, action: &str, r
     server.http.put(&format!("/{bucket}?policy="), json!({ "Statement": statement }).to_string()).await.ok();
 }
 
-/// The job that fills a real fork is not part of the gateway.
+/// Imitates a fork by copying each object, because the job that fills a real fork is not part of the gateway.
 async fn copy_to_fork(http: &HttpClient) {
     http.put("/fork", "").await.ok();
     for key in http.get("/bucket?encoding-type=url").await.ok().xml_all("Key") {

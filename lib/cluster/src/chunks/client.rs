@@ -192,7 +192,7 @@ impl RemoteDrive {
         if range.start > range.end || range.end > head.length() || head.aligned(range.clone()).len() != length {
             return Err(self.malformed(Malformed("chunk")));
         }
-        // The message's MAC covers the header with its checksums, but not the blocks.
+        // The message's MAC covers the header and its checksums but not the blocks, so bypass the verified-block cache.
         Ok(ChunkSlice::from_parts(head, range, parts).without_cache())
     }
 

@@ -51,7 +51,8 @@ impl FairSemaphore {
         })))
     }
 
-    /// Keeps permits free for other clients. Permits are never revoked, so this is needed where a client can hold them for long.
+    /// Makes a client that holds many permits wait, so that some stay free for others. Use it where permits can be held for long,
+    /// because they are never revoked.
     #[must_use]
     pub fn with_reserve(self) -> Self {
         self.state().has_reserve = true;
@@ -74,7 +75,7 @@ impl FairSemaphore {
     pub async fn acquire_bounded(&self, share: Share, count: u64) -> Option<FairPermit> {
         let (granted, wait) = oneshot::channel();
         let (ticket, _) = self.state().waiting.push(share, 1, Waiter { count, granted });
-        // If this future is dropped, the permit leaves the queue, or returns what has been granted in the meantime.
+        // Create the guard before waiting. If this future is dropped, the guard leaves the queue or returns the granted permits.
         let permit = FairPermit { semaphore: self.clone(), ticket };
         self.state().grant();
         wait.await.ok().map(|()| permit)

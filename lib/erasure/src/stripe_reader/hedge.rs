@@ -87,7 +87,7 @@ impl StripeReader {
                 }
                 read = async { hedge.as_mut().expect("guarded by is_some").await }, if hedge.is_some() => {
                     if read.is_ok() {
-                        // A read may have failed after the hedge started. The hedge has not reported such a fault.
+                        // Report the failed reads here, because the hedge has not reported those that failed after it started.
                         for (run, outcome) in runs.iter().zip(outcomes) {
                             if let Outcome::Failed(error) = outcome {
                                 self.report(stripe, &reported, run.position, &error);

@@ -16,7 +16,7 @@ use crate::format::BLOCK_BYTES;
 pub struct FsCapabilities {
     /// Preallocation reserves space.
     pub preallocates: bool,
-    /// A hole of one journal block is certain to free its space.
+    /// Punching a hole of one journal block is certain to free that space.
     pub punches: bool,
     /// `SEEK_DATA` finds such a hole.
     pub reports_holes: bool,
@@ -55,7 +55,7 @@ impl FsCapabilities {
         found
     }
 
-    /// What the type of the filesystem suggests, for one that is too full for a probe.
+    /// Guesses the capabilities from the filesystem's type. Used if the filesystem is too full for a probe.
     pub fn assumed(files: &dyn FileSystem, dir: &Path) -> Self {
         let allocation = files.allocation(dir).unwrap_or(Allocation::Unknown);
         let punches = allocation == Allocation::InPlace;

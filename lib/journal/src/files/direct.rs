@@ -67,7 +67,7 @@ pub fn read_exact(file: &fs::File, buffer: &mut [u8], offset: u64) -> io::Result
 fn read_aligned(file: &fs::File, buffer: &mut [u8], offset: u64, needed: usize) -> io::Result<()> {
     let mut filled = 0;
     while filled < needed {
-        // A read can be short anywhere, but the next one must be aligned.
+        // A short read can end at any byte, so round down: the next read must start at an aligned offset.
         let from = filled - filled % ALIGNMENT as usize;
         match file.read_at(&mut buffer[from..], offset + from as u64) {
             Ok(read) if from + read <= filled => return Err(io::ErrorKind::UnexpectedEof.into()),

@@ -15,7 +15,7 @@ use super::aligned::{HUGE_PAGE_BYTES, map_huge_pages};
 /// Small pages after the huge ones, so that a record's header and the alignment do not need another huge page.
 const TAIL_BYTES: usize = 64 * 1024;
 
-/// The pool keeps this many huge pages, and as many more as are in use.
+/// The pool keeps this many free huge pages, plus one for each page that is in use.
 const IDLE_PAGES_MAX: usize = 12;
 
 /// Excess pages are kept for up to this long, as in the allocator. Faulting in a new page costs more than verifying and sending

@@ -102,7 +102,7 @@ impl FileSystem for RealFs {
 /// Removes a file or an empty directory.
 fn remove_at(base: impl AsFd, name: &Path) -> io::Result<()> {
     match rustix::fs::unlinkat(&base, name, AtFlags::empty()) {
-        // For a directory, Linux returns the first error and macOS the second.
+        // Unlinking a directory fails with `EISDIR` on Linux and with `EPERM` on macOS.
         Err(error @ (Errno::ISDIR | Errno::PERM)) => match rustix::fs::unlinkat(&base, name, AtFlags::REMOVEDIR) {
             Err(Errno::NOTDIR) => Err(error.into()),
             removed => Ok(removed?),

@@ -143,7 +143,7 @@ impl LoadedIndex {
             let (run, later) = rest.split_at(1 + rest.windows(2).take_while(is_near).count());
             let bytes = self.file.read(*start..run[run.len() - 1].1.end)?;
             for (ordinal, frame) in run {
-                // Copy the frame, so that the gaps are not kept in memory.
+                // Copy the frame, so that the whole read buffer, with the gaps between frames, does not stay in memory.
                 let frame = &bytes[(frame.start - start) as usize..(frame.end - start) as usize];
                 self.fetched.insert(*ordinal, Bytes::copy_from_slice(frame));
             }

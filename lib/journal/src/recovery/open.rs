@@ -108,7 +108,7 @@ pub(crate) fn open(
         kinds.push((ordinal, opener.classify(ordinal)?));
         opener.handler.progress(done, 2 * count);
     }
-    // An unreadable or overwritten segment may be the newest, so an older one must not be treated as the tail.
+    // Count unreadable and overwritten segments too: if one is the newest, no older segment may be treated as the tail.
     let ours = |kind: &SegmentKind| !matches!(kind, SegmentKind::Unused | SegmentKind::Unknown);
     let newest = kinds.iter().rev().find(|(_, kind)| ours(kind)).map(|&(ordinal, _)| ordinal);
     let mut scanned = opener.scan_unsealed(&kinds, newest)?.into_iter();

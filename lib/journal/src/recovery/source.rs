@@ -46,8 +46,8 @@ impl<'a> Source<'a> {
         Ok(Bytes::from(bytes))
     }
 
-    /// The next block that is not in a hole. Without `SEEK_DATA`, that is every block. ZFS has reported holes where there was data, so
-    /// a block at which the caller expects something is skipped only if it reads as zeros.
+    /// The first block from `at` on that is not in a hole, or `at` itself without `SEEK_DATA`. ZFS has reported false holes, so
+    /// the block at `at` is skipped only if it reads as zeros.
     pub fn next_block(&self, at: u64) -> io::Result<Option<u64>> {
         if at >= self.end {
             return Ok(None);

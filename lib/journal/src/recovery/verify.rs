@@ -12,7 +12,7 @@ use crate::segments::Segments;
 pub(crate) fn list_on_device(segments: &Segments, ordinal: u32) -> Result<Vec<RecordInfo>, JournalError> {
     let at = |offset, length| RecordLocation { segment: ordinal, offset, length };
     let (segment, file) = segments.file(at(0, 0))?;
-    // Everything before this end is durable and no longer changes.
+    // Everything before `counts.end` is durable and no longer changes.
     let counts = segment.counts();
     let source = Source::new(&*file, ReadMode::Direct, counts.end);
     let unreadable = |error| JournalError::io("read", &segments.path(ordinal), error);

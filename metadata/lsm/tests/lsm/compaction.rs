@@ -204,10 +204,10 @@ fn start_reads_few_runs_and_index_memory_is_bounded() {
         (machine, rows, reads)
     };
     let ((_, _, few), (machine, rows, many)) = (start(1000), start(8000));
-    // Only the manifest grows, by one block for about 25 runs.
+    // With more runs, a start reads only a longer manifest: one more block for about 25 runs.
     assert!(rows.stats().runs > 800 && many < few + 800 / 20, "{few} and {many} reads");
 
-    // The copies of runs that a start does not read are still counted.
+    // A start notices missing copies even of the runs that it does not read.
     let (set, last) = (run_set(&rows), *rows.runs().last().unwrap());
     let remove = |drive: usize| machine.files.shared().remove(&directories()[drive].join(last.id.file_name())).unwrap();
     remove(0);

@@ -156,7 +156,7 @@ fn incoming_runs_are_protected_until_released() {
     // Another snapshot includes only one of the runs.
     receiving.list(&older, &directories()).unwrap();
     assert_eq!((to.remove_obsolete_runs(&to.pin(), &directories()).removed, left()), (3, 1));
-    // The protection outlasts a restart, and a file that was not finished does not count.
+    // Received runs stay protected from removal after a restart. An unfinished file does not count as received.
     let unfinished = from.runs()[0];
     receiving.begin(&unfinished, &directories()).unwrap().write(&pieces(&from, &unfinished, 1 << 30)[0]).unwrap();
     drop(receiving);

@@ -48,7 +48,7 @@ pub(super) fn plan_next_epoch(
     let unmet = unmet.or_else(|| (!quorum.is_met(is_available)).then_some(&quorum));
     let missing_of = |unmet: &Quorum| {
         let missing: Vec<_> = unmet.drive_set.iter().copied().filter(|&drive| !is_available(drive)).collect();
-        // A failing drive outside the drive set still counts toward the number of copies.
+        // If no member is missing, report the failing drives: even outside the drive set, they count toward the number of copies.
         if missing.is_empty() { params.failing.iter().copied().collect() } else { missing }
     };
     if let (Some(unmet), Some(base)) = (unmet, base) {

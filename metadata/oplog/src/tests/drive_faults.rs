@@ -82,7 +82,7 @@ async fn hung_sync_is_hedged() {
     gates[0].set_closed(true);
     gates[1].set_closed(true);
     append_past_hung_drives(&fixture, &log, 20, 2).await;
-    // These wait for no timer, since the clock stands still.
+    // The clock stands still, so these appends complete only if they do not wait for the hedge delay.
     for number in 21..60 {
         let appended = log.append(vec![entries(number, &["during"])]).unwrap();
         tokio::time::timeout(Duration::from_secs(20), appended).await.unwrap().unwrap();
@@ -119,7 +119,7 @@ async fn stall_of_all_drives_causes_no_hedging() {
     gates.iter().for_each(|gate| gate.set_closed(true));
     let waiting = log.append(vec![entries(1, &["during"])]).unwrap();
     fixture.clock.advance(3 * HEDGE_AFTER);
-    // The log checks its timers at least this often.
+    // Wait long enough for the log to check its timers at least once.
     tokio::time::sleep(5 * HEDGE_AFTER).await;
     gates.iter().for_each(|gate| gate.set_closed(false));
     waiting.await.unwrap();

@@ -96,7 +96,7 @@ struct State {
     witness: Option<WitnessRecord>,
     process: Option<Process>,
     left: Budget,
-    // The protocol cannot see the remaining fields.
+    // The remaining fields are the model's own bookkeeping, which the protocol cannot see.
     acknowledged: Vec<GroupName>,
     last_opened: Option<Arc<EpochRecord>>,
     /// No fault has occurred since the log was last opened.

@@ -308,7 +308,7 @@ async fn group_is_under_replicated_until_a_transient_read_error_ends() {
     log.close().await.unwrap();
 }
 
-/// Damages the oldest and the newest segment, where a pattern is found after `skipped` other occurrences.
+/// In the oldest and the newest segment, flips a bit in the first match of `pattern` after `skipped` matches.
 fn corrupt_structure(disk: &FaultyFs, (pattern, skipped): (&[u8], usize)) {
     let segments = bytes_of(disk);
     for (name, bytes) in BTreeSet::from([segments.iter().min().unwrap(), segments.iter().max().unwrap()]) {
@@ -341,7 +341,7 @@ async fn scrub_has_a_drive_rewritten_whose_structure_is_damaged() {
     for pattern in [None, Some(b"CAIRNGRP"), Some(b"CAIRNEND")] {
         let (fixture, log, epoch) = long_mirror(13).await;
         corrupt_structure(fixture.disk(1), pattern.map_or((&epoch, 1), |magic| (magic, 0)));
-        // Just after the first pass has begun. The rewrite takes only a few tenths of a second.
+        // Check just after the first scrub pass has begun, because the rewrite takes only a few tenths of a second.
         sleep(Duration::from_millis(5050)).await;
         assert!(log.stats().under_replicated > 0, "{pattern:?}");
         sleep(Duration::from_secs(60)).await;
@@ -396,7 +396,7 @@ async fn only_drive_with_any_damaged_block_is_read_completely_or_not_at_all() {
         file.sync_data().unwrap();
 
         let held_group = block.starts_with(b"CAIRNREC") && block[80] == b'g';
-        // The first attempt replaces a damaged footer, after which nothing is damaged.
+        // Try twice: a failed first attempt replaces a damaged footer, so the second may succeed.
         let mut opened = fixture.open().await;
         if opened.is_err() {
             opened = fixture.open().await;

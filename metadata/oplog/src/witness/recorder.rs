@@ -118,7 +118,7 @@ impl Recorder {
         match shared.writer_mode() {
             WriterMode::Task => write(),
             WriterMode::Thread => {
-                // Any other error means that the runtime is shutting down.
+                // Propagate a panic. Ignore any other error, which means that the runtime is shutting down.
                 if let Err(Ok(panic)) = tokio::task::spawn_blocking(write).await.map_err(|error| error.try_into_panic())
                 {
                     std::panic::resume_unwind(panic);

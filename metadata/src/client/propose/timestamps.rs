@@ -15,7 +15,7 @@ use crate::node::Inner as Node;
 pub(super) struct Timestamper {
     node: Arc<Node>,
     clock: LeaderClock,
-    /// Cached, because only this leader changes them during its term.
+    /// The clock rows can be cached, because only this leader changes them during its term.
     rows: Option<ClockRows>,
 }
 

@@ -74,7 +74,7 @@ impl WriteTracker {
     }
 }
 
-/// Some of a session's open views. The session's watermark is the lowest of those of its trackers.
+/// One shard of a session's open views. The session's read watermark is the minimum over all shards.
 #[derive(Debug)]
 pub struct ViewTracker {
     views: BTreeMap<LogIndex, u32>,
@@ -105,7 +105,7 @@ impl ViewTracker {
         self.views.first_key_value().map_or(applied.max(self.floor), |(&oldest, _)| oldest)
     }
 
-    /// Call before proposing the watermark. It is binding from now on.
+    /// Call before proposing `published` as the read watermark. From now on, no view may be opened below it.
     pub fn commit_to(&mut self, published: LogIndex) {
         assert!(self.views.first_key_value().is_none_or(|(&oldest, _)| oldest >= published));
         self.floor = self.floor.max(published);

@@ -20,7 +20,7 @@ pub enum Gap {
 /// What an operator permits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Confirmation {
-    /// Set a date that is ahead of the clocks back.
+    /// If the log's date is ahead of the clocks, set it back.
     pub set_back: bool,
     /// Advance the confirmed time to the clock.
     pub gap: Option<Gap>,
@@ -29,7 +29,7 @@ pub struct Confirmation {
 /// The differences between the log and the clocks. Those of a few seconds count as 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockPlan {
-    /// What a majority of the clocks shows, or the only one.
+    /// The time according to a majority of the clocks, or according to a sole voter's clock.
     pub time: WallTime,
     /// How far the log's date is ahead of `time`.
     pub ahead_ms: u64,
@@ -90,7 +90,7 @@ impl MetadataNode {
             return Err(ClockError::NotLeader);
         }
         reading::refresh(node).await;
-        // The last entry of an idle log is too old for the comparison.
+        // Commit an empty entry first, because the last entry of an idle log is too old to compare with the clocks.
         node.proposer.confirm_clock(Confirmation::default()).await?;
         let (now, reading) = reading::current(node).await;
         if reading.is_disputed() {
@@ -104,7 +104,7 @@ impl MetadataNode {
         Ok(ClockPlan { time, ahead_ms, gap_ms })
     }
 
-    /// Accepts the clocks as right. Returns the differences that there were. Idempotent.
+    /// Accepts the clocks as correct. Returns how the log differed from them before the call. Idempotent.
     pub async fn confirm_clock(&self, confirmation: Confirmation) -> Result<ClockPlan, ClockError> {
         let plan = self.plan_clock().await?;
         self.inner.proposer.confirm_clock(confirmation).await?;

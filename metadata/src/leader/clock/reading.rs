@@ -20,7 +20,7 @@ const UNSETTLED_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for each further member when a majority has responded but disagrees. Proposals may be delayed.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Both clocks of this machine at one instant.
+/// This machine's wall clock and monotonic clock at one instant.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Now {
     pub(crate) wall: WallTime,
@@ -56,7 +56,7 @@ pub(super) enum Agreement {
     /// A sole voter has no other clock to compare with.
     Alone,
     Majority,
-    /// A majority has responded, but the missing clocks would decide between them.
+    /// A majority has responded, but their clocks disagree, and the result depends on the members that have not.
     Disputed,
     /// No majority has responded.
     Unanswered,
@@ -124,7 +124,7 @@ impl Readings {
     }
 }
 
-/// Returns the present and a reading that is valid for it. It probes the members only if there is none.
+/// Returns the current time and a valid clock reading. Probes the members only if no valid reading is cached.
 pub(crate) async fn current(node: &Node) -> (Now, Reading) {
     loop {
         let now = Now::read(&*node.clock);
@@ -141,7 +141,8 @@ pub(crate) async fn refresh(node: &Node) -> Duration {
     let sent = Now::read(&*node.clock);
     let own = RunningTime::new(sent.wall, sent);
     let mut members = node.raft.members();
-    // The learners serve clients while a cluster forms, so they must be able to outvote the founder.
+    // A sole voter also counts its learners' clocks. They serve clients while the cluster forms, so they must be able to outvote
+    // the founder's clock.
     let is_sole_voter = members.iter().filter(|member| member.is_voter).count() <= 1;
     members.retain(|member| member.is_voter || is_sole_voter);
     let mut pending: FuturesUnordered<_> = members.iter().map(|member| offset(node, member, sent)).collect();
@@ -179,7 +180,7 @@ pub(crate) async fn refresh(node: &Node) -> Duration {
 /// How far a member's clock is ahead of this machine's, beyond what the round trip explains, and how far it has stepped.
 async fn offset(node: &Node, member: &MemberStatus, sent: Now) -> Option<(i128, u64)> {
     let (wall, stepped_ms) = probe::wall_clock(node, member).await?;
-    // Both clocks are rounded down to milliseconds.
+    // Add 1 ms, because both clocks are rounded down to milliseconds.
     let received = RunningTime::new(sent.wall, sent).at(Now::read(&*node.clock)).0.saturating_add(1);
     Some((i128::from(wall.0) - i128::from(wall.0.clamp(sent.wall.0, received)), stepped_ms))
 }

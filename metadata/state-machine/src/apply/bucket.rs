@@ -56,7 +56,7 @@ pub(crate) fn create_fork(
     name: &BucketName,
 ) -> Result<BucketId, Stop> {
     let (row, configs) = ((*usable(rows, source)?).clone(), inherited_configs(rows, source)?);
-    // The fork would lack the keys that are still at the source.
+    // Refuse to fork a migrating bucket: the fork would lack the keys that are still at the migration source.
     if row.migration.is_some() {
         return Err(Rejection::Migrating.into());
     }

@@ -17,8 +17,8 @@ pub(crate) fn check_conditions(
     if conditions.is_empty() {
         return Ok(());
     }
-    // After a failover, a source of release 0.2.0 may send its backlog. It compares no dates itself, so what a client has
-    // written here must outrank an older stamp in version 12 too.
+    // Reject a replicated write that is older than the local row, even in version 12. After a failover, a source on release 0.2.0
+    // may send its backlog without comparing dates, and must not overwrite what a client has written here.
     if let Some((stamp, row)) = conditions.replica.zip(row)
         && stamp < row.corrected_stamp(&*clock::read(rows)?)
     {

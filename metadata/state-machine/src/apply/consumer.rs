@@ -356,8 +356,9 @@ struct Trust {
     baseline: LogIndex,
 }
 
-/// Listings show no metadata, tags or locks. They suffice only if a deep pass has left the replica equal, every later change up to
-/// `delivered_through` has arrived, and neither site is known to have been rolled back or replaced since (invariant 27).
+/// Decides whether a comparison may rely on listings, which show no metadata, tags or locks. It may only if a deep pass has left
+/// the replica equal, every later change up to `delivered_through` has arrived, and neither site is known to have been rolled
+/// back or replaced since (invariant 27).
 fn trust(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

@@ -71,7 +71,7 @@ pub(crate) fn acquire(
     }
 }
 
-/// Only a version in a remote storage class, which is being renamed, may share remote data.
+/// Rejects a copy that would share remote data. The exception is a version in a remote storage class that is being renamed.
 fn check_copy(rows: &mut Transaction<'_>, content: &Content, profile: ProfileId) -> Result<(), Stop> {
     if rows.get::<ProfileRow>(&profile)?.is_some_and(|row| row.is_remote()) {
         return Ok(());

@@ -103,8 +103,8 @@ pub(crate) fn create(
     Ok(row)
 }
 
-/// Adds an extent to the ledger of compressed ones, or subtracts it. For other extents no row is touched, so the entries of earlier
-/// versions have the budget that they had.
+/// Adds a compressed extent to the compression ledger, or subtracts it. An uncompressed extent touches no row, so entries of
+/// earlier state machine versions use the same budget as before.
 fn account_compression(
     rows: &mut Transaction<'_>,
     extent: &ExtentRow,

@@ -90,7 +90,7 @@ pub(crate) fn change(
     }
 }
 
-/// Only an administrator can use the history that a bucket has for a standby, because it counts against no quota.
+/// If the bucket has history only for a standby, requires an administrator, because such history counts against no quota.
 fn check_configured(rows: &mut Transaction<'_>, bucket: BucketId, administrator: bool) -> Result<(), Stop> {
     let is_implicit = standby::tracking(rows, bucket)?.is_some_and(|tracking| tracking.is_implicit);
     if is_implicit && !administrator { Err(Rejection::NoHistory.into()) } else { Ok(()) }

@@ -87,7 +87,7 @@ pub(crate) fn change(
     put_ledger(rows, ledger)
 }
 
-/// Follows a change of the settings of the external backup.
+/// Updates the copy ledger after the settings of the external backup have changed.
 pub(crate) fn configure(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -236,7 +236,7 @@ fn detach(
     put_ledger(rows, ledger).map(|()| is_kept)
 }
 
-/// An extent that is neither deleted nor excluded is queued again.
+/// Takes an extent out of the queue. Unless it is deleted or excluded, it is queued again at the end.
 fn dequeue(rows: &mut Transaction<'_>, context: &Context<'_>, id: ExtentId, departure: Departure) -> Result<(), Stop> {
     let Some(row) = rows.get::<ExtentRow>(&id)?.filter(|row| matches!(row.copy, Some(ExtentCopy::Queued(_)))) else {
         return Ok(());

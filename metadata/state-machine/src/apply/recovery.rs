@@ -45,7 +45,7 @@ pub(crate) fn begin(rows: &mut Transaction<'_>, context: &Context<'_>, start: &R
     let cluster = rows.require::<ClusterRow>(&())?;
     rows.put(&(), ClusterRow { full: None, ..(*cluster).clone() })?;
     quarantine::record_rollback(rows, generation)?;
-    // Until the new generation has a backup of its own, the old one must stay restorable.
+    // Keep a hold, so that the old generation's backup stays restorable until the new generation has its own.
     for target in BackupTarget::ALL {
         let Some(row) = rows.get::<BackupRow>(&target)?.filter(|row| row.enabled) else { continue };
         let hold = row.progress.hold.or(Some(start.recovered.index));

@@ -118,7 +118,8 @@ pub fn store(rows: &mut Transaction<'_>, request: RequestId, outcomes: &mut [Out
         for outcome in outcomes.iter_mut() {
             match outcome {
                 Outcome::Rejected(rejection) => *rejection = Rejection::TooLarge,
-                // Only this outcome can have an imported id, which may be long. A gateway proposes such changes one at a time.
+                // Drop the imported id, which may be long. No other outcome has one, and a gateway proposes such changes one at a
+                // time.
                 Outcome::AttributesUpdated { foreign_id, .. } => *foreign_id = None,
                 _ => {}
             }

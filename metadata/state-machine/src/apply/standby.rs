@@ -164,7 +164,8 @@ pub(super) fn check_unsent_unlocked(
     }
 }
 
-/// A purge changes what earlier indexes show, so a round that reads one must start again.
+/// Records the purge in the bucket's tracking. A purge changes what earlier indexes show, so a round that reads such an index
+/// must start again.
 pub(super) fn prepare_purge(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
     check_unsent_unlocked(rows, context, bucket)?;
     if tracking(rows, bucket)?.is_some_and(|tracking| tracking.round.is_some()) {

@@ -88,7 +88,7 @@ fn edit<R: Row>(rows: &mut MapRows, change: impl Fn(&mut R)) -> Result<(), RowEr
 }
 
 fn raise_uploads_and_history(rows: &mut MapRows, bytes: u64) -> Result<(), RowError> {
-    // The additional bytes belong to an additional upload.
+    // Count one more upload, to account for the added bytes.
     edit(rows, |row: &mut BucketUploadsRow| *row = BucketUploadsRow { uploads: row.uploads + 1, bytes, ..*row })?;
     edit(rows, |row: &mut HistoryUsageRow| row.bytes = bytes)?;
     edit(rows, |row: &mut HistoryRow| [row.past_bytes, row.change_bytes] = [bytes; 2])

@@ -105,7 +105,7 @@ pub(super) fn jobs_hold_their_pins(rows: &Loaded, violations: &mut Vec<String>) 
 /// At most one row with a given key of a version table is visible at any position.
 pub(super) fn past_rows_do_not_overlap(rows: &Loaded, violations: &mut Vec<String>) {
     let mut previous = None;
-    // The rows of a version table's key are adjacent, and ascend in time.
+    // Past rows with the same key are adjacent and in time order, so each is compared only with the previous row.
     for ((bucket, key, PastId { older, since }), past) in &rows.past {
         let live = match older {
             None => rows.newest.get(&(*bucket, key.clone())),

@@ -61,7 +61,7 @@ pub enum BackupChange {
     /// Like `SetExternal`, but rejected if data has become remote after the index at which the new settings were checked.
     #[n(8)]
     ReplaceExternal(#[n(0)] BackupDestination, #[n(1)] LogIndex),
-    /// `HoldsBackup` does not replace an operator's choice.
+    /// Sets a bucket's backup state. `HoldsBackup` is ignored if an operator has already chosen a state.
     #[n(9)]
     SetBucket(#[n(0)] BucketId, #[n(1)] BucketBackup),
     /// Allows or forbids the transitions of a bucket to remote storage classes.

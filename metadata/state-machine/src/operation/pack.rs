@@ -11,7 +11,8 @@ pub const PACK_CHANGE_EXTENTS_MAX: usize = 16;
 /// Extents that no longer exist, or to which a change no longer applies, are skipped.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum PackChange {
-    /// Rejected while extents are kept, or the point of the previous cut may still be written.
+    /// Starts a cut. Rejected while deleted extents are kept for an earlier cut, or while the previous cut's restore point may
+    /// still be written.
     #[n(0)]
     Cut {
         #[n(0)]
@@ -40,7 +41,7 @@ pub enum PackChange {
         pack: WriteId,
         #[n(1)]
         extents: Vec<(ExtentId, u32)>,
-        /// Only a pack that was read back in full replaces a copy that is not lost.
+        /// Whether the pack was read back in full. If not, it replaces an extent's existing copy only if that copy is lost.
         #[n(2)]
         was_read_back: bool,
     },
@@ -57,7 +58,8 @@ pub enum PackChange {
     EndSweep(#[n(0)] LogIndex),
     #[n(9)]
     SetLockedUntil(#[n(0)] WallTime),
-    /// The location lacks files. The shipper lists it again and replaces them, and the uploader compares the packs.
+    /// Files are missing at the backup location. The shipper lists the location again and replaces them, and the uploader
+    /// compares the packs.
     #[n(10)]
     MetadataLost,
     /// Takes extents of excluded buckets out of the queue. Their cut stays complete.

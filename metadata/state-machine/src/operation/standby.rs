@@ -58,7 +58,7 @@ pub enum StandbyChange {
     Remove,
 }
 
-/// A change that comes from the primary. After a forced promotion, the steps of a round also undo an interrupted one.
+/// A change that comes from the primary. After a forced promotion, the same steps are used to undo an interrupted round.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Received {
     /// An ordinary operation of [`Scope::Setting`].
@@ -91,7 +91,8 @@ pub struct RoundChange {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum RoundStep {
-    /// Begins the next attempt from this base. If the bucket may have unsent writes, it gets a snapshot with this date in its name.
+    /// Begins the next attempt from this base. If the bucket may have unsent writes, a snapshot keeps them. The string is the
+    /// date for the snapshot's name.
     #[n(0)]
     Begin(#[n(0)] Option<Base>, #[n(1)] String),
     /// Adds a version as the key's newest. If a position is given, the version there has the same id and is replaced.
@@ -104,7 +105,7 @@ pub enum RoundStep {
     /// Appends a piece to a manifest, unless the manifest already has it at this offset. Manifests keep the primary's ids.
     #[n(4)]
     Append(#[n(0)] ManifestId, #[n(1)] u64, #[n(2)] Piece),
-    /// Shows the new state, which equals that of the primary's bucket at this index.
+    /// Ends the round, so that clients see the new state. That state equals the primary's bucket at this index.
     #[n(5)]
     Finish(#[n(0)] BucketId, #[n(1)] LogIndex, #[n(2)] Option<Box<BucketSettings>>),
     /// Deletes the bucket, which the round has emptied.
@@ -165,7 +166,7 @@ impl SentVersion {
         self.object.as_ref().map(|object| &object.0)
     }
 
-    /// Whether they agree in everything that no later operation changes. Each site chooses the storage class itself.
+    /// Whether two versions agree in all immutable fields. The storage class is ignored, because each site chooses its own.
     pub fn is_same(&self, other: &Self) -> bool {
         self.identity() == other.identity()
     }
@@ -215,7 +216,7 @@ pub struct BucketSettings {
     pub configs: Vec<BucketConfig>,
 }
 
-/// What an operation changes. Only a primary may change more than its own site.
+/// What an operation changes. A paired site that is not the primary accepts only the scope `Site`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     Site,

@@ -106,7 +106,7 @@ pub enum BucketBackup {
     Included,
     #[n(1)]
     Excluded,
-    /// It is included, but was found to hold the backup of another cluster, and no operator has decided yet.
+    /// The bucket was found to hold another cluster's backup. It stays included until an operator decides.
     #[n(2)]
     HoldsBackup,
 }

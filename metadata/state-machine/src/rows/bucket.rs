@@ -13,8 +13,8 @@ use crate::rows::lock::BucketLock;
 use crate::rows::replication::Stamp;
 use crate::rows::upload::BucketUploadsRow;
 
-/// The implicit quota of every bucket, user and account: 16 PiB. Copies and forks share their data, so the drives do not bound a
-/// ledger. A total over several ledgers can still exceed 64 bits, and must saturate.
+/// The implicit quota of every bucket, user and account: 16 PiB. Copies and forks share their data, so the capacity of the drives
+/// does not limit the usage in a ledger. A total over several ledgers can still exceed 64 bits, and must saturate.
 pub const USAGE_BYTES_MAX: u64 = 1 << 54;
 
 /// A byte quota without an object quota allows one object per this many bytes, so that empty objects are limited too.
@@ -138,8 +138,8 @@ pub struct BucketRow {
     /// Stored here because every write needs it.
     #[n(5)]
     pub quota: Option<Quota>,
-    /// The index at which its ACL, policy, public access block, ownership controls or logging last changed, or
-    /// its migration or a setting for [new objects](crate::rows::config::ConfigKind::NEW_OBJECTS).
+    /// The index of the last change to the bucket's ACL, policy, public access block, ownership controls, logging, migration, or
+    /// settings for [new objects](crate::rows::config::ConfigKind::NEW_OBJECTS).
     #[n(6)]
     pub access_changed: Option<LogIndex>,
     /// Stored here because every request needs it.

@@ -114,8 +114,8 @@ pub struct ChangeRow {
     pub imported: Option<bool>,
     #[n(11)]
     pub payers: Option<HistoryPayers>,
-    /// The time in the key's stamp after a local change, if it is later than `time`. The key may have no row
-    /// when the change is replicated.
+    /// The time in the key's stamp after a local change, if it is later than `time`. It is stored here because the key's own row
+    /// may be gone by the time the change is replicated.
     #[n(12)]
     pub stamp_time: Option<WallTime>,
     /// If the change came from another site, the index at which its round began.

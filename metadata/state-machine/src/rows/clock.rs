@@ -15,11 +15,12 @@ pub const CORRECTIONS_MAX: usize = 64;
 /// The most shifts in one [`TimeChange`].
 pub const SHIFTS_MAX: usize = 4;
 
-/// How far ahead of its own clock a replica accepts a stamp. A stamp in the future supersedes every replica until then.
+/// How far ahead of its own clock a site accepts the stamp of a replicated write. A stamp in the future wins over every other
+/// replicated write until that time.
 pub const STAMP_AHEAD_MS_MAX: u64 = 3_600_000;
 
-/// The date of a log entry, as stored in a row at which a period starts. It has no order and no arithmetic, because it may be
-/// wrong: [`ClockRow`] turns it into a time.
+/// The date of a log entry, as stored in a row to mark the start of a period. The date may be wrong, so this type offers no
+/// ordering or arithmetic: use [`ClockRow`] to get a corrected time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub struct StoredDate(#[n(0)] WallTime);
@@ -91,7 +92,8 @@ pub struct Provisional {
     /// What the clocks showed when the date stopped advancing, if it did. The dates from there on may also be too late.
     #[n(1)]
     pub held_at: Option<WallTime>,
-    /// Whether the dates have advanced with the monotonic clock, so that their present error bounds all earlier ones.
+    /// Whether the dates have advanced with the monotonic clock. If so, no earlier provisional date has a larger error than the
+    /// current date.
     #[n(2)]
     pub is_steady: bool,
     /// Whether no majority of the clocks agrees.
@@ -99,7 +101,7 @@ pub struct Provisional {
     pub is_disputed: bool,
 }
 
-/// What a leader has found out about the log's dates. It comes first in the entry whose date it explains.
+/// A leader's findings about errors in the log's dates. This operation comes first in the entry whose date it explains.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct TimeChange {
     /// The date of the preceding entry.
@@ -196,7 +198,8 @@ impl ClockRow {
         }
     }
 
-    /// A stored date up to which every entry was written by `time`. It is for dates outside the rows, such as those of backups.
+    /// Converts `time` to a cutoff for uncorrected dates: every entry dated up to the cutoff was written by `time`. Use it for
+    /// dates outside the rows, such as those of backups.
     pub fn stored_cutoff(&self, time: WallTime) -> WallTime {
         let before = |since: WallTime| since.0.saturating_sub(1);
         let mut cutoff = self.provisional.map_or(time.0, |it| time.0.min(before(it.since)));

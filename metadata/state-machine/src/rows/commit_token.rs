@@ -59,8 +59,8 @@ impl CommitTokenRow {
         *hour < Self::hour(clock.stored_cutoff(WallTime(confirmed.0.saturating_sub(HOUR_MS))))
     }
 
-    /// The hours under which a recent token can be filed, newest first. The date may have stepped since: away from the confirmed
-    /// time, or with a correction.
+    /// The hours to search for a recent token, newest first. Since the token was stored, the log's date may have jumped away from
+    /// the confirmed time, or been corrected.
     pub fn recent_hours(clock: &ClockRow, date: WallTime, confirmed: WallTime) -> impl Iterator<Item = u64> + use<> {
         let recent = clock.corrections.iter().filter(|it| Self::hour(it.date).saturating_add(1) >= Self::hour(date));
         let hours = recent.map(|it| it.previous).chain([date, confirmed]).map(Self::hour);

@@ -98,7 +98,8 @@ impl ConfigKind {
     /// [`BucketRow::access_changed`]: crate::rows::bucket::BucketRow::access_changed
     pub const ACCESS: [Self; 5] = [Self::Acl, Self::Policy, Self::PublicAccess, Self::Ownership, Self::Logging];
 
-    /// The other kinds that PutObject reads. Its guard covers them, so it may read them from stale rows (ADR 0126).
+    /// The kinds that PutObject reads besides [`Self::ACCESS`]. PutObject may read them from stale rows, because its guard
+    /// rejects the write if they have changed (ADR 0126).
     pub const NEW_OBJECTS: [Self; 4] = [Self::Encryption, Self::Profile, Self::Compression, Self::Lifecycle];
 
     /// The lowest state machine version that can store or remove this kind.
@@ -180,7 +181,7 @@ pub struct BucketProfile {
 /// New data of the bucket is compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct BucketCompression {
-    /// Whether that includes encrypted objects, whose stored lengths then depend on their plaintext.
+    /// Whether encrypted objects are compressed too. Their stored lengths then depend on their plaintext.
     #[n(0)]
     pub includes_encrypted: bool,
 }

@@ -88,7 +88,7 @@ pub enum ComparisonCause {
     Configured,
     #[n(1)]
     Gap,
-    /// An administrator asked for it, or it is the daily one.
+    /// A verification that an administrator requested, or the daily verification.
     #[n(2)]
     Verify,
 }
@@ -131,7 +131,7 @@ pub struct Comparison {
     /// it requests every key.
     #[n(13)]
     pub delivered_through: Option<VersionId>,
-    /// When the last deep pass started, unless a key has since failed or was left different.
+    /// The index at which the last deep pass started. `None` if a key has since failed or was left different.
     #[n(14)]
     pub baseline: Option<LogIndex>,
 }
@@ -144,7 +144,7 @@ pub struct ReplicaUpload {
     /// The target's upload id.
     #[n(1)]
     pub id: String,
-    /// Identifies the version, the part size and the headers with which it was created.
+    /// Identifies the object version, the part size and the headers with which the upload was created.
     #[cbor(n(2), with = "minicbor::bytes")]
     pub fingerprint: [u8; 32],
 }

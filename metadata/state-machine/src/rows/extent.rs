@@ -54,7 +54,7 @@ pub struct ExtentRow {
     /// `None` if the extent is not compressed.
     #[n(4)]
     pub frames: Option<Frames>,
-    /// At the location of the external backup.
+    /// The state of the extent's copy in the external backup.
     #[n(5)]
     pub copy: Option<ExtentCopy>,
 }

@@ -84,7 +84,8 @@ impl<C> Decode<'_, C> for ForeignId {
     }
 }
 
-/// The 48 bits with which the ids of a bucket's new versions begin. A bare position could equal an id from another cluster.
+/// The first 48 bits of the ids of a bucket's new versions. Without a prefix, a new id could equal an id imported from another
+/// cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub struct IdPrefix(#[n(0)] u64);
@@ -125,7 +126,8 @@ impl ForeignIdRow {
         Some((bucket, key.clone(), (id.hash(), row.version)))
     }
 
-    /// The common prefix of the rows for one id. There are several only if it was removed and imported again, or if hashes collide.
+    /// The common prefix of the rows for one id. An id has several rows only if its version was removed and imported again, or if
+    /// hashes collide.
     pub fn prefix(bucket: BucketId, key: &ObjectKey, id: &ForeignId) -> Vec<u8> {
         let mut prefix = Self::lookup_key(&(bucket, key.clone(), (id.hash(), NEWEST)));
         prefix.truncate(prefix.len().saturating_sub(POSITION_BYTES));

@@ -191,7 +191,7 @@ impl HistoryRow {
         }
     }
 
-    /// The settings that a user has chosen. A tracked bucket has history without them too.
+    /// The settings that a user has chosen. `None` also if the bucket has history only because the site is paired.
     pub fn configured(&self) -> Option<HistorySettings> {
         self.settings.filter(|_| !self.is_implicit())
     }
@@ -208,7 +208,7 @@ impl HistoryRow {
         }
     }
 
-    /// Whether it keeps something that a change from another site has replaced.
+    /// Whether the history still keeps a state that a change from another site has replaced.
     pub fn keeps_received(&self) -> bool {
         self.tracking.is_some_and(|tracking| tracking.received > self.horizon)
     }
@@ -276,7 +276,7 @@ impl HistoryRow {
     ) -> bool {
         let Some(settings) = self.settings.filter(|_| position.index > self.horizon) else { return true };
         let age = if low_on_space || self.is_near_limit() { settings.guaranteed } else { settings.window };
-        // Without a minimum age, a provisional date must not keep the space from being freed.
+        // If no minimum age applies, let the change expire even while dates are provisional, so that space is freed.
         (age == 0 && clock.provisional.is_some()) || is_older(clock.period_start(change.time, position.index), age, now)
     }
 
@@ -362,7 +362,7 @@ pub struct PastRow {
     pub payers: Option<HistoryPayers>,
 }
 
-/// The length of an encoded [`PastRow`] that has payers. They precede the version's row, which is always last.
+/// The number of fields in an encoded [`PastRow`] that has payers. The payers precede the version's row, which is always last.
 const PAID_FIELDS: u64 = 5;
 
 impl PastRow {
@@ -439,7 +439,7 @@ pub struct SnapshotRow {
 }
 
 impl SnapshotRow {
-    /// What it counts against quotas, together with the row of its name.
+    /// The bytes that a snapshot counts against quotas, for this row and the row of its name together.
     pub const BYTES: u64 = 192;
 }
 

@@ -289,7 +289,8 @@ pub fn due_classes<'r>(
     is_current: bool,
 ) -> Vec<&'r str> {
     let schedule = transition_schedule(rules, day, key, version).into_iter().flatten();
-    // The transition of a current version continues if the version is replaced meanwhile.
+    // Rules for current versions count for a noncurrent version too, so that a transition continues if the version is replaced
+    // meanwhile.
     let due = schedule.filter(|(time, _, spared)| *time <= now && (spared.is_none() || !is_current));
     due.map(|(_, class, _)| class).collect()
 }

@@ -44,8 +44,8 @@ pub struct ManifestRow {
     /// Set if the pages list parts instead of extents.
     #[n(3)]
     pub parts: Option<PartsSummary>,
-    /// Set from the offload of one of its extents until a transition to a local class, because one operation cannot read all
-    /// extents.
+    /// Set when an extent of the manifest is offloaded, and cleared by a transition to a local class. The flag is needed because
+    /// one operation cannot check all extents.
     #[n(4)]
     pub has_offloaded: Option<bool>,
 }

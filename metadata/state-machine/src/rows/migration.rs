@@ -86,7 +86,7 @@ pub struct Volume {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct MigrationSettings {
-    /// The name of the target that is the source.
+    /// The name of the registered target from which the bucket is migrated.
     #[n(0)]
     pub target: String,
     #[n(1)]
@@ -159,7 +159,7 @@ pub struct Verification {
     pub extra: u64,
     #[n(4)]
     pub different: u64,
-    /// Those of the `changed` keys that are not [`Finding::AssumedOlder`].
+    /// How many of the `changed` keys are not [`Finding::AssumedOlder`].
     #[n(5)]
     pub compared: Option<u64>,
 }
@@ -240,7 +240,7 @@ pub struct MigrationPeriod {
     pub start: LogIndex,
     #[n(1)]
     pub started: WallTime,
-    /// The first moment after it. `None` until the migration has ended.
+    /// The first moment after the period. `None` until the migration has ended.
     #[n(2)]
     pub end: Option<(LogIndex, WallTime)>,
 }
@@ -291,7 +291,8 @@ pub struct MigrationKeyRow {
     /// The position of a client's first change. Versions from there on are not imports, even if they look like one.
     #[n(3)]
     pub changed_at: Option<VersionId>,
-    /// The time of that change, if it came under version 11 or later. Every import that a client removed then has a [`RemovedImportRow`].
+    /// The time of the change at `changed_at`, recorded from version 11 on. If it is set, every imported version of the key that
+    /// a client removed has a [`RemovedImportRow`].
     #[n(4)]
     pub changed_time: Option<WallTime>,
 }
@@ -326,7 +327,7 @@ impl ImportedVersion {
     }
 }
 
-/// An imported version that a client has removed. It distinguishes that version from one that was never copied.
+/// Records that a client has removed an imported version, which would otherwise look as if it was never copied.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RemovedImportRow {
     /// With the stored ETag.

@@ -290,7 +290,7 @@ impl ObjectRow {
         self.object().is_some_and(|(attributes, _)| attributes.metadata.iter().any(|(name, _)| name == SOURCE_ENTRY))
     }
 
-    /// What the stamp of a replica from release 0.2.0 is compared with.
+    /// The stamp of this version. A replicated write from release 0.2.0 is compared with it to find the last writer.
     pub fn stamp(&self) -> Stamp {
         match self.origin {
             Some(Origin::Replica(stamp) | Origin::Local(stamp)) => stamp,

@@ -46,7 +46,7 @@ impl PackPosition {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum ExtentCopy {
-    /// It has a [`CopyQueueRow`] at this index.
+    /// The extent awaits its upload, and has a [`CopyQueueRow`] at this index.
     #[n(0)]
     Queued(#[n(0)] LogIndex),
     #[n(1)]
@@ -60,7 +60,7 @@ pub struct PackRow {
     /// The entry that added the row.
     #[n(1)]
     pub created: LogPoint,
-    /// The timeline of the backup that wrote it. `None` if it was found in the location.
+    /// The timeline of the backup that wrote the pack. `None` if the pack was discovered at the backup location.
     #[n(2)]
     pub timeline: Option<LogIndex>,
     /// The size of the extents that refer to it.
@@ -113,7 +113,7 @@ pub struct Cut {
     /// The most deleted data that is kept for the cut. Beyond this, the cut is abandoned.
     #[n(2)]
     pub kept_bytes_max: u64,
-    /// Whether every extent at its index is inline, copied or still pending.
+    /// Whether every extent that existed at the cut's index is inline, copied or still pending.
     #[n(3)]
     pub is_complete: bool,
     /// The lowest and the highest id of the packs that have received its extents.
@@ -186,7 +186,8 @@ impl Arithmetic for PackTotals {
 /// The state of all copies. It is absent until object data is first sent to the location.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CopyLedgerRow {
-    /// Whether new extents are queued. It repeats a setting of the backup, whose row is too large for every write to read.
+    /// Whether new extents are queued for upload. This duplicates a setting in the backup's row, which is too large for every
+    /// write to read.
     #[n(0)]
     pub is_enabled: bool,
     #[n(1)]
@@ -199,10 +200,12 @@ pub struct CopyLedgerRow {
     /// The newest cut, unless it was abandoned.
     #[n(4)]
     pub cut: Option<Cut>,
-    /// If extents may lack a copy without being queued, the index of the latest cause. A sweep of all extents finds them.
+    /// Set while a sweep of all extents is needed, because some may have no copy and not be queued. The value is the index of the
+    /// latest event that caused this.
     #[n(5)]
     pub sweep: Option<LogIndex>,
-    /// When a file was last found lost. Earlier restore points may need it.
+    /// The index at which a pack file was last found lost. Earlier restore points may need that file, so they no longer count as
+    /// complete.
     #[n(6)]
     pub last_loss: Option<LogIndex>,
     /// When the work on the next complete restore point began.

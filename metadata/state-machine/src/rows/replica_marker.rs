@@ -6,7 +6,7 @@ use std::fmt;
 use cairn_core::{LogIndex, ObjectKey, VersionId};
 use minicbor::{Decode, Encode};
 
-/// The most markers of a bucket. Beyond that the oldest is dropped, and its source compares.
+/// The most markers of a bucket. Beyond that the oldest is dropped, which makes its source site run a comparison.
 pub const MARKERS_MAX: usize = 1024;
 
 /// Only the newest witness is checked. The others take its place when it is deleted.
@@ -17,7 +17,7 @@ pub const PENDING_TOKENS_MAX: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct MarkerToken {
-    /// One more than that of the token which it replaces.
+    /// The sequence number of the replaced token, plus one.
     #[n(0)]
     pub sequence: u64,
     /// Distinguishes the tokens of two copies of a cluster.
@@ -41,7 +41,7 @@ pub struct StoredMarker {
     pub token: MarkerToken,
 }
 
-/// An object that a target without markers has received, and must still have in this or a later revision.
+/// An object that was sent to a target that stores no markers. The target must still have this or a later revision.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Witness {
     #[n(0)]
@@ -67,7 +67,7 @@ pub struct ReplicaMarker {
     /// The token that was last seen at the target.
     #[n(0)]
     pub current: Option<MarkerToken>,
-    /// Tokens that this cluster may have written since.
+    /// Tokens that this cluster may have written to the target since `current` was seen.
     #[n(1)]
     pub pending: Vec<MarkerToken>,
     #[n(2)]

@@ -79,7 +79,8 @@ impl ReplicationRule {
     }
 }
 
-/// When a key got its current content, at the site where a client wrote it, and then its tags and lock. The greater stamp wins.
+/// Orders the writes of a key across sites: first by when a client wrote the content, then by the last change of its tags or
+/// lock. The greater stamp wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Stamp {
     #[n(0)]
@@ -95,7 +96,7 @@ pub struct Stamp {
 /// The last change of a version's tags or lock, at the site where a client made it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Amendment {
-    /// A logical clock: the time in milliseconds, or more if that does not exceed the previous amendment's.
+    /// A logical clock: the time in milliseconds, raised if necessary to exceed the previous amendment's clock.
     #[n(0)]
     pub clock: u64,
     #[n(1)]
@@ -134,7 +135,7 @@ pub enum Origin {
     /// The version was changed or became current again at this time, or it replaced one whose stamp was ahead of the clock.
     #[n(1)]
     Changed(#[n(0)] WallTime),
-    /// The row was changed here, and has kept the stamp of its content.
+    /// The row was changed at this site, but has kept the stamp of its content.
     #[n(2)]
     Local(#[n(0)] Stamp),
 }

@@ -19,7 +19,7 @@ pub enum SiteRole {
     /// A standby that has asked for a planned switch.
     #[n(3)]
     Candidate,
-    /// It may have writes that the other site lacks, and waits for an operator.
+    /// A site that may have writes that the other site lacks. It waits for an operator.
     #[n(4)]
     Fenced,
 }
@@ -53,7 +53,7 @@ pub enum RoleEvent {
     Force,
     #[n(3)]
     Follow,
-    /// This site has everything that the other one had in this state.
+    /// This site has received everything that the other site had while it was in the given state.
     #[n(4)]
     Equal(#[n(0)] RoleState),
     #[n(5)]

@@ -22,7 +22,7 @@ pub const UNSENT_PREFIX: &str = "unsent-";
 /// How long history waits for a standby: seven days.
 const HOLD_SECONDS: u64 = 7 * 86_400;
 
-/// The same while the drives are low on space. It lets short rounds finish.
+/// Replaces `HOLD_SECONDS` while the drives are low on space. It is long enough for short rounds to finish.
 const SHORT_HOLD_SECONDS: u64 = 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -33,7 +33,7 @@ pub enum Pairing {
     Invited,
     #[n(1)]
     Paired,
-    /// The site only tells its former peer its term.
+    /// The pairing was removed. This site now sends the former peer nothing but its own term.
     #[n(2)]
     Removed,
 }
@@ -65,7 +65,7 @@ impl Tokens {
     }
 }
 
-/// What every operation needs. It is part of the cluster's row.
+/// The part of the pairing state that every operation needs. It is stored in the cluster's row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Site {
@@ -80,7 +80,7 @@ pub struct Site {
     /// The standby has every change up to this index.
     #[n(4)]
     pub hold: LogIndex,
-    /// For how many seconds history keeps what received changes have replaced.
+    /// For how many seconds history keeps a state after a change from the other site has replaced it.
     #[n(5)]
     pub keep: u64,
     /// The last change of an identity, a setting or the set of buckets.
@@ -88,7 +88,7 @@ pub struct Site {
     pub settings_changed: LogIndex,
 }
 
-/// An operation that has another fence than its site was planned from outdated state.
+/// The site state from which an operation was planned. If it differs from the current state, the operation is outdated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Fence {
     #[n(0)]
@@ -147,7 +147,7 @@ impl Site {
             let is_unsent = !history.deleted && tracking.base.is_none_or(|base| position.index > base.local);
             return Ok(is_unsent && !low_on_space && is_younger(HOLD_SECONDS));
         }
-        // What a primary holds for its standby must never cause a write to be refused.
+        // History held for the standby must never cause a write to be refused, so release it near a limit or a quota.
         let is_needed = self.pairing == Pairing::Paired
             && position.index > self.hold
             && is_younger(if low_on_space { SHORT_HOLD_SECONDS } else { HOLD_SECONDS });
@@ -263,7 +263,7 @@ pub struct Tracking {
     /// The index of the newest snapshot of unsent writes.
     #[n(9)]
     pub unsent: Option<LogIndex>,
-    /// The end of the compliance locks that only such snapshots still have.
+    /// When the last compliance lock ends among the versions that only snapshots of unsent writes still hold.
     #[n(10)]
     pub locked_until: Option<WallTime>,
 }

@@ -11,11 +11,11 @@ pub const USAGE_DIGESTS_MAX: usize = 16;
 /// How many keys are deleted from the source at a time.
 pub const PRUNE_BATCH_KEYS_MAX: usize = 256;
 
-/// How many of the keys that were kept a row names.
+/// The most keys that a row lists as kept at the source instead of pruned.
 pub const KEPT_KEYS_MAX: usize = 20;
 
-/// A value for each of MinIO's drives, which changes whenever MinIO runs there. Unlike a date, it depends on no clock being right.
-/// Empty for other files.
+/// A value for each of MinIO's drives, which changes whenever MinIO runs there. Unlike a timestamp, it does not need a correct
+/// clock. Empty if the source is not MinIO's drives.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub struct UsageDigests(#[n(0)] pub Vec<u64>);
@@ -101,7 +101,7 @@ pub struct PruneRow {
 }
 
 impl PruneRow {
-    /// The pending keys are deleted even after a stop.
+    /// A stopped pruning still has work while keys are pending, because their deletion must be finished.
     pub fn has_work(&self) -> bool {
         self.state == PruneState::Running || !self.progress.pending.is_empty()
     }

@@ -85,7 +85,7 @@ pub struct DriveRow {
 pub const FORMER_DRIVE_PREFIX: &str = "former drive ";
 
 impl DriveRow {
-    /// Whether a restore has replaced it. Its data comes from the backup.
+    /// Whether a restore onto new drives has replaced this drive. Its data then comes from the backup.
     pub fn is_former(&self) -> bool {
         self.state == DriveState::Lost && self.label.starts_with(FORMER_DRIVE_PREFIX)
     }

@@ -11,7 +11,7 @@ use cairn_state_machine::rows::standby::{Base, Tokens, Tracking};
 struct Site {
     state: RoleState,
     tokens: Tokens,
-    /// One bit for each write that the bucket has, and that a snapshot has.
+    /// Sets of writes, one bit each: `writes` are those in the bucket, and `saved` are those in a snapshot.
     writes: u8,
     saved: u8,
     changed: u64,

@@ -106,7 +106,7 @@ fn count(plan: &mut RewindPlan, versioning: Versioning, current: Option<&ObjectR
         (plan.delete, plan.delete_bytes) = (plan.delete + 1, plan.delete_bytes + size(current));
     }
     plan.public += u64::from(is_public(wanted));
-    // If only the tags or the ACL differ, the version is changed in place.
+    // If only the tags or the ACL differ, the version is changed in place, so the usage does not grow.
     if current.zip(wanted).is_none_or(|(current, wanted)| current.version != wanted.version) {
         let replaced = current.filter(|row| row.null && versioning != Versioning::Enabled);
         let adds_version = wanted.is_some() || versioning != Versioning::Off;
@@ -115,7 +115,8 @@ fn count(plan: &mut RewindPlan, versioning: Versioning, current: Option<&ObjectR
     }
 }
 
-/// The bytes that the quotas of the account and of the caller leave beside live data and history, if history counts for the rewind.
+/// The bytes left in the account's and the caller's quotas after subtracting live data and history. `None` if no quota limits the
+/// history of this rewind.
 fn free_beside_history(scope: &Scope, row: &BucketRow) -> Result<Option<u64>> {
     let view = &scope.view;
     if scope.is_administrator() {

@@ -64,7 +64,7 @@ impl Deps {
                     return Err(explain(&rejection, name));
                 }
             }
-            // A guard cannot name a deleted bucket.
+            // A guard cannot name a deleted bucket, so omit the bucket in that case.
             let is_live = id.map(|id| BucketRow::get(&scope.view, &id)).transpose()?.flatten().is_some();
             let guard = Guard { bucket: id.filter(|_| is_live), ..scope.caller.principal.guard(scope.view.index()) };
             drop(scope);

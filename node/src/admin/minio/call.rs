@@ -74,7 +74,8 @@ impl Call {
         kind: EntityKind,
         describe: impl Fn(&mut Access<'_>, &Stored) -> Attempt<Value> + Sync,
     ) -> Result<Map<String, Value>> {
-        // Without a wait between pages, so that concurrent requests do not each hold a partial list outside the memory budgets.
+        // Read all pages in one scan. If requests waited between pages, each would hold a partial list outside the memory
+        // budgets.
         let read = self.scan(|access| {
             let mut all = Map::new();
             let mut bytes = 0;

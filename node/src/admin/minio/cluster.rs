@@ -35,7 +35,7 @@ pub(super) async fn info(call: Call) -> Result<Value> {
         json!({
             "endpoint": node.name(),
             "state": if node.is_alive() { "online" } else { "offline" },
-            // This is the only free text that mc prints.
+            // The version is the only free text that mc prints, so it carries the verdict too.
             "version": format!("Cairn {version} ({})", safety::headline(&verdict)),
             "is_leader": node.is_leader,
             "drives": drives.iter().filter(|drive| drive.node == node.id).map(describe).collect::<Value>(),

@@ -15,7 +15,8 @@ use crate::api_error::{Result, invalid, unavailable};
 /// Encrypted requests consist of a few names and secrets.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// The most requests that wait to derive a key. Beyond that, those of the largest user get 503, which clients retry.
+/// The most requests that wait to derive a key. Beyond that, the user with the most waiting requests gets 503, which clients
+/// retry.
 const QUEUE_MAX: usize = 16;
 
 #[derive(Debug)]

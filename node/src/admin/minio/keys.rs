@@ -43,7 +43,8 @@ fn parse_expiry(text: &str) -> Result<WallTime> {
         .map_err(|_| invalid("the expiry time is in the past"))
 }
 
-/// Without `--access-key`, `mc` generates an id of this form itself. It prints the id of the response, which can therefore differ.
+/// Without `--access-key`, `mc` generates an id of this form. `mc` prints the id from the response, so the server may choose a
+/// different id.
 fn is_generated_by_mc(id: &str) -> bool {
     id.len() == 20 && id.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit())
 }

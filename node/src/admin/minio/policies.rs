@@ -26,7 +26,7 @@ pub(super) async fn put(call: Call) -> Result<Value> {
         let policy = ManagedPolicy::new(String::new(), document.to_owned(), access.now());
         match access.create(name, "/", Vec::new(), Detail::Policy(policy)) {
             Err(IdentityError::AlreadyExists(_)) => identity::add_version(access, name, document),
-            // The caller may be allowed to change policies, but not to create them.
+            // The caller may lack permission to create a policy and still be allowed to change it, so try that.
             Err(denied @ IdentityError::Denied(_)) => match identity::add_version(access, name, document) {
                 Err(IdentityError::Denied(_) | IdentityError::NotFound(_)) => Err(denied),
                 added => added,

@@ -33,7 +33,8 @@ pub(super) async fn add(call: Call) -> Result<Value> {
             Err(IdentityError::NotFound(_)) => access.create(name, "/", Vec::new(), Detail::User),
             opened => opened,
         }?;
-        // User names ignore case, but access keys do not, so this would be a second login for the other user.
+        // User names ignore case, but access keys do not. Refuse a name that differs only in case, because its key would be a
+        // second login for the existing user.
         if user.name != name {
             return Err(IdentityError::AlreadyExists(format!("user {}", user.name)));
         }

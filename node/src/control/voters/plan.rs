@@ -121,7 +121,7 @@ impl<'a> Snapshot<'a> {
         best.map(|best| best.member)
     }
 
-    /// The live voters of a zone, unless the local node is in it.
+    /// The live voters in `zone`. Empty if the local node is already in that zone.
     pub(super) fn successors_in(&self, zone: &str) -> Vec<&MemberStatus> {
         let is_in_zone = |node: &NodeId| self.zones.get(node).is_some_and(|its| its == zone);
         let mut voters = self.voters();

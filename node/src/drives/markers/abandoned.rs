@@ -22,8 +22,8 @@ pub(crate) fn mark(env: &Environment, locked: &LockedDrives, generation: u64) {
     create(env, &[abandoned_name(locked, generation)]);
 }
 
-/// Records the drives on which an offline command begins this generation. They may be copies in a rehearsal, which must not stop
-/// the server that has the originals.
+/// Records the drives on which an offline command begins this generation. The drives may be copies for a rehearsal, so the
+/// markers must not stop the server that has the originals.
 pub fn mark_recovered(env: &Environment, locked: &LockedDrives, generation: u64) {
     let prefix = recovered_prefix(locked);
     let names = locked.dirs().iter().map(|dir| format!("{prefix}{generation}-{}", dir.identity().drive));
@@ -38,7 +38,7 @@ fn create(env: &Environment, names: &[String]) {
     }
 }
 
-/// The marker that shows that the server has left `generation` on other drives.
+/// Finds a marker showing that the server has left `generation`, and has continued on other drives.
 pub(crate) fn find(env: &Environment, locked: &LockedDrives, generation: u64) -> anyhow::Result<Option<PathBuf>> {
     let Some(dir) = &env.state_dir else { return Ok(None) };
     let names: Vec<String> = match env.files.list(dir) {

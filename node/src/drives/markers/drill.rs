@@ -26,7 +26,8 @@ pub(super) fn create_marker(files: &dyn FileSystem, dir: &Path, name: &str) -> a
     created.and_then(|()| files.sync_dir(dir)).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// The first of these drives that is marked. One that cannot be listed cannot be opened either.
+/// The first of these drives that has the drill marker. A drive that cannot be listed is skipped, because it cannot be opened
+/// either.
 pub fn find_marked<'a>(files: &dyn FileSystem, dirs: &'a [PathBuf]) -> Option<&'a PathBuf> {
     dirs.iter().find(|dir| files.list(dir).is_ok_and(|entries| entries.iter().any(|entry| entry.name == DRILL_MARKER)))
 }

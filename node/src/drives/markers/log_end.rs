@@ -53,7 +53,7 @@ impl LogEnd {
         self.files.sync_dir(dir)
     }
 
-    /// Removes the record that [`Self::read`] returned. It stays true if it reappears after a crash.
+    /// Removes the record that [`Self::read`] returned. No sync is needed: the record is still true if a crash brings it back.
     pub fn remove(&self, group: u64) -> io::Result<()> {
         let Some(dir) = self.state_dir.as_ref().filter(|_| group > 0) else { return Ok(()) };
         self.files.remove(&dir.join(format!("{}{group}", self.prefix)))

@@ -198,7 +198,7 @@ impl File for WatchedFile {
         self.call(move |file| file.truncate(length))
     }
 
-    // The attributes of an open file are in memory.
+    // These calls bypass the watchdog, because the attributes of an open file are in memory.
     fn len(&self) -> io::Result<u64> {
         self.file()?.len()
     }

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_millis(20);
 struct Machine {
     watchdog: Arc<Watchdog>,
     dirs: Vec<DriveDir>,
-    /// The first drives hang while this is locked for writing.
+    /// The first `hanging` drives of [`machine`] hang while this is locked for writing.
     gate: Arc<RwLock<()>>,
 }
 

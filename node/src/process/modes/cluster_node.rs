@@ -285,7 +285,7 @@ fn save_cluster_file(config: &NodeConfig, cluster: &ClusterFile) -> anyhow::Resu
     for dir in [&*config.state].into_iter().chain(path.parent()) {
         key_files::create_directory(dir, 0o700).with_context(|| dir.display().to_string())?;
     }
-    // Nodes on one machine may share the file.
+    // Take the lock, because nodes on one machine may share the cluster file.
     let _lock = state_dir::lock(&config.state).with_context(|| config.state.display().to_string())?;
     match ClusterFile::read_if_present(&path)? {
         None => Ok(cluster.write(&path)?),

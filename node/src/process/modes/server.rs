@@ -134,7 +134,7 @@ impl Mode for Server {
             RootKeySources { is_secret_unconfirmed: self.is_secret_unconfirmed, ..process.root_key_sources() };
         let Process { config, env, gateway, .. } = &*process;
         let mut repair = config.repair();
-        // A disk may have to spin up first.
+        // Double the timeout, because a disk may have to spin up first.
         repair.drive_timeout *= 2;
         let slow = banner::print_if_slow();
         let locked = locked.with_witness(env, process.watchdog.clone());
@@ -167,7 +167,7 @@ fn discover(process: &Process, form: bool) -> anyhow::Result<Discovery> {
     let may_format = || env.imports.has_keys_on_drive && !Credentials::path_in(&config.state).exists();
     let discovery = match discovery::discover(&*env.files, &config.drives, form) {
         Err(DiscoveryError::NoDrives(_)) if may_format() => discovery::discover(&*env.files, &config.drives, true),
-        // Empty directories are unmounted disks only if this server has had drives before.
+        // Without a cluster file the server is new, so empty directories are not unmounted disks and may be formatted.
         Err(DiscoveryError::NoDrives(_)) if config.state.join(CLUSTER_FILE).symlink_metadata().is_err() => {
             discovery::discover(&*env.files, &config.drives, true)
         }
@@ -190,7 +190,7 @@ fn lock(process: &Process, discovery: &Discovery, cluster: &ClusterFile) -> Resu
 fn warnings(runtime: &NodeRuntime, discovery: &Discovery) -> Vec<String> {
     let mut warnings: Vec<String> = discovery.skipped.iter().map(describe).collect();
     let read_only_remedy = runtime.local_drives.read_only_remedy();
-    // A read-only server cannot add a drive.
+    // Suggest `cairn drive add` only if the server is writable, because a read-only server cannot add a drive.
     let is_writable = read_only_remedy.is_none();
     for skipped in discovery.skipped.iter().filter(|skipped| is_writable && !skipped.io_error && skipped.path.is_dir())
     {
@@ -231,7 +231,7 @@ fn keep_history(drives: &[DriveId], discovery: &Discovery, process: &Process) ->
 fn add_advice(failure: StartFailure, discovery: &Discovery, process: &Process) -> StartFailure {
     let skipped: Vec<String> = discovery.skipped.iter().map(describe).collect();
     let advice = match &failure {
-        // A server that has halted stays up, and prints a remedy of its own.
+        // Add no advice after a panic: the halted server stays up, and prints its own remedy.
         _ if failure.panic().is_some() => Vec::new(),
         // The log may be intact, so nothing that rebuilds it is advised.
         StartFailure::Store(StoreError::Log(OpLogError::Rejected {

@@ -12,7 +12,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use rustix::fs::{Access, OFlags};
 use tokio::io::AsyncReadExt as _;
 
-/// Also the size from which a file is uploaded in parts. Both are the defaults of the AWS CLI, so the ETags are the same.
+/// The part size, and the threshold for a multipart upload. Both are the AWS CLI's defaults, so the ETags match its uploads.
 const PART_BYTES: u64 = 8 * MIB;
 
 /// S3 allows 10,000 parts.
@@ -52,7 +52,7 @@ impl Seed {
     /// Adds a file to the list, or a directory to `pending`.
     fn add(&mut self, path: &Path, pending: &mut Vec<PathBuf>) -> anyhow::Result<()> {
         let name = path.strip_prefix(&self.root)?.to_str().context("its name is not UTF-8")?;
-        // Such as .git and .DS_Store. No bucket has such a name.
+        // Skip top-level entries such as .git and .DS_Store. No bucket name begins with a dot.
         if name.starts_with('.') {
             return Ok(());
         }
@@ -111,7 +111,7 @@ fn file_size(metadata: &fs::Metadata) -> anyhow::Result<u64> {
 }
 
 async fn upload_file(client: &S3Client, bucket: &str, key: &str, path: &Path) -> anyhow::Result<()> {
-    // Opening would block if a FIFO has replaced the file since the scan.
+    // Open without blocking, in case a FIFO has replaced the file since the scan.
     let nonblocking = OFlags::NONBLOCK.bits().cast_signed();
     let mut file = tokio::fs::OpenOptions::new().read(true).custom_flags(nonblocking).open(path).await?;
     let size = file_size(&file.metadata().await?)?;

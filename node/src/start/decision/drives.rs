@@ -11,7 +11,8 @@ use crate::drives::topology::{DrivePlan, MissingDrive};
 use crate::start::evidence::{Evidence, MissingDrivePolicy, OpenLog, Registry};
 use crate::start::failure::StartRefusal;
 
-/// `is_waiting` says that the server is read-only on current drives, until the log's missing drives return or are given up.
+/// Decides what to do about missing drives. `is_waiting` means that the present drives are up to date, but the server is
+/// read-only until the log's missing drives return or are given up.
 pub(super) fn plan(evidence: &Evidence, log: &OpenLog, registry: &Registry, is_waiting: bool) -> Rule<DrivePlan> {
     let Evidence { dirs, policy, .. } = evidence;
     let dispensable = match (is_waiting, log.is_read_only) {
@@ -22,7 +23,7 @@ pub(super) fn plan(evidence: &Evidence, log: &OpenLog, registry: &Registry, is_w
     let is_given_up = |drive: DriveId| policy.directives.declared_lost.contains(&drive);
     let mut missing = Vec::new();
     for (&drive, row) in registry.drives.iter().filter(|(_, row)| Some(row.node) == dirs.node && !is_gone(row)) {
-        // An unusable drive counts as failing instead, unless the log has continued without it.
+        // An unusable drive counts as failing rather than missing, unless the log has continued without it.
         let is_failing = dirs.is_unusable(drive) && (log.is_read_only || !dispensable.contains(&drive));
         if !dirs.present.contains(&drive) && !is_failing {
             // Recovered rows may name any number of drives that were drained and detached later. Adoption finds their data, so
@@ -48,7 +49,7 @@ pub(super) fn plan(evidence: &Evidence, log: &OpenLog, registry: &Registry, is_w
         }
     }
 
-    // The drives record only how many the server began with.
+    // The drives record only the server's initial number of drives, so use the present number if it is higher.
     let total = dirs.total.max(dirs.present.len() + dirs.unusable.len() + plan.absent.len());
     let by_count = if policy.directives.accept_loss { total } else { Geometry::standard_for(total).tolerance() };
     // It does not matter if an attached drive that is no longer needed fails to open.
@@ -96,7 +97,7 @@ fn require_enough_drives(evidence: &Evidence, registry: &Registry, missing: &[Mi
     if needed.is_empty() || is_tolerated || policy.directives.accept_loss {
         return Continue(registry.tolerance);
     }
-    // The stripes on these drives may have more parity than STANDARD, or be in different drive classes.
+    // Check the actual stripes before refusing: they may have more parity than STANDARD, or be in different drive classes.
     let failed = needed.iter().map(|missing| missing.drive).collect();
     if policy.missing_drives == MissingDrivePolicy::Skip && stripes_needing(evidence, &failed)? == 0 {
         return Continue(needed.len() + failing);

@@ -79,7 +79,7 @@ impl RaftStart<'_> {
                 },
                 (decision, _) => unreachable!("{decision:?} is no step in starting a member's Raft"),
             }
-            // The markers and the assigned id have been dealt with, and the log is closed.
+            // The log is closed, so begin a new round. Clear the marker and the assigned id, which have been handled.
             self.evidence.new_id = self.evidence.new_id.map(|_| None);
             self.evidence.round = Round { marker: Some(None), ..Round::default() };
         }

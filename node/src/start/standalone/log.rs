@@ -146,7 +146,7 @@ impl Opening<'_> {
         }
         match self.start_store(self.evidence.policy.directives.clone()).await {
             Ok(store) => Ok(self.store.insert(store).clone()),
-            // Such a rejection has its own remedy, such as naming more drives.
+            // Return this rejection unchanged, because it has its own remedy, such as naming more drives.
             Err(error) if error.has_remainder() => Err(error.into()),
             Err(error) => Err(accept_loss::copy_failed(&error.into()).into()),
         }

@@ -8,7 +8,8 @@ use cairn_admin_api::format::bytes;
 
 use super::Findings;
 
-/// Whether the backup has every stripe that the drives cannot decode. A drive may have failed since the scan.
+/// Whether the backup has every stripe that the drives cannot decode. False while any drive has failed, because the failure may
+/// be newer than the scan.
 pub(super) fn covers_all_losses(status: &ClusterStatus) -> bool {
     let scan = &status.data;
     scan.stripes_in_backup > 0

@@ -11,7 +11,7 @@ use super::{Findings, Observations};
 
 const LISTED_LINKS_MAX: usize = 4;
 
-/// A node that is starting does not know its peers yet, and has a finding of its own.
+/// The broken links, except those of a starting node, which does not know its peers yet and has its own finding.
 fn broken<'a>(seen: &'a Observations<'_>) -> impl Iterator<Item = [&'a Node; 2]> {
     let find =
         move |id: &String| seen.status.nodes.iter().find(|node| node.id == *id && node.liveness != Liveness::NotReady);

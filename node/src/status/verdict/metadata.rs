@@ -22,7 +22,8 @@ fn copies_left(seen: &Observations<'_>, node: &Node, also_failed: &BTreeSet<Driv
     // A voter that is alive, but has sent no report, has at least one copy.
     let Some(report) = seen.reports.get(&node.id) else { return 1 };
     let Some(log) = &report.log else { return 0 };
-    // A start tolerates `copies - 1` missing drives, even after their entries have been copied to others.
+    // A node starts with at most `copies - 1` drives missing. So a failed drive counts as a lost copy, even after its entries
+    // have been copied to other drives.
     let lacks_a_copy = log.copies > 1 && log.under_replicated_parts + log.runs_with_deleted_files > 0;
     let further = log.drives.difference(&log.failed).filter(|drive| also_failed.contains(drive)).count();
     // Count at least one copy: the node can read its runs, even if only from a drive that is leaving.
@@ -116,7 +117,7 @@ fn check_logs(seen: &Observations<'_>, findings: &mut Findings) {
     problems.into_iter().for_each(|problem| findings.add_effect(FindingKind::MetadataDegraded, Degraded, problem));
 }
 
-/// Reports metadata that survives fewer failures than the data. It needs the findings of [`check_logs`].
+/// Reports metadata that survives fewer failures than the data. Call [`check_logs`] first: its findings are used here.
 fn check_margin(seen: &Observations<'_>, findings: &mut Findings) {
     let nodes = &seen.status.nodes;
     let voters = || nodes.iter().filter(|node| node.is_voter);

@@ -68,7 +68,7 @@ fn check_witness(seen: &Observations<'_>, findings: &mut Findings) {
     let Some(problem) = &seen.witness_problem else { return };
     let Some(log) = seen.reports.values().find_map(|report| report.log.as_ref()) else { return };
     let failures = (log.drives.len() + 1).saturating_sub(usize::from(log.copies));
-    // The witness matters only if the log can lose its write quorum and still be complete.
+    // A witness helps only if a copy of each entry survives the `failures` that cost the log its write quorum.
     if failures >= usize::from(log.copies) {
         return;
     }

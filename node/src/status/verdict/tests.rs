@@ -71,7 +71,7 @@ fn data_is_not_called_lost_while_a_lost_drive_is_returning() {
     assert_eq!(found.level, MayBeUnreadable);
 }
 
-/// The causes, while the repair leader does not respond and stripes are degraded.
+/// The causes that the status reports when the repair leader does not respond and stripes are degraded.
 fn causes_of(
     change_status: impl FnOnce(&mut ClusterStatus),
     change: impl FnOnce(&mut Observations<'_>),

@@ -32,7 +32,7 @@ pub(super) enum List {
 #[derive(Debug, Default)]
 pub(super) struct Lists {
     stripes: [BTreeSet<StripeId>; 4],
-    /// Whether no stripe has been dropped since a scan last began.
+    /// Whether no stripe has been left out of a full list, or evicted, since the last scan began.
     pub is_complete: bool,
     /// Whether a small stripe has been added since the last merge.
     pub has_new_small: bool,
@@ -51,7 +51,7 @@ impl Lists {
     }
 
     pub fn add(&mut self, list: List, stripe: StripeId) {
-        // A pass loads the rows of all candidates. The other lists take 30 bytes for each stripe.
+        // The lists of candidates are shorter, because a pass loads all their rows. The others take only 30 bytes per stripe.
         let capacity = PLAN_RESHAPES_MAX * if matches!(list, List::Sparse | List::Small) { 2 } else { 8 };
         if self.get(list).len() < capacity {
             self.get(list).insert(stripe);
@@ -60,7 +60,7 @@ impl Lists {
         self.has_new_small |= list == List::Small;
     }
 
-    /// Leaves a long list to the next scan, so that stripes that cannot be rewritten do not keep all others out.
+    /// Clears a long list for the next scan to refill, so that stripes that cannot be rewritten do not keep others out.
     pub fn evict_if_long(&mut self, list: List) {
         if self.get(list).len() >= PLAN_RESHAPES_MAX {
             self.get(list).clear();
@@ -68,7 +68,7 @@ impl Lists {
         }
     }
 
-    /// The waiting stripes are examined again when other chunks are unavailable than before.
+    /// If the set of unavailable chunks has changed, queues the waiting stripes to be examined again.
     pub fn set_unavailable(&mut self, unavailable: Arc<Unavailable>) {
         if self.unavailable != unavailable {
             std::mem::take(self.get(List::Waiting)).into_iter().for_each(|stripe| self.add(List::Changed, stripe));

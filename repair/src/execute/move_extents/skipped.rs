@@ -35,7 +35,8 @@ impl SkippedExtents {
         }
     }
 
-    /// Forgets the buckets that have no more work. Forgets and returns those that are worth another walk.
+    /// Removes the buckets without work. Also removes and returns the waiting buckets that should be walked again, because the
+    /// unavailable chunks have changed.
     pub fn refresh(&mut self, has_work: impl Fn(&BucketId) -> bool, unavailable: &Unavailable) -> Vec<BucketId> {
         self.0.retain(|bucket, _| has_work(bucket));
         let changed =

@@ -23,7 +23,7 @@ use crate::scan::damaged;
 pub(crate) enum Selection {
     /// All live extents of a stripe.
     Stripe(StripeId),
-    /// Some extents of a stripe. If the rows provide all their entries, its table of contents is not read.
+    /// Some extents of a stripe. If every extent has its `TocEntry` here, the stripe's table of contents is not read.
     Extents(StripeId, BTreeMap<ExtentId, Option<TocEntry>>),
     /// The readable extents of a stripe that cannot be rebuilt.
     Readable(Rescue),
@@ -74,7 +74,8 @@ pub(crate) async fn read_toc(
     Err(RepairError::Undecodable { stripe, reason })
 }
 
-/// If the table of contents is lost, the new entries name no object. Only a salvage, which has no rows, needs those names.
+/// If the old table of contents is lost, the new entries get a placeholder bucket and key. Only a salvage, which works without
+/// metadata, needs the real ones.
 fn rescued_entries(rescue: &Rescue, toc: Result<Vec<TocEntry>, RepairError>) -> Vec<TocEntry> {
     let toc = toc.inspect_err(|error| tracing::warn!(%error, "rescuing extents without their table of contents"));
     let mut listed: BTreeMap<_, _> = toc.into_iter().flatten().map(|entry| (entry.extent, entry)).collect();
@@ -92,7 +93,7 @@ fn rescued_entries(rescue: &Rescue, toc: Result<Vec<TocEntry>, RepairError>) -> 
     rescue.extents.iter().map(|(id, range)| listed.remove(id).unwrap_or_else(|| unnamed(*id, range))).collect()
 }
 
-/// The entries of a table of contents that the rows still locate in its stripe.
+/// The entries of `toc` whose extents are still in this stripe, according to the rows.
 fn live_entries(rows: &View, stripe: StripeId, toc: Vec<TocEntry>) -> Result<Vec<TocEntry>, RepairError> {
     let mut live = Vec::new();
     for entry in toc {

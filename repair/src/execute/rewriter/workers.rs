@@ -30,7 +30,7 @@ pub(super) struct Workers {
 
 #[derive(Debug, Default)]
 struct Load {
-    /// Each task in flight holds a clone.
+    /// Each task in flight holds a clone, so the reference count gives the number of tasks.
     tasks: Arc<()>,
     excluded_until: Option<Instant>,
 }
@@ -51,7 +51,8 @@ impl Workers {
         (SLOTS_PER_NODE * nodes.max(1)).min(SLOTS_MAX)
     }
 
-    /// Waits for `weight` of `window` slots. Each job waits for one rewrite at a time, so the jobs take turns.
+    /// Resizes the pool to `window` slots and acquires `weight` of them. Each job queues one rewrite at a time, so jobs take
+    /// turns.
     pub async fn slot(&self, window: usize, weight: u32) -> OwnedSemaphorePermit {
         {
             let mut count = self.slot_count.lock();

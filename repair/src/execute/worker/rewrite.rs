@@ -153,7 +153,7 @@ impl RewriteTask {
     }
 }
 
-/// The range of their source that covers these extents, of which there is at least one.
+/// The byte range of the source that covers these extents. `entries` must not be empty.
 fn span(entries: &[TocEntry]) -> Range<u64> {
     let last = &entries[entries.len() - 1];
     entries[0].offset..last.offset + last.length
@@ -199,7 +199,7 @@ impl MoveWorker {
         RewriteOutcome::Written(encoded.shape, encoded.extents.iter().map(|extent| extent.offset).collect())
     }
 
-    /// Reads the extents one by one if the gaps between them have a block that is lost.
+    /// Reads the extents together. Falls back to one read each, because a lost block may lie in a gap between them.
     async fn read_group(&self, source: &Source, entries: &[TocEntry]) -> Result<Vec<StripeExtent>, (StripeId, String)> {
         let together = self.read_extents(source, entries).await;
         if together.is_ok() || entries.len() == 1 {

@@ -121,7 +121,7 @@ impl FaultVerifier {
         let mut chunks = chunks.into_iter();
         for (position, chunk) in chunks.by_ref() {
             if let Err(error) = self.verify(drive, chunk, index).await {
-                // The log decides whether this drive is lost. Rebuilding now would move data only because a drive was busy.
+                // Retry later, so that a drive that is merely busy causes no rebuild. Only the log decides that a drive is lost.
                 tracing::debug!(%chunk, %drive, %error, "cannot verify a reported chunk");
                 left.deferred.insert(position);
                 break;

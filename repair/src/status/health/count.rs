@@ -138,7 +138,8 @@ pub(crate) async fn count_after_scans(
 /// Whether a recount can be skipped. Call it only if the same drives and chunks are unavailable as at the last count.
 fn can_keep_report(client: &Client, status: &StatusTracker, age: Duration) -> bool {
     let Some(report) = status.health_report() else { return false };
-    // A recovery waits for a count that follows its adoption. If the rows are unreadable, the count reports that.
+    // Always recount during a recovery, which waits for a count made after it adopted chunks. Also recount if the rows are
+    // unreadable, so that the error is reported.
     if !matches!(RecoveryRow::unfinished(&client.read_stale()), Ok(None)) {
         return false;
     }

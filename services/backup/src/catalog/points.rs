@@ -28,18 +28,19 @@ impl Catalog {
             .filter_map(|(name, _)| if let FileName::Point(point) = name { Some(*point) } else { None })
     }
 
-    /// The last point at or before the target. If its metadata is gone, an earlier one is restored only on request.
+    /// The last point at or before the target. If its metadata is gone, there is no automatic fallback to an earlier point.
     pub fn select_point(&self, target: RestoreTarget, accepts_incomplete: bool) -> Result<DataPoint, BackupError> {
         let newest = self.newest_timeline().ok_or(BackupError::Empty)?;
         self.require_one_history(target)?;
         let points = self.points();
-        // Neither an abandoned timeline nor the log up to a gap may pass for the latest state.
+        // Called only for its error, so that an abandoned timeline or a log cut short by a gap is not taken for the latest state.
         if self.newest_base(newest).is_none() && !matches!(target, RestoreTarget::Index(_))
             || (target == RestoreTarget::Latest && accepts_incomplete && points.is_empty())
         {
             self.select(RestoreTarget::Latest)?;
         }
-        // Without `--data`, the log goes on after the last point, and the backup still has the data of remote storage classes.
+        // Offer the end of the log as an incomplete point. A backup without `--data` makes no new points, but still has the log
+        // and the data of remote storage classes.
         if let Some(range) = self.ranges().last().filter(|_| accepts_incomplete) {
             let LogPoint { index, time } = range.last;
             let is_named = target == RestoreTarget::Index(index) && points.iter().all(|point| point.index < index);
@@ -89,8 +90,8 @@ impl Catalog {
         self.bases.keys().rfind(covers).copied()
     }
 
-    /// The points that were replaced before `start`, oldest first, each with its replacement. Only a complete point replaces a complete one.
-    /// If no further points are made, each counts as its own replacement.
+    /// The points that a newer point superseded before `start`, oldest first, each paired with that newer point. Only a complete
+    /// point supersedes a complete one. Unless `is_continued`, each point expires by its own time.
     pub(crate) fn expired_points(
         &self,
         timeline: Timeline,
@@ -104,7 +105,8 @@ impl Catalog {
             let later = if point.is_complete { next_complete } else { next };
             let replacement = if is_continued { later } else { Some(point) };
             expired.extend(replacement.filter(|it| it.time <= start).map(|replacement| (point, replacement)));
-            // A point that a wrong clock has dated into the future must not keep the one before it.
+            // A point dated after `start` is no replacement, so that a wrong future date cannot keep the previous point from
+            // expiring.
             if point.time <= start && offered.binary_search(&point).is_ok() {
                 next = Some(point);
                 next_complete = next.filter(|_| point.is_complete).or(next_complete);

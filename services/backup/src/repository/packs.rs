@@ -92,7 +92,7 @@ impl Repository {
         let mut listed: Vec<ListedPack> = Vec::new();
         for file in files {
             if listed.binary_search_by_key(file, |pack| pack.file).is_err() {
-                // The listings of some servers lag, so only a read decides.
+                // The listings of some servers lag, so confirm with a read that the pack is missing.
                 match self.read_toc(file).await {
                     Err(error) if error.is_damage() => return Ok(false),
                     read => drop(read?),
@@ -108,7 +108,7 @@ impl Repository {
         Ok(within(CALL_TIMEOUT, self.store.delete(&names)).await?)
     }
 
-    /// The packs with data of a point that the rows at its index do not know.
+    /// Reads a point's file, which lists the packs that the point needs but that have no row yet at its log index.
     pub async fn read_point(&self, point: DataPoint) -> Result<Vec<PackFile>, BackupError> {
         let name = FileName::Point(point);
         minicbor::decode(&self.read(name).await?).map_err(|error| BackupError::damaged(name, error))

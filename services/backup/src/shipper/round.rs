@@ -25,7 +25,7 @@ use crate::repository::Repository;
 /// How often the store is listed again, which finds files that have disappeared.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(600);
 
-/// A listing reads the drives, so a dormant server leaves it to a round that follows a log entry.
+/// Replaces `LISTING_AGE_MAX` on a dormant server. A listing reads the drives, so it should wait for the next log entry.
 const DORMANT_LISTING_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The minimum time for which an external backup keeps the history that a finished recovery has replaced.
@@ -33,8 +33,8 @@ const RECOVERY_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 const DELETE_BATCH: usize = 64;
 
-/// A base that needs another member waits until this many times the usual number of segments follow the newest one: by default,
-/// four hours after it was due on a cluster that changes in every round. The log is shipped meanwhile.
+/// Limits the wait for a base from another member: it ends when this many times `base_after_segments` segments follow the newest
+/// base. By default, that is four hours of delay on a cluster that changes in every round. The log is shipped meanwhile.
 const PEER_WAIT_FACTOR: usize = 4;
 
 /// The rounds between two surveys of the members' checkpoints. Each response lists all runs.
@@ -215,7 +215,7 @@ impl<'a> Round<'a> {
         Err(BackupError::FilesLost)
     }
 
-    /// The drives verify what they return, so only an external location can misreport an intact file.
+    /// Confirms that a file in an external location is really damaged. The drives need no such check: they verify every read.
     async fn confirm_damage(&self, catalog: &Catalog, name: FileName) -> Result<(), BackupError> {
         let Some(&bytes) = catalog.files.get(&name).filter(|_| self.is_external()) else { return Ok(()) };
         self.repository.confirm_damage(name, bytes, &*self.shipper.deps.entropy).await
@@ -244,7 +244,7 @@ impl<'a> Round<'a> {
                 Err(error) => return Err(error),
             }
         }
-        // Whatever was listed had been committed, so this node has applied it once the read returns.
+        // A read barrier. Every entry in the listed files was committed, so afterwards this node must have applied them all.
         self.shipper.current_assignment().await?;
         let applied = node.applied_point();
         let is_continued = match end {
@@ -268,7 +268,7 @@ impl<'a> Round<'a> {
 
     pub(super) async fn run(mut self) -> Result<Listing, BackupError> {
         let (shipped, (window, start)) = (self.ship().await, self.window());
-        // The catalog is outdated, so it must not decide what is deleted.
+        // Delete nothing after files were lost, because the catalog is outdated.
         if let Err(error @ BackupError::FilesLost) = shipped {
             return Err(error);
         }
@@ -370,7 +370,7 @@ impl<'a> Round<'a> {
             open_export(&*peers, *node, self.shipper.target, beyond).await.map(drop).map_err(BackupError::Export)
         };
         match result {
-            // The backup is complete without a new base, so it keeps its hold.
+            // Only warn, so that the backup keeps its hold on garbage collection. It is complete without a new base.
             Err(BackupError::Export(error)) => {
                 tracing::warn!(%node, %error, "cannot fetch the next base of the metadata backup from this node; it will be retried");
             }
@@ -390,7 +390,8 @@ impl<'a> Round<'a> {
             status.members.iter().filter(|it| it.member != status.voter && !status.diverged.contains(&it.member));
         let nodes: Vec<NodeId> = others.map(|member| member.node).collect();
         let responses = join_all(nodes.iter().map(|node| open_export(peers, *node, target, LogIndex(0)))).await;
-        // A claim covers only what this node has applied. After this read, that includes every checkpoint of the same history.
+        // Accept only checkpoints that this node has applied, because its claim covers no more. After this read barrier, every
+        // checkpoint of the same history qualifies.
         let applied = self.shipper.client().read().await.map_err(BackupError::metadata)?.index();
         let mut exports = Vec::new();
         for (node, response) in nodes.iter().zip(responses) {
@@ -408,7 +409,7 @@ impl<'a> Round<'a> {
         segments.iter().map(|segment| self.catalog.files[&FileName::Segment(*segment)]).sum()
     }
 
-    /// A restore takes the cluster secret from its base, and the access keys work only with the current one.
+    /// Whether the base has an outdated cluster secret. After a restore from such a base, the access keys would not work.
     fn has_other_secret(&self, base: &BaseName) -> bool {
         self.catalog.secrets.get(base).is_some_and(|hash| *hash != blake3::hash(&self.shipper.deps.cluster_secret))
     }
@@ -529,7 +530,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// The date up to which files are at least this old.
+    /// The latest date that a file can have if it is at least `age` old.
     fn older_than(&self, age: Duration) -> WallTime {
         let now = self.assignment.confirmed.min(self.shipper.client().confirmed_time());
         self.assignment.clock.stored_cutoff(earlier(now, age))

@@ -60,7 +60,7 @@ impl StoreContext {
         }
         let permit = self.threads_of(dir)?.acquire_owned().await.expect("the semaphore is never closed");
         let (done, result) = oneshot::channel();
-        // Not the runtime's blocking pool, which a hung call would keep from shutting down.
+        // Use a separate thread, because a hung call in the blocking pool would keep the runtime from shutting down.
         let thread = std::thread::Builder::new().name("backup-directory".to_owned()).spawn(move || {
             let result = call();
             drop(permit);
@@ -110,7 +110,7 @@ impl DirectoryStore {
         Self { context, path }
     }
 
-    /// Calls for the `name` of a pack have their own threads, so that the log does not wait for them.
+    /// Calls use separate threads if `name` is a pack, so that shipping the log never waits for packs.
     fn run<T: Send + 'static>(
         &self,
         name: &str,
@@ -263,7 +263,7 @@ impl DirectoryStore {
             if created.is_some_and(|created| now.abs_diff(created) > TEMPORARY_AGE_MAX_MS) {
                 remove_temporary(files, &path);
             }
-            // Another program's file may be unreadable, or a pipe that never opens.
+            // Skip the files of other programs without opening them: they may be unreadable, or pipes that block forever.
             if FileName::parse(&name).is_none() {
                 continue;
             }

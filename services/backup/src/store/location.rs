@@ -44,7 +44,7 @@ pub use cairn_admin_api::api::backup::S3Access;
 pub struct Protection {
     /// For how long a file must outlast its deletion.
     pub lock: Option<Duration>,
-    /// Ignore everything that the location dates later, and write nothing.
+    /// Read the backup as it was at this time, by the location's clock, and write nothing.
     pub as_of: Option<WallTime>,
 }
 
@@ -110,7 +110,7 @@ impl S3Location {
                 && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
         };
         let (bucket, prefix) = bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
-        // A secret key may contain a slash, so the `@` after it can be in the prefix.
+        // Refuse credentials in the URL. If the secret key contains a slash, the `@` after it ends up in the prefix.
         if !is_name(bucket) || prefix.contains('@') {
             return Err(LocationError::Bucket);
         }

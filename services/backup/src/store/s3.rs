@@ -35,7 +35,7 @@ pub struct S3Store {
     bucket: RemoteBucket,
     /// The last reading of the server's clock.
     clock: Mutex<Option<(WallTime, Instant)>>,
-    /// A cache of the versions that reads must name.
+    /// Caches the S3 version id with which each file must be read.
     versions: Mutex<BTreeMap<String, String>>,
 }
 
@@ -191,7 +191,7 @@ impl BackupStore for S3Store {
         Box::pin(async move {
             for name in names {
                 self.require_writable()?;
-                // Some servers report a missing key, unlike AWS.
+                // Unlike AWS, some servers return an error for the deletion of a missing key.
                 match self.send(self.file_request(Method::DELETE, name), Some(name)).await {
                     Ok(_) | Err(StoreError::NotFound(_)) => {}
                     Err(error) => return Err(error),

@@ -83,7 +83,7 @@ impl ScannedDrives {
 }
 
 async fn written_at(drives: &Drives, stripe: &FoundStripe) -> Option<WallTime> {
-    // An original chunk has the log's time. A rebuilt one has the local time of the node that rebuilt it.
+    // Prefer an original chunk, which has the log's time. A rebuilt chunk has the local time of the node that rebuilt it.
     let (drive, chunk) = stripe.chunks.iter().min_by_key(|(_, chunk)| chunk.name.write != stripe.id.0)?;
     let header = tokio::time::timeout(HEADER_TIMEOUT, drives.get(*drive).ok()?.header(chunk.name)).await;
     Some(header.ok()?.ok()?.written_at())

@@ -52,7 +52,8 @@ impl Webhook {
         let body = document(messages);
         let id = format!("msg_{}", &blake3::hash(body.as_bytes()).to_hex()[..32]);
         let sent = self.post(&id, body).await;
-        // Many receivers respond to a wrong signature with 400. That must delay the events, not discard them.
+        // Test the receiver before discarding a refused event. Many respond 400 to a wrong signature, which must only delay
+        // events.
         if messages.len() == 1 && matches!(sent, Err(TargetError::Refused(_))) {
             self.test().await?;
             // The test event was accepted. Send the event again, in case the receiver was repaired just before the test.

@@ -53,7 +53,7 @@ impl Worker<'_> {
     pub(super) async fn start_daily_comparison(&self) -> Result<(), WorkerError> {
         let row = self.row(&self.deps.client.read().await?)?;
         let now = self.deps.client.estimated_time();
-        // After the date has been set back, the last comparison seems to be in the future.
+        // Use `abs_diff`, because the last comparison seems to be in the future after the clock has been set back.
         if row.comparison.as_ref().and_then(|pass| pass.finished).is_none_or(|it| it.0.abs_diff(now.0) < DAY_MS) {
             return Ok(());
         }

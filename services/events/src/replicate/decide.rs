@@ -7,9 +7,9 @@
 /// Why the key is examined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trigger {
-    /// A client or a lifecycle rule has changed it.
+    /// A client or a lifecycle rule has changed the key.
     Change,
-    /// An administrator has asked to retry its failure.
+    /// An administrator has requested a retry of the failed key.
     Retry,
     /// The rules are new, a migration has imported the key, or its ACL has changed. None of these says that a key was deleted.
     Fill,
@@ -33,7 +33,7 @@ pub(super) enum Replica {
     Outdated,
     /// This cluster sent the replica, but the key now has no row. Either a delete or a rollback has removed the row.
     Doubtful,
-    /// This cluster has sent it, and has then lost it in a recovery or a rollback.
+    /// An object that this cluster sent, and then lost locally in a recovery or a rollback.
     Lost,
     /// Another writer's object that predates the change, or that has the same bytes as the key.
     Older,
@@ -51,11 +51,11 @@ pub(super) struct Evidence {
     pub has_object: bool,
     /// A change of the key waits in the feed, so a difference is only lag.
     pub is_pending: bool,
-    /// The plan has found exactly this object at the target.
+    /// The comparison that planned the repair found exactly this object at the target.
     pub is_planned: bool,
     /// A migration runs, and no client has changed the key. The target may be the migration's source.
     pub may_await_import: bool,
-    /// The retention was extended while the clocks were ahead. A set-back will withdraw that here, but not at the target.
+    /// The retention was extended while the clocks were ahead. Setting the time back will undo that here, but not at the target.
     pub is_lock_ahead: bool,
 }
 

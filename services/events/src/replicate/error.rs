@@ -23,7 +23,7 @@ impl From<S3Error> for AttemptError {
     fn from(error: S3Error) -> Self {
         match (error.kind, error.status) {
             _ if error.lacks_object_lock => Self::NoObjectLock(error.to_string()),
-            // A deposed worker may have replaced a part.
+            // Worth a retry: a previous worker that is still running may have replaced a part.
             _ if error.code == "InvalidPart" => Self::Suspect(error.to_string()),
             (ErrorKind::Configuration, _) => Self::Unavailable(error.to_string()),
             (ErrorKind::Changed | ErrorKind::NotFound, _) | (_, 403 | 500) => Self::Suspect(error.to_string()),

@@ -37,7 +37,7 @@ struct Task<'k> {
     has_object: bool,
     difference: Option<DifferenceKind>,
     permit: Option<Attempt<'k>>,
-    /// The attempts whose failure may have been due to the key or to the target.
+    /// The number of failed attempts for which it is unclear whether the key or the target was at fault.
     suspicions: u32,
     /// How many keys had been delivered when the first suspect attempt failed.
     delivered_before: Option<u64>,
@@ -129,7 +129,7 @@ impl Worker<'_> {
         Ok(is_selected.then(|| Some(newest?.object()?.0.size)))
     }
 
-    /// Finds out whether the key or the target has caused an error, because a key may fail only while the target works.
+    /// Determines whether the key or the target caused an error. A key is recorded as failed only if the target works.
     async fn diagnose(&self, task: &mut Task<'_>, mut error: AttemptError) -> Result<AttemptError, WorkerError> {
         if let AttemptError::Suspect(reason) = &error {
             task.suspicions += 1;
@@ -142,7 +142,7 @@ impl Worker<'_> {
                 error = AttemptError::Permanent(reason.clone());
             }
         }
-        // A response to HEAD does not say whether the credentials or the bucket are at fault.
+        // Check the target itself, because a failed HEAD does not show whether the credentials or the bucket are the cause.
         if matches!(error, AttemptError::Permanent(_) | AttemptError::Suspect(_))
             && let Err(error) = self.remote.check().await
         {

@@ -23,10 +23,10 @@ use super::{AHEAD_KEYS_MAX, Worker};
 use crate::error::WorkerError;
 use crate::properties::Properties;
 
-/// A correction that is dated further ahead of this node's clock was made while the clocks were wrong.
+/// A time correction dated more than this far ahead of this node's clock was itself made while the clocks were wrong.
 const CORRECTION_AHEAD_MS_MAX: u64 = 3_600_000;
 
-/// The trigger, with the position and the time of the change, the failure or the start of the comparison.
+/// Why a key is examined, with the log position and time of that event: a change, a failure or the start of a comparison.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Cause {
     pub trigger: Trigger,
@@ -72,7 +72,8 @@ impl Local {
         if self.rollback.is_some_and(is_lost) {
             return Some(Replica::Lost);
         }
-        // An object with the metadata of release 0.2.0 may be a copy that a client has made after a failover. Only its date can exclude that.
+        // Release 0.2.0 sent no key digest, so the object may be a client's copy from after a failover. Only its date can rule
+        // that out.
         if sent.may_be_copy() && !object.is_some_and(|row| sent.has_content_of(row)) {
             let changed = match &self.newest {
                 Some(row) => row.modified.displayed(),
@@ -91,8 +92,9 @@ impl Local {
         }
     }
 
-    /// Whether another writer's object is older than the key's content or its deletion. After a failover, it can be newer than a
-    /// change that waited in the feed. An object that was itself received as a replica can be older than its date says.
+    /// Whether the key's last write or deletion is later than `remote`, an object of another writer. After a failover, `remote`
+    /// can be newer than a change that waited in the feed. False if the local object is itself a replica, which can be older than
+    /// its date.
     fn is_later_than(&self, remote: &ObjectHead, cause: Cause) -> bool {
         let changed = self.newest.as_ref().map_or(cause.time, |row| row.modified.displayed());
         remote.modified <= changed && !self.newest.as_ref().is_some_and(ObjectRow::names_source)

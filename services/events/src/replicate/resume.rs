@@ -92,7 +92,8 @@ impl Worker<'_> {
         Ok(open)
     }
 
-    /// Replaces the key's earlier upload or, in a full row, one whose key is not being sent. Returns false if there is no room.
+    /// Records an upload in place of the key's earlier one. If the row is full, evicts the upload of an idle key, or returns
+    /// false.
     async fn record_upload(&self, new: ReplicaUpload) -> Result<bool, WorkerError> {
         let mut uploads = self.uploads.lock().await;
         let mut replaced = uploads.iter().position(|it| it.key == new.key);

@@ -23,13 +23,13 @@ pub(super) struct Source {
     version: VersionId,
     /// The position of the version's last change.
     pub revision: VersionId,
-    /// Distinguishes versions to which two copies of a cluster gave the same id. Replicas that release 0.1.0 sent lack it.
+    /// Distinguishes versions to which two copies of a cluster gave the same id. `None` in replicas sent by release 0.1.0.
     modified: Option<WallTime>,
-    /// Replicas that release 0.2.0 sent lack it.
+    /// `None` in replicas sent by release 0.2.0.
     key_digest: Option<String>,
 }
 
-/// A client's copy at the target keeps the metadata, and must not be taken for a replica of its new key.
+/// Ties a replica to its key. If a client at the target copies it with its metadata, the copy is then not taken for a replica.
 fn key_digest(key: &ObjectKey) -> String {
     blake3::hash(key.as_str().as_bytes()).to_hex()[..8].to_owned()
 }
@@ -112,7 +112,7 @@ pub(super) fn properties(
         metadata.pop();
     }
     let mut lock = attributes.lock.unwrap_or_default();
-    // Servers refuse a date in the past.
+    // Omit an expired retention, because servers refuse a date in the past.
     lock.retention = corrected.or(lock.retention).filter(|retention| retention.until > now);
     Properties {
         headers: ContentHeaders { class: rule.storage_class.clone(), ..attributes.headers.clone() },

@@ -48,7 +48,7 @@ impl Condition {
         })
     }
 
-    /// Marks the request as that of a source. Repeats it without its condition if the server does not implement that.
+    /// Sends a request with this condition and `source_mark`. Retries without the condition if the server does not implement it.
     pub(super) async fn send<F: Future<Output = Result<(), S3Error>>>(
         &self,
         request: impl Fn(Vec<(String, String)>) -> F,

@@ -14,7 +14,7 @@ use super::Versions;
 /// Small, because the first extent usually shows that a version has not moved.
 const LOCATE_BATCH_MAX: usize = 16;
 
-/// The changes of class for those of the versions whose data has all moved to the profile.
+/// The operations that change the class of each version whose data has all moved to `profile`.
 pub(super) async fn completed(
     rows: &(impl RowSource + Sync),
     bucket: BucketId,

@@ -93,7 +93,8 @@ async fn local_extents(rows: &(impl RowSource + Sync), version: &ObjectRow) -> R
                 let is_shared = ExtentRow::get(rows, &range.extent)?.is_none_or(|row| row.references > 1);
                 local.must_stay |= is_shared || matches!(range.place, LocatedPlace::Inline(_));
                 local.ids.push(range.extent);
-                // Copies cost a tenant nothing, so do not read all extents of each.
+                // Stop at the first such extent. A tenant can copy objects at no cost, so avoid reading every extent of every
+                // copy.
                 if local.must_stay {
                     return Ok(local);
                 }

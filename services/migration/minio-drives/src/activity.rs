@@ -73,7 +73,7 @@ impl Drives {
         let mut digests = Vec::new();
         for drive in self.sets.iter().flat_map(|set| &set.drives).take(SET_DRIVES_MAX) {
             let id = drive.id.as_deref().unwrap_or_default();
-            // A deletion only moves files into the trash.
+            // Check the trash too, because a deletion in MinIO only moves files there.
             let times = drive.look_up(SYSTEM_DIRECTORY, "", |system| {
                 let stats = [system.stat("tmp")?, system.stat("tmp/.trash")?];
                 let times = stats.iter().flatten().map(|stat| format!(" {}.{}", stat.st_mtime, stat.st_mtime_nsec));

@@ -7,7 +7,7 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 
-/// `NONBLOCK` covers a file that is replaced by a FIFO after its type was checked.
+/// `NONBLOCK` keeps `open` from hanging if a FIFO replaces the file after its type was checked.
 const READ: OFlags = OFlags::RDONLY.union(OFlags::CLOEXEC).union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
 
 /// The methods return `None` for a name that does not exist.
@@ -72,7 +72,7 @@ impl Directory {
         Ok(Some(self))
     }
 
-    /// Does not follow a link in the last component. Only constants may have several components.
+    /// Follows links in all components but the last, so a `name` with several components must be a constant.
     pub fn stat(&self, name: impl rustix::path::Arg) -> io::Result<Option<Stat>> {
         if_exists(rustix::fs::statat(&self.0, name, AtFlags::SYMLINK_NOFOLLOW))
     }

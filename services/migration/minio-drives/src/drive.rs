@@ -12,10 +12,10 @@ use crate::msgpack::Value;
 
 const FORMAT_PATH: &str = ".minio.sys/format.json";
 
-/// Records the progress of MinIO in filling a replaced drive. Newer releases keep it afterwards.
+/// The file in which MinIO records its progress in filling a replaced drive. Newer releases keep it when they have finished.
 const HEALING_PATH: &str = ".minio.sys/buckets/.healing.bin";
 
-/// It lists the names of all buckets.
+/// The file at `HEALING_PATH` can be large, because it lists the names of all buckets.
 const HEALING_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Debug, Default)]
@@ -28,7 +28,8 @@ pub(crate) struct Drive {
     pub root: Option<Directory>,
     /// False for a plain tree.
     pub is_formatted: bool,
-    /// The buckets that only other sets had when the source was opened. A pool that is added does not get the existing ones at once.
+    /// The buckets that other sets had, but this set lacked, when the source was opened. A new pool does not get existing buckets
+    /// at once.
     pub uncreated_buckets: OnceLock<Arc<BTreeSet<String>>>,
 }
 
@@ -49,7 +50,7 @@ pub(crate) enum Lookup<T> {
 }
 
 fn is_healing(root: &Directory) -> io::Result<bool> {
-    // Few drives have the file, and this test takes one call.
+    // A fast path of one system call, because few drives have the file.
     if !root.has_file(HEALING_PATH)? {
         return Ok(false);
     }

@@ -26,7 +26,7 @@ const SYSTEM_OBJECT_BYTES_MAX: u64 = 16 << 20;
 #[derive(Debug)]
 pub struct Drives {
     pub(crate) layout: Layout,
-    /// Those of all pools. There is at least one.
+    /// The erasure sets of all pools. There is at least one set.
     pub(crate) sets: Vec<Set>,
     pub(crate) secrets: Secrets,
     /// The buckets from which keys have been removed since the last sync.
@@ -49,7 +49,8 @@ pub(crate) fn parse_pools(content: &[u8]) -> Option<Vec<&str>> {
 
 fn list_buckets(root: &Directory) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
-    // MinIO follows a link. Such a bucket cannot be read, but must not be omitted.
+    // On MinIO's drives, list symbolic links too, because MinIO follows them. Cairn cannot read such a bucket, but must not omit
+    // it.
     let lists_links = root.child(SYSTEM_DIRECTORY)?.is_some();
     root.list(|name, file_type| {
         if (file_type == FileType::Directory || (lists_links && file_type == FileType::Symlink))
@@ -61,7 +62,7 @@ fn list_buckets(root: &Directory) -> io::Result<Vec<String>> {
     if names.len() > BUCKETS_MAX { Err(io::Error::other("it has too many buckets")) } else { Ok(names) }
 }
 
-/// Omits a bucket that a majority of the drives is known to lack, which is what remains of a deletion.
+/// Omits a bucket that a majority of the drives is known to lack: its directories are leftovers of a deletion.
 fn buckets_of_set(set: &Set, list: impl Fn(&Directory) -> io::Result<Vec<String>>) -> Result<BTreeSet<String>> {
     let lookups = set.look_up(|drive| drive.look_up_in_root(&list))?;
     let unknown = lookups.iter().filter(|it| it.found().is_none()).count();
@@ -82,7 +83,7 @@ impl Drives {
             let mut drives = Self { layout, sets, secrets, unsynced: Mutex::default(), protected: Vec::new() };
             match drives.layout.kind {
                 Kind::Plain => drives.check_no_nested_drives()?,
-                // MinIO cannot add a pool to a single drive.
+                // A single drive needs no check for missing pools, because MinIO cannot add a pool to it.
                 _ if drives.layout.drives == 1 => {}
                 _ => drives.check_pools(paths.len())?,
             }
@@ -100,7 +101,7 @@ impl Drives {
     /// Reading `pool.bin` also checks the quorum of every set.
     fn check_pools(&mut self, paths: usize) -> Result<()> {
         let Layout { pools, drives, .. } = self.layout;
-        // Releases before 2022 do not record their pools, and MinIO does not restore the record on a replaced drive.
+        // Tolerate a missing `pool.bin`: releases before 2022 do not write it, and MinIO does not restore it on a replaced drive.
         let content = match self.system_object("pool.bin") {
             Err(Error::Unreadable(_)) => None,
             result => result?,
@@ -133,11 +134,11 @@ impl Drives {
         Ok(())
     }
 
-    /// The parent directory of MinIO's drives would otherwise be copied as a tree of shards.
+    /// Refuses the parent directory of MinIO's drives, which would otherwise be copied as a plain tree of shard files.
     fn check_no_nested_drives(&self) -> Result<()> {
         let drive = &self.sets[0].drives[0];
         for bucket in self.buckets()? {
-            // A directory that cannot be read fails when it is used as a bucket.
+            // Ignore errors here. An unreadable directory is reported later, when it is used as a bucket.
             if let Ok(Lookup::Found(())) = drive.look_up(&bucket, SYSTEM_DIRECTORY, |_| Ok(Some(()))) {
                 let message =
                     format!("{}/{bucket} is a MinIO drive; name the drives instead of their parent", drive.name);
@@ -147,7 +148,7 @@ impl Drives {
         Ok(())
     }
 
-    /// In filesystem mode and in a plain tree, makes the keys unreadable that are among or below these paths, under any name.
+    /// In filesystem mode and in a plain tree, forbids reading the files at or below these paths, even through another name.
     pub fn protect(&mut self, paths: &BTreeSet<PathBuf>) {
         // Also protect each file in these directories, because a hard link reaches a file without its directory.
         let entries = paths.iter().flat_map(std::fs::read_dir).flatten().flatten().map(|entry| entry.path());
@@ -204,7 +205,7 @@ impl Drives {
         Ok(Vec::from_iter(buckets))
     }
 
-    /// A drive without the bucket counts as offline, so a bucket that does not exist first appears as a lost quorum.
+    /// Replaces a quorum error if its real cause is a missing bucket: drives without the bucket count as offline.
     pub(crate) fn explain(&self, bucket: &str, error: Error) -> Error {
         let may_be_absent = matches!(error, Error::Unavailable(_)) && bucket != SYSTEM_DIRECTORY;
         if may_be_absent { self.check_bucket(bucket).err().unwrap_or(error) } else { error }
@@ -237,7 +238,8 @@ impl Drives {
             && !(self.layout.kind == Kind::Erasure && key.ends_with(FOLDER_SUFFIX))
     }
 
-    /// A plain tree may contain a drive at any depth, and with it a server's secrets. Some filesystems ignore case.
+    /// Hides Cairn's and MinIO's directories at any depth of a plain tree, because they can hold a server's secrets. Ignores
+    /// case, as some filesystems do.
     pub(crate) fn is_hidden(&self, name: &str) -> bool {
         self.layout.kind == Kind::Plain
             && [CAIRN_DIRECTORY, SYSTEM_DIRECTORY].iter().any(|it| it.eq_ignore_ascii_case(name))

@@ -20,7 +20,7 @@ pub(crate) const LEGACY_META_FILE: &str = "xl.json";
 /// Replaces the final slash of a key in the name of its directory.
 pub(crate) const FOLDER_SUFFIX: &str = "__XLDIR__";
 
-/// Bounds a key's files in one set together. They include the data of small versions.
+/// Bounds the total size of a key's `xl.meta` files in one set. They include the data of small versions.
 const META_BYTES_MAX: usize = 512 << 20;
 
 const LEGACY: &str = "it has MinIO's format from before July 2020 (xl.json); copy it from a running MinIO";
@@ -93,7 +93,7 @@ impl<'a> ErasureKey<'a> {
         Ok(key)
     }
 
-    /// Whether a write would have a quorum with the drives that hold its data but no `xl.meta`.
+    /// Whether a write would have a quorum if the drives that hold its data, but no `xl.meta`, were counted too.
     fn has_lost_records(&self, set: &Set, lookups: &[Lookup<Vec<Record>>], copies: &Copies<'_>) -> Result<bool> {
         let Content::Object { directory, .. } = &copies.record().content else { return Ok(false) };
         let mut lost = 0;

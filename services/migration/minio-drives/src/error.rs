@@ -26,7 +26,7 @@ pub(crate) fn unreadable(reason: impl Display) -> Error {
 }
 
 impl Error {
-    /// Separates the limits of this process, which reveal nothing about a file, from damage.
+    /// Classifies an I/O error: a limit of this process, such as a missing permission, does not mean that the file is damaged.
     pub(crate) fn of_file(path: impl Display, error: &io::Error) -> Self {
         match Errno::from_io_error(error) {
             Some(Errno::ACCESS | Errno::PERM) => {

@@ -18,7 +18,7 @@ const REPLICATOR: &str = "site-replicator-0";
 
 type Convert = fn(Value) -> Option<Value>;
 
-/// The table, what precedes and follows the name of an entry in the key of its file, and the conversion of that file.
+/// For each table: its name, the prefix and the suffix around an entry's name in a file's key, and the converter for that file.
 pub(crate) const TABLES: [(&str, &str, &str, Convert); 7] = [
     ("policies", "config/iam/policies/", "/policy.json", policy),
     ("users", "config/iam/users/", "/identity.json", user),

@@ -39,7 +39,7 @@ impl<'a> Copies<'a> {
 }
 
 /// Returns `None` if a version has lost its quorum, or if the drives without a definite result could change the decision. The
-/// caller has checked that those are at most half, so they cannot hide an acknowledged write completely.
+/// caller has checked that at most half of the drives lack a result, so they cannot hide an acknowledged write completely.
 pub(crate) fn decide(lookups: &[Lookup<Vec<Record>>]) -> Option<Decision<'_>> {
     let drives = lookups.len();
     let half = drives.div_ceil(2);

@@ -74,7 +74,7 @@ fn remove_shards(bucket: &str, mut key: ErasureKey<'_>) -> Result<u64> {
     key.sets.sort_by_key(|(_, lookups)| records(lookups).map(|record| record.modified_ns).max());
     let mut freed = 0;
     for (set, lookups) in &key.sets {
-        // The records of all drives together also name the parts of a drive whose own record is damaged.
+        // Collect the part names from all drives, so that parts are also removed from a drive whose own record is damaged.
         let mut files = BTreeMap::<_, BTreeSet<_>>::new();
         for record in records(lookups) {
             if let Content::Object { directory, parts, .. } = &record.content {
@@ -100,7 +100,7 @@ fn remove_shards(bucket: &str, mut key: ErasureKey<'_>) -> Result<u64> {
     Ok(freed)
 }
 
-/// The file goes first, because without `fs.json` its encrypted or compressed bytes would pass for the content.
+/// Removes the data file before its `fs.json`, without which encrypted or compressed bytes would be taken for plain content.
 fn remove_file(drive: &Drive, bucket: &str, key: &str) -> Result<u64> {
     let (parent, name) = split_path(key);
     let mut freed = unlink(drive, bucket, parent, name, "")?;

@@ -26,7 +26,7 @@ const LOCK_ENABLED: &str =
 const VERSIONING_ENABLED: &str = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
 
 impl Drives {
-    /// The documents that are set, by the subresource that returns them, and `quota`.
+    /// The bucket's configuration documents, keyed by the name of their S3 subresource. The quota is under `quota`.
     pub fn bucket_settings(&self, bucket: &str) -> Result<Settings> {
         self.check_bucket(bucket)?;
         let mut settings = Settings::new();

@@ -190,13 +190,15 @@ impl Version {
             && digest.bytes().all(|byte| byte.is_ascii_hexdigit())
             && match suffix {
                 "" => self.parts.len() <= 1,
-                // With `--no-compat`, a PUT gets a random ETag of this form. Unlike a multipart upload, it records no size.
+                // With `--no-compat`, a PUT gets a random ETag that ends in `-1`. Only a real multipart upload records
+                // `actual-size`.
                 "-1" => self.parts.len() == 1 && metadata.internal("actual-size").is_some(),
                 _ => suffix == format!("-{}", self.parts.len()),
             }
     }
 
-    /// The ETag of a single PUT is stored encrypted. Only SSE-S3 shows its plaintext; the others show the last 16 bytes.
+    /// The ETag of a single PUT is stored encrypted. Clients see it decrypted with SSE-S3, and otherwise its last 16 encrypted
+    /// bytes.
     fn unseal(&mut self, bucket: &str, key: &str, metadata: &Metadata, secrets: &Secrets) -> Result<()> {
         let Some(encryption) = &mut self.encryption else { return Ok(()) };
         let sealed_etag = hex::decode(&self.etag).ok().filter(|etag| etag.len() > 16);

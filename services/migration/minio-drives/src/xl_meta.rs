@@ -37,7 +37,7 @@ pub(crate) struct Geometry {
     pub data: usize,
     pub parity: usize,
     pub block_bytes: u64,
-    /// The shard of each drive of the set, from 1. The rest is zero.
+    /// For each drive of the set, its shard number, counted from 1. Unused entries are zero.
     pub distribution: [u8; SET_DRIVES_MAX],
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Record {
     pub modified_ns: i64,
     pub content: Content,
     pub metadata: Metadata,
-    /// `EcIndex`, from 1. A copy of an object onto itself overwrites it with the position of the drive.
+    /// `EcIndex`, counted from 1. When an object is copied onto itself, MinIO overwrites this field with the drive's position.
     pub index: usize,
     pub inline: Option<Bytes>,
 }
@@ -130,12 +130,12 @@ impl<'a> XlMeta<'a> {
             if entries > ENTRIES_MAX {
                 return None;
             }
-            // A free version only records that data in a remote tier remains to be deleted.
+            // Skip MinIO's "free versions", which only record that data in a remote tier remains to be deleted.
             if record.content != Content::DeleteMarker || record.metadata.internal("free-version").is_none() {
                 records.push(record);
             }
         }
-        // A drive has one vote for each id.
+        // Keep only the newest record of each version id, so that a drive counts once in the quorum.
         records.sort_by_key(|record| std::cmp::Reverse(record.modified_ns));
         records.retain(|record| ids.insert(record.id));
         Some(records)
@@ -166,7 +166,7 @@ fn record(version: Value<'_>) -> Option<Record> {
         1 => object_record(object),
         2 => common_fields(marker),
         3 => {
-            // An extension of type 5, which begins with the seconds.
+            // `ModTime` is a MessagePack extension of type 5, which begins with the seconds.
             let time = legacy.fields(["Stat"])?[0].fields(["ModTime"])?[0].0.strip_prefix(&[0xc7, 12, 5])?;
             let modified_ns = i64::from_be_bytes(*time.first_chunk()?).checked_mul(1_000_000_000)?;
             Some(Record { modified_ns, content: Content::Legacy, ..Record::default() })

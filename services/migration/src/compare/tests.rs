@@ -103,7 +103,7 @@ fn only_the_removed_versions_may_be_absent() {
         ("-a5", "x9 a5", "", false),
         ("-a5", "x5 a5", "", false),
         ("-a5 b4", "x1 a5 b4 c3", "c3", false),
-        // It deletes versions of a partly copied key.
+        // The source deletes versions of a partly copied key.
         ("-a5 -b5", "b5 c5", "c5", true),
         ("-a5", "b4", "b4", true),
         ("-a5", "x9 b4", "b4", false),

@@ -56,7 +56,7 @@ struct Salvage {
 
 pub async fn run(path: &Path, connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
     let client = connection.client()?;
-    // A request that is refused must not leave a directory behind.
+    // Send the first request before creating the directory, so that a refusal leaves nothing behind.
     let mut page = client.call(endpoints::LIST_SALVAGE, &ListSalvageRequest::default()).await?;
     let dir = SalvageDir::open(path).with_context(|| format!("cannot salvage into {}", path.display()))?;
     let (summary, cached, progress) = (Summary::default(), Default::default(), Progress::new());

@@ -161,7 +161,7 @@ impl World {
 
     /// Retries until the drive opens, and checks it against the model.
     async fn open(&mut self) -> Arc<Drive> {
-        // The index file cannot know about silent faults in the segments. Reads detect those.
+        // Skip this check after a silent fault in the segments: only reads detect those, not the index file.
         if !self.bit_flipped && !self.silent_fault {
             self.disk.assert_index_file_is_disposable(self.opened).await;
         }

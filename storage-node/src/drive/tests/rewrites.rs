@@ -122,7 +122,7 @@ async fn rewriting_pauses_if_a_snapshot_keeps_the_space() {
     let segments = disk.segments();
     let files = disk.files.clone();
     let unchanged = Mutex::new(segments.clone());
-    // A segment's old blocks stay occupied once it changes.
+    // Simulate a filesystem snapshot: the first write to each segment reduces the capacity, as its old blocks are kept.
     disk.files.before_each(move |operation, path| {
         if operation == FileOperation::Write && unchanged.lock().extract_if(.., |segment| segment == path).count() > 0 {
             files.set_plan(FaultPlan { capacity_bytes: files.plan().capacity_bytes - (128 << 10), ..files.plan() });

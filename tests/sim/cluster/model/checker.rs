@@ -106,7 +106,8 @@ impl Checker {
         queue.iter_mut().for_each(|it| it.open.extend((first..self.requests.len()).map(|id| (id, BTreeSet::new()))));
         let (mut seen, mut survivors, mut mismatches) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         while let Some(mut next) = queue.pop() {
-            // A request reads only until its response, although it may take effect later.
+            // Only this round's requests may read the state. A request from an earlier round may still take effect, but has
+            // finished reading.
             for (id, prepared) in next.open.range_mut(first..) {
                 prepared.extend(next.state.prepare(&self.requests[*id].0));
             }
@@ -176,14 +177,14 @@ fn agrees(request: &Request, expected: &Result<Fields, Code>, reply: &Reply) -> 
         (Ok(fields), None) => fields.iter().all(|(name, value)| {
             reply.unchecked_field == Some(*name) || reply.fields.get(name).map_or("", |it| it) == value
         }),
-        // If-Match reports a missing object as such.
+        // If the object is missing, `If-Match` fails with `NoSuchKey` instead of `PreconditionFailed`.
         (Err("PreconditionFailed"), Some("NoSuchKey")) => matches!(
             request,
             Write { condition: Condition::Etag(_), .. }
                 | Delete { condition: Condition::Etag(_), .. }
                 | Complete(.., Condition::Etag(_))
         ),
-        // The history of a deleted bucket remains.
+        // These requests can succeed on a deleted bucket, because its history remains.
         (Err("NoSuchBucket"), None) => matches!(request, Request::PollRewind | Request::DeleteSnapshot(_)),
         (Err(code), Some(error)) => *code == error,
         _ => false,

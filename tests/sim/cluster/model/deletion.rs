@@ -22,7 +22,7 @@ impl ModelClient<'_> {
         }
     }
 
-    /// Returns the state if it is certain that the keys are now only in the history.
+    /// Deletes the versions of `keys`. Returns the new state only if the keys are then certain to exist only in history.
     async fn move_to_history(&mut self, keys: &[Key]) -> Option<State> {
         let is_in_snapshot =
             self.state().snapshots.values().flat_map(|it| it.iter()).any(|(key, _)| keys.contains(key));

@@ -11,7 +11,7 @@ use super::request::{Outcome, Request};
 use super::{ModelClient, POLL_INTERVAL, REPAIR_TIMEOUT, bucket_name, random_node};
 use crate::cluster::notifications;
 
-/// A key, a version id, and a size unless it is a delete marker.
+/// The key, version id and size of a listed version. A delete marker has no size.
 type Listed = (String, String, Option<u64>);
 
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// The listings of one round are concurrent, so they count as one.
+    /// Records the versions that a round has listed. A round's listings are concurrent, so they are merged.
     pub fn observe(&mut self, round: &[(Request, Outcome)]) {
         let listings = Vec::from_iter(round.iter().filter_map(|step| match step {
             (Request::ListVersions, Outcome::Replied(reply)) => reply.fields.get("contents").cloned(),

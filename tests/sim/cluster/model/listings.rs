@@ -27,10 +27,10 @@ const PREFIXES: [&str; 10] = ["a", "a/", "a/b", "", "b/", "ü", "d=1", "z", "not
 const DELIMITERS: [&str; 6] = ["", "/", "//", "=", ",e", "\u{308}"];
 const PAGE_SIZES: [usize; 4] = [1, 2, 3, 7];
 
-/// The turns of the client before the listings of each prefix.
+/// The number of turns that the client takes before each prefix is listed.
 const TURNS: usize = 15;
 
-/// A listing with more pages than this does not advance.
+/// A listing with more pages than this is considered stuck.
 const PAGES_MAX: usize = 1000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -168,7 +168,7 @@ impl ModelClient<'_> {
 
     /// Returns the APIs that had a truncated listing with a common prefix.
     async fn check_listings(&mut self, prefix: &'static str, may_skip_keys: bool) -> BTreeSet<Api> {
-        // The model does not know the ids that no response has shown yet.
+        // List everything first, so that the model learns the version and upload ids that no response has shown yet.
         self.round(vec![Request::ListVersions, Request::ListUploads], false).await;
         let mut truncated = BTreeSet::new();
         for (api, delimiter) in APIS.into_iter().flat_map(|api| DELIMITERS.map(|delimiter| (api, delimiter))) {

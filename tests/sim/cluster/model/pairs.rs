@@ -38,7 +38,7 @@ pub const REFUSED: [(Kind, Kind, &str); 2] = [
 /// The labels of the catalog's objects begin here.
 const TABLE_LABELS: u32 = 1 << 31;
 
-/// Metadata counts as deep from this many levels on, if a merge has also filled one with several runs.
+/// The LSM tree counts as deep if it has at least this many levels, and a merge has put several runs in one level.
 const DEEP_LEVELS: usize = 3;
 
 fn table_label(key: &str) -> u32 {

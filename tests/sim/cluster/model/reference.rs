@@ -219,7 +219,7 @@ impl State {
             _ => None,
         };
         prepared.extend(other_error.map(Prepared::Failure));
-        // A large body is also checked before it is read.
+        // A large write may fail early, because the quota is also checked before its body is read.
         let is_large =
             |it: &Prepared| matches!(it, Prepared::Object(it) | Prepared::InPlace(it, _) if it.data.size() > 1 << 20);
         if self.config("quota").is_some() && prepared.iter().any(is_large) {

@@ -198,7 +198,7 @@ impl ModelClient<'_> {
             "migrations",
             &json!({"bucket": bucket, "target": "source", "source_bucket": bucket_name(source)}),
         );
-        // A conflict may mean that an earlier attempt has succeeded.
+        // Check the report to see whether the migration has started: a retry can get 409 after a successful attempt.
         while !matches!(
             self.call(&admin("GET", &format!("migrations/report?bucket={bucket}"), &Value::Null)).await,
             Some((200, ..))
@@ -291,7 +291,7 @@ impl ModelClient<'_> {
                 let status = self.until_success(&admin("GET", &format!("consumers?{query}"), &Value::Null)).await;
                 let consumer = &status["consumers"][0];
                 let comparison = &consumer["comparison"];
-                // After a recovery, what only the replica has stays there until the operator discards it.
+                // After a recovery, objects that exist only at the replica stay there until the operator discards them.
                 let is_extra = |difference: &Value| difference["kind"] == "extra";
                 let is_recovered = self.generator.has(Kind::Recovery)
                     && comparison["after_rollback"] == true
@@ -309,14 +309,15 @@ impl ModelClient<'_> {
         }
     }
 
-    /// A late request passes its condition if the key is absent again, or has the same ETag again (ADR 0141).
+    /// Whether late writes explain every difference. A delayed write still passes its condition if the key is absent again, or
+    /// has the same ETag again (ADR 0141).
     fn differs_by_late_writes(&self, replica: &str, wanted: &[String], found: &[String]) -> bool {
         let late_writes = self.world.remote_site.late_writes.lock().unwrap();
         let mut keys = KEYS.into_iter().zip(wanted.chunks(2).zip(found.chunks(2)));
         keys.all(|(key, (wanted, found))| wanted == found || late_writes.contains(&format!("/{replica}/{key}")))
     }
 
-    /// Confirms the last comparison if it is a plan with differences, and otherwise starts one.
+    /// Repairs the differences if the last comparison found some without repairing. Otherwise starts a new comparison.
     async fn verify_or_repair(&mut self, bucket: &str, last: &Value) {
         let mut request = json!({"bucket": bucket, "target": format!("{bucket}-replica"), "deep": true});
         if last["repair"] == false && last["different"] != 0 {
@@ -326,7 +327,7 @@ impl ModelClient<'_> {
         self.call(&admin("POST", "consumers/verify", &request)).await;
     }
 
-    /// What replication preserves of each key, in two entries for each.
+    /// The properties that replication preserves. Each key has two entries: one for its object and one for its tag.
     async fn current_objects(&self, bucket: &str) -> Vec<String> {
         let (running, mut objects) = (self.world.machines[0].wait_until_running().await, Vec::new());
         for read in KEYS.into_iter().flat_map(|key| [Request::Get((key, None), None), Request::GetTag((key, None))]) {

@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 pub type Key = &'static str;
 pub const KEYS: [Key; 3] = ["a", "b", "c/d"];
 
-/// The tags that lifecycle rules select. All others are smaller.
+/// The tag values that lifecycle rules select. All other tags have smaller values.
 pub const EXPIRES_IF_NONCURRENT: u32 = 1_000_000;
 pub const EXPIRES_IF_CURRENT: u32 = 2_000_000;
 
@@ -108,7 +108,8 @@ pub enum Request {
     DeleteBucket,
     /// Never sent. DeleteBucket may do this first, even if it then fails.
     AbortUploads,
-    /// Sets or deletes a subresource of the bucket, or its quota in bytes. One value in its document varies.
+    /// Sets the named bucket subresource or the quota, or deletes it with `None`. The string is the one variable value in the
+    /// subresource's document, or the quota in bytes.
     Configure(&'static str, Option<String>),
     /// A copy takes the label and the tag from its source, unless it `replaces` them.
     Write {
@@ -152,7 +153,7 @@ pub enum Request {
     At(u32, Box<Request>),
     /// Starts a rewind to a snapshot.
     Rewind(u32),
-    /// It has a reply only if no rewind is running.
+    /// Polls the rewind. The request counts as replied to only if no rewind is running.
     PollRewind,
     Get(Target, Option<(usize, usize)>),
     GetTag(Target),

@@ -85,7 +85,8 @@ impl ModelClient<'_> {
         self.call(&admin("POST", "profiles/remote/bucket", &json!({"bucket": bucket, "allowed": true}))).await;
     }
 
-    /// Selects the remote class and pauses. Otherwise few objects and rules would last until a transition.
+    /// Adds a lifecycle rule for the remote class, and waits. Without the wait, most objects and rules would be replaced before a
+    /// transition.
     pub(super) async fn offload(&mut self) {
         if self.generator.has(Kind::Tables) {
             self.allow_remote(WAREHOUSE).await;

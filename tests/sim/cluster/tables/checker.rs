@@ -157,7 +157,7 @@ fn transactions_are_atomic_and_serial(
     for entry in now.entries() {
         let mut snapshots = now.snapshots(&entry);
         let Some(newest) = snapshots.pop().filter(|newest| !committed.contains(newest)) else { continue };
-        // The same log entry can drop a table and create a staged one with its name, so directories are compared.
+        // Match tables by directory, because one log entry can drop a table and create a staged table with the same name.
         let former = before.entries().find(|former| former.directory == entry.directory);
         let former = former.map(|former| before.snapshots(&former)).unwrap_or_default();
         assert_eq!(snapshots, former, "snapshot {newest} overwrote a change of {} at {}", entry.key, now.index);

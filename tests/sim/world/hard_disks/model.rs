@@ -49,7 +49,7 @@ struct State {
     cache: BTreeMap<PathBuf, CachedFile>,
     /// When the requests of each task are complete.
     tasks: HashMap<Option<tokio::task::Id>, Instant>,
-    /// By the directory or file in the drive.
+    /// The number of seeks, keyed by the top-level directory or file within a drive.
     seeks: BTreeMap<String, u64>,
 }
 
@@ -66,7 +66,7 @@ impl State {
         let range = pages(&range).start * PAGE_BYTES..pages(&range).end * PAGE_BYTES;
         let disk = self.disks.entry(path.components().take(2).collect()).or_default();
         let (file, end) = std::mem::replace(&mut disk.head, (path.to_owned(), range.end));
-        // The disk's own cache has the last page.
+        // Accessing the previous page again needs no seek, because the disk's own cache has it.
         let positioning = match (range.start + PAGE_BYTES).checked_sub(end) {
             _ if file != path => SEEK + HALF_ROTATION,
             gap => gap.map_or(Duration::MAX, transfer).min(SEEK_WITHIN_FILE + HALF_ROTATION),
@@ -121,7 +121,7 @@ impl HardDisks {
         std::mem::take(&mut self.state.lock().seeks)
     }
 
-    /// Runs `work` as if its own calls blocked.
+    /// Runs `work`, and delays it by the simulated disk time of its file operations, as if they blocked.
     pub async fn charge<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         let mut output = None;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::pages::access::document::strings;
 use crate::pages::buckets::json::elements;
 
-/// The most entries of one effect that a summary keeps.
+/// The most Allow entries, and the most Deny entries, that a summary keeps.
 pub const ENTRIES_MAX: usize = 32;
 
 /// A longer pattern is cut, so that the size of a summary is bounded.

@@ -20,7 +20,7 @@ pub fn text(name: &'static str, label: &str, value: &str) -> Field {
     Field::text(name, label).value(ui::printable(value))
 }
 
-/// The value of a [`text`] field. Only one that the user has changed is trimmed.
+/// The value of a [`text`] field. The value is trimmed only if the user has changed it.
 pub fn read_text(cx: &Context<'_>, name: &str, original: &str) -> String {
     let entered = edited(cx, name, original);
     String::from(if entered == original { original } else { entered.trim() })

@@ -46,7 +46,7 @@ impl Secret {
         }
     }
 
-    /// Without the flag, the command would remove a stored secret.
+    /// Appends the secret's flag to the command. A stored secret needs the flag too, or the command would remove the secret.
     fn flag(&self, command: Command, is_stored: bool) -> Command {
         if is_stored {
             command.when(self.removal_field, "", |it| it.words(self.flag))

@@ -72,7 +72,7 @@ SELECT * FROM cairn.{schema}.{table} LIMIT 10;"
     )
 }
 
-/// For PySpark, because the arguments of `spark-sql` would show the secret key to other users of the machine.
+/// The snippet uses PySpark, because the arguments of `spark-sql` would show the secret key to other users of the machine.
 fn spark(uri: &str, bucket: &str, id: &Identifier) -> String {
     let name = Vec::from_iter(parts(id).map(|part| sql_identifier(part, "`"))).join(".");
     let name = Value::from(format!("cairn.{name}"));

@@ -39,7 +39,7 @@ impl Unfinished {
     }
 }
 
-/// Only one object at a time can be unfinished, so only one that `is_alone` is copied in parts.
+/// Only one multipart copy can be in progress, so an object is copied in parts only if `is_alone` is set.
 pub async fn start(cx: &Context<'_>, plan: &Plan<'_>, key: &str, is_alone: bool) -> Result<Outcome> {
     let destination = plan.destination(key);
     let copy = plan.copy(key, &destination);
@@ -88,7 +88,8 @@ async fn conclude(
         Ok(Some(parts)) => Ok(Outcome::Unfinished(Unfinished { parts, revision })),
         Ok(None) if plan.action == Action::Copy => Ok(Outcome::Done),
         Ok(None) => delete_source(cx, copy.source, revision.as_deref()).await.map(|()| Outcome::Done),
-        // The error does not say which condition failed. A user who may only write the destination cannot check it.
+        // The error does not say which condition failed, so look up the destination. If the user may not read it, assume that it
+        // exists.
         Err(error) if error.status == StatusCode::PRECONDITION_FAILED => {
             if copy.replaces || copy.destination.head(cx).await.is_err_and(|it| it.status == StatusCode::NOT_FOUND) {
                 return Err(Error::new(error.status, "it changed while it was being copied"));

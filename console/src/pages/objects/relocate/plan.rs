@@ -107,8 +107,8 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    /// No new key may be in the selection: it could replace a source, or be visited again without end. All items are in one
-    /// folder, so a destination that overlaps any item implies an item that overlaps its own destination.
+    /// Refuses a destination inside the selection: a new key there could replace a source, or be visited again without end. All
+    /// items are in one folder, so it is enough to compare each item with its own destination.
     fn check_overlap(&self) -> Result<()> {
         if self.bucket != self.selection.bucket || self.selection.at.is_some() {
             return Ok(());

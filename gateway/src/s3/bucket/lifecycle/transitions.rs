@@ -86,7 +86,8 @@ pub(super) fn validate_order(rule: &LifecycleRule) -> S3Result<()> {
     Ok(())
 }
 
-/// Checks that each target is a class that PutObject accepts, and in a bucket with Object Lock one that is as durable as STANDARD.
+/// Checks that each transition names a class that PutObject accepts. In a bucket with Object Lock, the class must also be as
+/// durable as STANDARD.
 pub(super) fn validate_classes(rules: &[LifecycleRule], decision: &Decision) -> Result<(), GatewayError> {
     let profiles = query::storage_classes(decision.view())?;
     for Transition { class, .. } in rules.iter().flat_map(LifecycleRule::transitions) {

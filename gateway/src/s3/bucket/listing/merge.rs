@@ -48,7 +48,7 @@ impl Merge<'_> {
                 return Err(RemoteError("its listing is out of order".to_owned()).into());
             }
             previous.clone_from(&entry.name);
-            // The local page says nothing about the keys beyond its end.
+            // Stop at the end of the local page, because the local keys beyond it are unknown.
             if next.as_ref().is_some_and(|end| entry.name.as_str() > end.text()) {
                 break;
             }

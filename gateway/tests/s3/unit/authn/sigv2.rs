@@ -160,7 +160,7 @@ fn unsigned_input_cannot_change_the_request() {
         ("", &[("x-amz-content-sha256", "UNSIGNED-PAYLOAD")], "ok"),
         ("", &[("x-amz-decoded-content-length", "5")], "InvalidRequest"),
         ("&x-amz-acl=private", &[("x-amz-acl", "public-read")], "InvalidArgument"),
-        // The signature would cover `a,b`, and the request would use `a`.
+        // Refuse a repeated header: the signature would cover `a,b`, but the request would use only `a`.
         ("&x-amz-copy-source=a", &[("x-amz-copy-source", "a"), ("x-amz-copy-source", "b")], "InvalidArgument"),
         ("&x-amz-acl=a%0Ab", &[], "InvalidArgument"),
     ] {

@@ -59,7 +59,7 @@ fn every_allowed_geometry_is_maximally_recoverable() {
             lost.iter().filter_map(|&at| geometry.group_of(at)).for_each(|group| in_group[usize::from(group)] += 1);
             if !in_group.contains(&1) && geometry.is_decodable(lost.iter().copied()) {
                 let columns: Vec<&[GfElement]> = lost.iter().map(|&at| &columns[usize::from(at)][..]).collect();
-                // Each prefix is a smaller pattern, which has been checked too.
+                // Check only the last column: the others form a smaller loss pattern, which has been checked too.
                 let (last, others) = columns.split_last().unwrap();
                 assert_eq!(Field::new().solve(others, last), None, "{geometry} without {lost:?}");
             }

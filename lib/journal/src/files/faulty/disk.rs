@@ -366,7 +366,7 @@ impl Disk {
                 }
                 let mut page = [0; PAGE_BYTES as usize];
                 self.inode(id).durable.read(&mut page, start);
-                // Most pages of a log are padding, where a flipped bit tests little.
+                // Pick a nonzero byte: most pages of a log are padding, where a flipped bit tests little.
                 let used: Vec<u64> = (start..).zip(page).filter(|(_, byte)| *byte != 0).map(|(at, _)| at).collect();
                 let (offset, bit) = (used[self.below(used.len() as u64) as usize], self.below(8) as u8);
                 let Inode { visible, durable, .. } = self.inode(id);
@@ -450,7 +450,7 @@ impl Disk {
     /// Turns a successful read into a misdirected or a stale one, as the plan says. The stored data is unchanged.
     fn falsify_read(&mut self, id: FileId, buffer: &mut [u8], offset: u64) {
         if self.chance(self.plan.misdirected_read) {
-            // Data of the same file is the most likely to pass for the right data.
+            // Prefer the same file as the source, because its data is the most likely to be mistaken for the right data.
             let other = self.below(self.files.len() as u64) as usize;
             let source = if self.coin() { id } else { *self.files.keys().nth(other).expect("the index is in range") };
             let starts = self.inode(source).visible.written_pages();

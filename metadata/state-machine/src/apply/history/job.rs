@@ -265,7 +265,7 @@ fn end(
         rows.put(&bucket, BucketRow { filling: None, ..(*row).clone() })?;
         start_default(rows, context, bucket)?;
     }
-    // The sources that replicate to a rewound bucket must compare it.
+    // Remove the replica markers, so that the sources that replicate to a rewound bucket compare it again.
     let markers = (bucket, ConfigKind::ReplicaMarkers);
     if rows.get::<BucketConfigRow>(&markers)?.is_some() {
         rows.remove::<BucketConfigRow>(&markers)?;

@@ -70,7 +70,7 @@ impl<'k> Recorder<'k> {
 
     /// Rejects any change but a removal once history has reached its limit or a quota. Must be called before any row is saved.
     pub(crate) fn admit(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
-        // This leaves room in the ledger for the removal of every version.
+        // Stopping at this limit leaves room in the ledger to record the removal of every version.
         if self.history.as_ref().is_some_and(|history| history.bytes() >= USAGE_BYTES_MAX) {
             return Err(Rejection::UsageLimitExceeded { of: "history of the bucket".into() }.into());
         }

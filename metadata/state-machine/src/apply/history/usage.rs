@@ -52,7 +52,8 @@ pub(crate) fn refund(rows: &mut Transaction<'_>, payers: Option<HistoryPayers>, 
     Ok(())
 }
 
-/// Live data is ignored here, so that a payer at its quota can still add a delete marker, lift a legal hold or make an object private.
+/// Rejects the change if a payer's history alone exceeds its quota. Live data is ignored, so that a payer at its quota can still
+/// add a delete marker, lift a legal hold or make an object private.
 pub(crate) fn admit(rows: &mut Transaction<'_>, payers: Option<HistoryPayers>) -> Result<(), Stop> {
     for payer in HistoryPayers::ids(payers) {
         let held = held(rows, payer)?;

@@ -69,7 +69,7 @@ impl ObjectUpdate<'_> {
             (None, _) => context.time,
         };
         self.recorder.stamp_time = Some(time);
-        // A stamp that targets refuse must not spread to other keys.
+        // Raise the bucket's stamp floor only to a time that targets accept, because other keys inherit the floor.
         if is_acceptable(context, time) && time > self.earliest_time(rows, context)? {
             let bucket = rows.require::<BucketRow>(&self.bucket)?;
             let stamp_floor = Some(Stamp::new(time, context.version()));

@@ -139,7 +139,7 @@ fn begin(
     }
     let attempt = before.attempt.plus(1)?;
     update_tracking(rows, id, |it| *it = Tracking { epoch: Some(site.tokens.epoch), base, attempt, unsent, ..before })?;
-    // The ids of later writes at this site must differ from all that it receives, even if it was rolled back.
+    // Take a new id prefix, so that this site's later writes never reuse a version id that it receives, even after a rollback.
     let id_prefix = Some(IdPrefix::new(rows.require::<ClusterRow>(&())?.id, context.version()));
     let row = rows.require::<BucketRow>(&id)?;
     rows.put(&id, BucketRow { id_prefix, ..(*row).clone() })?;

@@ -41,7 +41,7 @@ pub struct OidcProvider {
     /// The secret of the first client id, with which the console redeems authorization codes. Encrypted like the bearer token.
     #[n(8)]
     pub encrypted_client_secret: Option<ByteVec>,
-    /// Whether the caller who named the issuer had `cairn:ManageSso` (ADR 0107). Absent if it was named before version 11.
+    /// Whether the caller who set the issuer had `cairn:ManageSso` (ADR 0107). Absent if the issuer was set before version 11.
     #[n(9)]
     pub named_by_administrator: Option<bool>,
 }

@@ -286,7 +286,7 @@ fn moment_in_a_migration_stays_refused_when_its_row_is_gone() {
         .map(|change| Operation::History(bucket, change))
     };
     let mut during = Vec::new();
-    // More migrations than the history row tells apart.
+    // Run more migrations than the history row can record as separate periods.
     for _ in 0..18 {
         assert_eq!(start(&mut harness, bucket), Outcome::Done);
         during.push(harness.index);

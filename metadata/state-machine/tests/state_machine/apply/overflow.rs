@@ -14,7 +14,8 @@ use super::*;
 const TENANT: EntityId = EntityId(100_000_000_001);
 const LEDGERS: [&str; 3] = ["bucket", "account", "user"];
 
-/// A tenant's bucket with history and one object, which a user copies. The ledgers are raised, so no invariant is checked.
+/// A tenant's bucket with history and one object, which a user copies. The tests inflate the ledgers, so they do not check the
+/// invariants.
 struct Tenant {
     harness: Harness,
     bucket: BucketId,

@@ -64,13 +64,13 @@ impl Harness {
         self.report_external(BackupProgress { points, ..BackupProgress::default() });
     }
 
-    /// For the current version of the object "a".
+    /// Builds an offload of the current version of the object "a".
     fn offload(&self, pack: WriteId, extents: Vec<ExtentId>, bucket: BucketId) -> PackChange {
         let version = self.get::<ObjectRow>(&(bucket, key("a"))).unwrap().version;
         PackChange::Offload(pack, extents, bucket, key("a"), version)
     }
 
-    /// Whether a copy of these bytes may be rejected.
+    /// Whether these bytes may be in a remote storage class, in which case copying them may be rejected.
     pub(super) fn may_be_remote(&self, ranges: &[ExtentRange]) -> bool {
         ranges
             .iter()
@@ -183,7 +183,7 @@ pub(super) fn remove_all(harness: &mut Harness) {
     }
 }
 
-/// The sweep has ended, and the extent of the object "a" is queued.
+/// Returns a state in which the sweep has ended, and the extent of the object "a" is queued.
 fn queued() -> (Harness, BucketId, ExtentId) {
     let (mut harness, bucket) = Harness::bootstrapped();
     harness.set_copies_data(true);

@@ -67,7 +67,7 @@ impl StorageOnly {
     ) -> Result<Infallible, StartFailure> {
         let announce_ready = || announce(config, running.clone(), None, "stores chunks");
         let maintain_peers_file = || peers_file::maintain(config.state.clone(), node.members());
-        // The state directory may not exist before the cluster file is saved.
+        // Write to the state directory only once the cluster file is saved, because the directory might not exist before.
         let was_saved = self.cluster.is_saved.get();
         let is_announced = was_saved && node.is_ready();
         let peers_file = was_saved.then(maintain_peers_file);

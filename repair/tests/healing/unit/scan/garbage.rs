@@ -17,7 +17,7 @@ fn chunk(counter: u64) -> ChunkName {
 #[test]
 fn garbage_is_excluded_and_partitions_cover_all_orphans() {
     let mut rows = MapRows::default();
-    // More than one step. Every third counter is an orphan.
+    // Create more garbage rows than one `catch_up` reads. Every third chunk gets no row, and so is an orphan.
     let is_garbage = |counter: &u64| !counter.is_multiple_of(3);
     for counter in (0..15_000).filter(is_garbage) {
         let key = GarbageKey { index: LogIndex(counter % 7), chunk: chunk(counter) };

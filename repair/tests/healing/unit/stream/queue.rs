@@ -37,7 +37,7 @@ fn work_starts_on_the_first_page_and_each_margin_takes_one_sweep() {
         assert!(!order.is_empty(), "the first page has work");
     }
     assert_eq!((order.len() as u64, pages), (stripes, 3 * 30));
-    // Only while the cursor searched, less urgent stripes kept the workers busy.
+    // Less urgent stripes went first only to keep the workers busy while the cursor was still searching.
     let last = |margin| order.iter().rposition(|found| *found == margin).unwrap();
     assert!(last(0) < 100 + 30 && last(1) < 10 * PAGE + 2 * 30, "{} {}", last(0), last(1));
 }

@@ -25,7 +25,8 @@ impl Round<'_> {
         let LogPoint { index, time } = cut.point;
         let timeline = self.assignment.timeline;
         let packs = packs_of(&self.shipper.client().read_stale(), &cut)?;
-        // The log may have a gap there, or the cut may be from before a recovery.
+        // Write the point only if its metadata can be restored. The log may have a gap at the cut, or the cut may predate a
+        // recovery.
         if self.catalog.base_for(timeline, index).is_some_and(|base| !self.has_other_secret(&base))
             && packs.len() <= POINT_PACKS_MAX
         {
@@ -94,7 +95,7 @@ impl Round<'_> {
         bases
     }
 
-    /// A point expires only if the clock of the location agrees.
+    /// Deletes the expired points. A point must have expired by the location's clock as well as the cluster's.
     pub(super) async fn expire_points(&mut self) -> Result<(), BackupError> {
         let (window, start) = self.window();
         let due = self.catalog.expired_points(self.assignment.timeline, start, self.assignment.copies.is_enabled);
@@ -109,7 +110,7 @@ impl Round<'_> {
     }
 }
 
-/// The packs that hold extents of the cut, and that the rows at its index do not know. It may list some more.
+/// The packs that hold extents of the cut, but had no row yet at the cut's index. The result may include other packs too.
 fn packs_of(rows: &impl RowSource, cut: &Cut) -> Result<Vec<PackFile>, RowError> {
     let Some((low, high)) = cut.packs else { return Ok(Vec::new()) };
     let mut packs = Vec::new();

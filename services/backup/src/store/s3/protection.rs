@@ -216,7 +216,7 @@ impl S3Store {
                 else {
                     continue;
                 };
-                // A listing may have whole seconds, so only the seconds that have ended are certainly earlier.
+                // A listing may truncate times to seconds, so also skip the versions from the same second as `as_of`.
                 if self.location.protection.as_of.is_some_and(|as_of| version.modified.0 / 1000 >= as_of.0 / 1000) {
                     continue;
                 }

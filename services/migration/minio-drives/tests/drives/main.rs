@@ -79,7 +79,7 @@ impl Source {
         fs::remove_file(self.path(path)).or_else(|_| fs::remove_dir_all(self.path(path))).unwrap();
     }
 
-    /// The data directory of `parts`, relative to the bucket.
+    /// The data directory of the object named `parts`, relative to the bucket.
     fn data_directory(&self) -> String {
         let directory = children(&self.path("d2/bucket/parts")).into_iter().find(|path| path.is_dir()).unwrap();
         format!("parts/{}", directory.file_name().unwrap().display())

@@ -96,7 +96,8 @@ impl State {
             states.extend((at_start.is_some() && next.delete(&(key, None), false, &[]).is_ok()).then_some(next));
             return states;
         };
-        // A version that is still current only gets its tags and its ACL back. A null or unknown id does not identify a version.
+        // If the wanted version is still current, only its tags and ACL are restored. With a null or unknown version id the model
+        // cannot tell whether it is the same version, so it allows both outcomes.
         if let Ok((at, current)) = self.object(&(key, None)) {
             let ids = self.versions[at].1.id.clone().zip(wanted.id);
             let mut amended = Object { is_public: object.is_public, ..current.clone() };

@@ -156,7 +156,7 @@ fn edit_all<R: Row>(harness: &mut Harness, mut change: impl FnMut(&mut R)) {
     }
 }
 
-/// Release 0.1.0 charged history to no account or user. No other bucket may have history.
+/// Makes the history look like that of release 0.1.0, which charged no account or user. Only `bucket` may have history.
 fn remove_payers(harness: &mut Harness, bucket: BucketId) {
     let mut change_bytes = 0;
     edit_all(harness, |row: &mut ChangeRow| {

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 #[test]
 fn set_back_withdraws_only_the_false_step() {
     let mut row = ClockRow::default();
-    // A pause of 100, a false step of 9,000, and a set-back 5 later.
+    // Three corrections: a real pause of 100 ms, a false step of 9,000 ms, and 5 ms later a set-back of the date.
     for (index, previous, date, since, step) in
         [(2, 500, 600, 0, Some(100)), (3, 1000, 10_000, 0, Some(9000)), (4, 10_000, 1005, 1005, None)]
     {
