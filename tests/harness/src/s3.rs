@@ -170,7 +170,7 @@ fn http_client() -> HttpClient {
     HttpClient::with_tls(Trust::plaintext(), Reach::Any)
 }
 
-/// Tests set their own timeouts.
+/// Tests set shorter timeouts of their own. This one is needed because a request can stay pending after its server was killed.
 async fn send(http: &HttpClient, request: hyper::Request<Bytes>) -> Result<hyper::Response<Bytes>, String> {
-    Box::pin(http.send(request, Duration::MAX, usize::MAX)).await.map_err(|error| error.to_string())
+    Box::pin(http.send(request, Duration::from_secs(300), usize::MAX)).await.map_err(|error| error.to_string())
 }
