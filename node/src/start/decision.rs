@@ -68,7 +68,7 @@ pub(super) enum Decision {
     CatchUp,
 }
 
-/// A field of [`Evidence`] or of its round.
+/// A fact that [`decide`] still needs. The caller observes it, and stores it in [`Evidence`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Fact {
     OwnMetadata,

@@ -133,7 +133,7 @@ impl Round {
         Ok(false)
     }
 
-    /// Removes the keys in the range of a page that the page does not have.
+    /// Removes the local keys that the source does not have, within the key range that `page` covers.
     async fn remove_others(&self, mut after: Option<ObjectKey>, page: &KeyPage) -> Result<()> {
         let end = page.keys.keys().next_back().filter(|_| page.next.is_some());
         loop {

@@ -1,4 +1,4 @@
-//! What uses the space. A client adds up the pages of a scan in a [`Ranking`].
+//! Space usage by bucket, folder or user. The response is paginated, and the client sums the pages in a [`Ranking`].
 
 use core::cmp::Reverse;
 use core::ops::AddAssign;

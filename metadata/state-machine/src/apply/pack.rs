@@ -309,8 +309,8 @@ fn copy(
     Ok(())
 }
 
-/// Whether the version still exists and does not share its manifest. During the upload, it may have been copied or moved to
-/// another bucket. An extent's reference count shows neither a copy that shares the manifest, nor a copy whose source is deleted.
+/// Whether the version still exists and does not share its manifest. While its pack was uploaded, the version may have been
+/// copied or moved to another bucket. Its extents can then still have only one reference, so their counts are no proof.
 fn is_sole_user(
     rows: &mut Transaction<'_>,
     bucket: BucketId,

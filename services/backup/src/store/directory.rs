@@ -1,7 +1,7 @@
 //! Keeps backup files in a directory, which is often on a network filesystem.
 //!
-//! A file is written under a temporary name, synced and renamed. Only the label is written to a directory that has no label, so
-//! nothing accumulates below a mount point whose filesystem is missing.
+//! A file is written under a temporary name, synced and renamed. A label file marks the directory as a backup.
+//! Other files are written only if it exists, so backups do not fill the local disk when the filesystem is not mounted.
 
 use std::collections::BTreeMap;
 use std::io;
