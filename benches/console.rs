@@ -1,5 +1,5 @@
-//! The cost of the console on a real server: its idle memory, and the first page of a bucket with a million keys against one with a
-//! thousand. The two buckets alternate. The browser tests check the weight of every page.
+//! Measures the console's cost on a real server: its idle memory, and the time to load the first page of a bucket with a million
+//! keys, alternating with a bucket of a thousand keys. The browser tests check the size of every page.
 //!
 //! ```text
 //! cargo measure -p cairn --bench console
@@ -21,7 +21,7 @@ const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 const BUCKETS: [(&str, u32); 2] = [("thousand", 1000), ("million", 1_000_000)];
 const ROUNDS: usize = 300;
 
-/// Long enough for the allocator to return freed memory, and for the history to be written.
+/// Long enough for the allocator to return freed memory, and for the metrics history to be written.
 const IDLE: Duration = Duration::from_secs(75);
 
 struct Browser {

@@ -505,7 +505,7 @@ fn serve(config: &NodeConfig, server: impl Future<Output = anyhow::Result<()>>) 
     let runtime = Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
     cairn_core::task::set_exit_on_panic(true);
     let result = runtime.block_on(Box::pin(server));
-    // The node has stopped. A task that is left may panic because its timers and threads are gone.
+    // The node has stopped. Do not exit on a panic now: a leftover task may panic because its timers and threads are gone.
     cairn_core::task::set_exit_on_panic(false);
     runtime.shutdown_timeout(BLOCKED_THREAD_TIMEOUT);
     result.map(|()| ExitCode::SUCCESS)

@@ -138,7 +138,7 @@ impl ConnectionArgs {
         Ok(serving.map(|RunningNode { s3, certificate, .. }| target(s3, &credentials, certificate)).collect())
     }
 
-    /// In the image, gives the server time to start: `docker run --detach` returns before it has.
+    /// In the container image, waits for the server to start, because `docker run --detach` returns before that.
     pub fn wait_for_container(&self) {
         let deadline = Instant::now() + START_TIMEOUT;
         while is_image()
@@ -202,7 +202,7 @@ pub struct ConsoleLink {
     pub expires: String,
 }
 
-/// A one-time link that logs in to the console of a target with its credentials.
+/// A one-time link that logs in to the console of the `target` server, with the credentials in `target`.
 pub async fn console_link(target: Target) -> anyhow::Result<ConsoleLink> {
     let endpoint = target.endpoint.clone();
     let link = Client::new(vec![target], SystemClock::start()).call(endpoints::CREATE_LOGIN_LINK, &Empty {}).await?;

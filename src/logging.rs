@@ -49,7 +49,7 @@ where
 
 pub fn init(config: &LogConfig) -> anyhow::Result<()> {
     let filter: Targets = config.filter.as_deref().unwrap_or(DEFAULT_FILTER).parse().context("invalid log filter")?;
-    // The debug events of s3s have whole requests and responses, including new secret keys and SSE-C keys.
+    // Drop the debug events of s3s: they have whole requests and responses, including secret keys and SSE-C keys.
     let no_secrets = filter_fn(|it| *it.level() <= Level::INFO || !it.target().starts_with("s3s"));
     // Otherwise the subscriber panics when standard error is closed.
     let builder = tracing_subscriber::fmt().log_internal_errors(false);

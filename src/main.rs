@@ -9,7 +9,7 @@ use cairn::commands::Cli;
 use cairn::commands::pasteable::with_connection;
 use cairn_node::peers::duplicate::{AlreadyRunning, RefusedEarlier};
 
-// On macOS, jemalloc has no background thread to return memory (ADR 0122).
+// Linux only: on macOS, jemalloc has no background thread to return memory (ADR 0122).
 #[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -18,7 +18,7 @@ fn main() -> ExitCode {
     Cli::from_arguments().and_then(Cli::run).unwrap_or_else(|error| {
         // Standard error may be closed.
         writeln!(std::io::stderr(), "cairn: {}", with_connection(&one_line(&error))).unwrap_or_default();
-        // The systemd unit does not retry after this code.
+        // The systemd unit does not restart the server after exit code 3.
         if error.is::<AlreadyRunning>() || error.is::<RefusedEarlier>() { ExitCode::from(3) } else { ExitCode::FAILURE }
     })
 }

@@ -77,8 +77,8 @@ impl<'a> Context<'a> {
         Detached { visit: self.visit.detach(), login: Arc::clone(self.login) }
     }
 
-    /// Whether to offer something that needs this action. Unless its resource is the cluster, this is true if the user's own
-    /// policies allow it on any resource; a bucket policy may allow more.
+    /// Whether to offer a feature that needs `action`. For an action that is not on the cluster, this is true if the user's own
+    /// policies allow it on at least one resource. A bucket policy may allow more.
     pub fn may(&self, action: &str) -> bool {
         if action.starts_with("cairn:") && !cairn_iam::history::is_bucket_action(action) {
             self.caller.authorize_cluster(action).is_ok()

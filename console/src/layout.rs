@@ -9,7 +9,7 @@ use crate::reply::{Page, Section};
 use crate::ui::{self, icon, text};
 use crate::url::url;
 
-/// The section, route, icon and label of each entry, and the actions of which the user needs one.
+/// Each entry's section, route, icon, label and IAM actions. If actions are listed, the user needs one of them.
 const MENU: [(Section, &str, &str, &str, &[&str]); 7] = [
     (Section::Overview, "", "gauge", "Overview", &["cairn:GetStatus"]),
     (Section::Cluster, "cluster", "server", "Cluster", &["cairn:GetStatus"]),

@@ -1,4 +1,4 @@
-//! The path of a request.
+//! The steps by which the console handles a request.
 //!
 //! ```text
 //! check Host and Origin -+-> asset
@@ -116,7 +116,8 @@ async fn serve(visit: &mut Visit) -> Result<Response<Body>> {
     Ok(response::render(visit, Some(&context), reply))
 }
 
-/// The login was checked against rows of any age, so this may reveal only what `cairn status` reveals without a quorum (ADR 0060).
+/// Responds while there is no quorum. The login was checked against rows that may be stale, so this may reveal only what
+/// `cairn status` reveals without a quorum (ADR 0060).
 fn without_quorum(context: &Context<'_>, report: &[u8]) -> Result<Reply> {
     let status = StatusCode::SERVICE_UNAVAILABLE;
     if !context.may("cairn:GetStatus") {

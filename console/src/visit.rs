@@ -18,7 +18,7 @@ pub use self::cookies::CookieKind;
 use crate::config::{ConsoleConfig, PublicUrl};
 use crate::error::{Error, Result};
 
-/// Enough for the ETags of the largest upload.
+/// Enough for the part ETags of the largest multipart upload.
 const FORM_BYTES_MAX: u64 = 512 * 1024;
 
 /// The limit of all fields together, except [`LIST_PARAMETERS`]. Parsing and showing text can multiply its size.
@@ -27,7 +27,7 @@ const TEXT_BYTES_MAX: usize = 64 * 1024;
 /// The fields that carry lists. A field's name may have a row number as a suffix.
 const LIST_PARAMETERS: [&str; 4] = ["object", "folder", "etags", "pending"];
 
-/// Anyone can send a login form, so it is much smaller.
+/// The size limit of a login form is much lower than that of other forms, because anyone can send it.
 const LOGIN_FORM_BYTES_MAX: u64 = 32 * 1024;
 
 /// More than the largest selection of objects.
@@ -127,7 +127,7 @@ impl Visit {
         std::mem::take(&mut self.body.lock())
     }
 
-    /// The path below the console's own. A reverse proxy may or may not have removed the prefix.
+    /// The request's path without the console's path prefix, which a reverse proxy may already have removed.
     pub fn route(&self) -> &str {
         let path = self.head.uri.path();
         path.strip_prefix(&self.address.path).or(path.strip_prefix('/')).unwrap_or(path)

@@ -31,7 +31,7 @@ pub enum ZipError {
     KeysChanged,
 }
 
-/// What both passes derive from the sequence of keys.
+/// The state that `Writer` and `Directory` each derive from the same sequence of object keys.
 #[derive(Debug)]
 struct Layout {
     names: Names,
@@ -59,7 +59,7 @@ fn crc_of(text: &str) -> u32 {
     crc.sum()
 }
 
-/// The first pass. Keys are relative to the archive's folder, and ascend.
+/// Writes the entries, which precede the central directory. Keys must ascend, and be relative to the archive's folder.
 #[derive(Debug)]
 pub struct Writer {
     layout: Layout,
@@ -117,7 +117,7 @@ impl Writer {
         self.records.memory_bytes() + self.layout.names.peak_bytes()
     }
 
-    /// Writes the report, if there is anything to report.
+    /// Ends the entries. If objects were left out or renamed, it adds the report file that lists them.
     pub fn finish(mut self, now_ms: u64, out: &mut Vec<u8>) -> Directory {
         let report = self.report.text().map(|text| {
             let entry = Entry {

@@ -72,7 +72,7 @@ pub struct Authorizer {
     pub sources: Sources,
 }
 
-/// The warehouse that serves a request, if its key was vended for a table of a fork or an alias (ADR 0133).
+/// The warehouse to read from, if the request's credentials were vended for a table of a fork or an alias (ADR 0133).
 fn redirect(principal: &Principal, operation: &str) -> Result<Option<String>, GatewayError> {
     let Some(warehouse) = principal.session().and_then(|session| session.redirect.as_ref()) else { return Ok(None) };
     match operation {
@@ -168,7 +168,7 @@ impl Authorizer {
         }
     }
 
-    /// Allows a small PutObject from the local rows, which saves a ReadIndex (ADR 0126). Never refuses a request.
+    /// Authorizes a small PutObject from the local rows, which saves a Raft ReadIndex (ADR 0126). Never denies a request.
     fn decide_provisionally(
         &self,
         path: (&str, Option<&str>),

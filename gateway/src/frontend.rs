@@ -179,8 +179,8 @@ impl Client {
         self.service.query.api.sso()
     }
 
-    /// The JSON report of [`AdminApi::report_without_quorum`](crate::AdminApi::report_without_quorum). If there is none, the local
-    /// rows are current. Reading the report is not authorized.
+    /// The JSON report of [`AdminApi::report_without_quorum`](crate::AdminApi::report_without_quorum). If there is none, the
+    /// local rows are current. This method checks no permission.
     pub async fn report_without_quorum(&self) -> Option<Bytes> {
         self.service.diagnostics.api.report_without_quorum().await
     }

@@ -79,8 +79,8 @@ pub struct GatewayConfig {
     pub signature_v2: bool,
     /// The peers whose `X-Forwarded-For` and `X-Forwarded-Proto` headers describe the client.
     pub trusted_proxies: Vec<IpNet>,
-    /// The size of each memory budget: for writes, for reads, for parsing documents and for buffered responses. That for
-    /// writes is divided into one for large bodies and one for the others. No budget is below [`BUDGET_BYTES_MIN`].
+    /// The size of each memory budget: for writes, for reads, for parsing documents and for buffered responses. The write budget
+    /// is split between large bodies and all other bodies. No budget is below [`BUDGET_BYTES_MIN`].
     pub memory_bytes_max: u64,
     /// A further limit on the budgets for parsing, for buffered responses, for tables and for the state of requests.
     pub document_bytes_max: u64,
@@ -88,7 +88,7 @@ pub struct GatewayConfig {
     pub extent_bytes_max: u64,
     /// How long a request waits for memory before it fails with SlowDown.
     pub memory_timeout: Duration,
-    /// The most client connections at a time. A quarter as many requests may wait for changes.
+    /// The most client connections at a time. A quarter as many requests may wait on the change feeds of buckets.
     pub connections_max: usize,
     /// How many connections get large receive buffers.
     pub large_connections_max: usize,
@@ -255,7 +255,7 @@ impl<'a> Assembly<'a> {
         })
     }
 
-    /// Returns the store together with all else that the S3 operations use.
+    /// Starts the object store, and returns it in the `Context` that the S3 operations use.
     fn start_object_store(&self) -> Context {
         let GatewayDeps { secret, client, drives, pool, faults, clock, entropy, .. } = self.deps.clone();
         let store = StoreConfig {

@@ -7,8 +7,9 @@
 //! }
 //! ```
 //!
-//! The part before the arrow builds an [`OperationSpec`], which validation, authorization and the access log read. Handlers use
-//! those layers, so the part after the arrow is compiled above them, in `request::dispatch`, and sees the names of that module.
+//! The part before the arrow builds an [`OperationSpec`], which validation, authorization and the access log read. The part after
+//! it is the handler. Handlers depend on those layers, so they are expanded in `request::dispatch`, and use that module's
+//! imports.
 
 /// Defines one section of the table: `SPECS`, and a macro `handlers`, which passes the rows to its caller's macro `implement`.
 macro_rules! table {

@@ -62,7 +62,7 @@ pub struct MetadataConfig {
     pub checkpoints_at_stop: bool,
     /// A standalone server receives no snapshots, and stores a copy on each active drive if too few remain for a profile (ADR 0115).
     pub is_standalone: bool,
-    /// May be enabled only if no other member can join while this node runs.
+    /// Idling may be enabled only if no other member can join while this node runs.
     pub idle: IdleTracker,
     /// If set, the member stops its replay before the entry that panicked, and takes no part in Raft. The log must be read-only.
     pub halted: Option<ApplyPanic>,

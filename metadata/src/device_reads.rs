@@ -51,7 +51,7 @@ impl DeviceReads {
         }
     }
 
-    /// Waits until reads have failed in every copy of some runs, and returns those.
+    /// Waits until some run has been unreadable in all its copies, and returns all such runs.
     pub async fn take_unreadable(&self) -> BTreeSet<RunId> {
         loop {
             let runs = std::mem::take(&mut *self.unreadable.lock());

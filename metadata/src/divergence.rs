@@ -56,7 +56,7 @@ impl Message for CompareRequest {
     const WHAT: &'static str = "compare request";
 }
 
-/// What a member still knows about an index that it has applied.
+/// The term and the hashes that a member still has for an applied index, for comparison with another member.
 #[derive(Debug, Clone, Copy, Encode, Decode)]
 struct Fingerprint {
     #[n(0)]
@@ -78,7 +78,7 @@ impl Message for Fingerprint {
 enum Relation {
     /// No difference was found.
     Compatible,
-    /// The rows differ, but the logs may be equal, so the two can still form a quorum.
+    /// The rows differ, but the logs may be equal, so the two members can still form a quorum.
     OtherState(LogIndex),
     OtherLog(LogIndex),
 }
@@ -120,7 +120,7 @@ impl HistoryComparer {
         Arc::new(Self { applied, log, peers, failure, relations: Mutex::default() })
     }
 
-    /// The members that differed at their last comparison.
+    /// The members whose history differed from this member's at the last comparison.
     pub(crate) fn differing(&self) -> BTreeSet<u64> {
         let relations = self.relations.lock();
         relations.iter().filter_map(|(member, (relation, _))| relation.difference().map(|_| *member)).collect()

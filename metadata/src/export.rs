@@ -47,13 +47,13 @@ impl Base {
 pub struct Entries {
     #[n(0)]
     pub frames: Vec<ByteVec>,
-    /// The state hash after the last of them, if it is known.
+    /// The state hash after the last of these entries, if it is known.
     #[n(1)]
     pub hash: Option<ByteArray<32>>,
 }
 
 impl Entries {
-    /// The position of the first entry that is not routine. One that cannot be decoded counts as a change.
+    /// The position in `frames` of the first entry that a backup needs, or that cannot be decoded.
     pub fn first_change(&self) -> Option<usize> {
         self.frames.iter().position(|frame| match decode_entry(frame) {
             Ok((_, StoredEntry::Batch(bytes))) => Batch::decode(bytes).map_or(true, |batch| batch.needs_backup()),
@@ -125,12 +125,12 @@ pub struct AppliedPoint {
 pub struct CopyStatus {
     #[n(0)]
     pub member: u64,
-    /// The term of the last entry in its log.
+    /// The term of the last entry in the member's log.
     #[n(1)]
     pub term: u64,
     #[n(2)]
     pub index: LogIndex,
-    /// The last entry that it knows to be committed.
+    /// The last entry that the member knows to be committed.
     #[n(3)]
     pub applied: LogPoint,
     /// The member ids of the voters, according to its log. During a change there are two sets, and a quorum needs both.
@@ -149,7 +149,7 @@ pub struct CopyStatus {
 pub struct Export {
     node: MetadataNode,
     base: Base,
-    /// The size of a piece or of a page of entries. Either can exceed it by one block or entry.
+    /// The target size of one run piece or one page of log entries. Either can exceed it by one block or entry.
     page_bytes: usize,
     _runs: PinnedRuns,
 }

@@ -17,7 +17,7 @@ use crate::{MetadataConfig, MetadataNode, StartError};
 pub struct VoterFixture {
     pub config: MetadataConfig,
     pub log: Options,
-    /// A task by default, as a simulation requires.
+    /// By default the log is written by an async task, as a simulation requires.
     pub log_writer: WriterMode,
     pub rows: LsmOptions,
     identity: LogIdentity,

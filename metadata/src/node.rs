@@ -294,7 +294,7 @@ impl MetadataNode {
             .find(|&copies| !self.inner.rows.under_replicated_runs(usize::from(copies) + 1, &directories).is_empty())
     }
 
-    /// Whether a run has no copy in the current locations yet. Until it has, the former drives must stay available.
+    /// Whether some run has no copy in the current run directories yet. If so, the former drives must stay available.
     pub fn needs_former_run_locations(&self) -> bool {
         let directories = self.inner.run_locations.borrow().directories.clone();
         !self.inner.rows.under_replicated_runs(1, &directories).is_empty()
@@ -306,7 +306,7 @@ impl MetadataNode {
         RowsAt(self.inner.rows.view().with_class(ReadClass::Client))
     }
 
-    /// Whether the history of this member is known to differ from the leader's. It may not have stopped yet.
+    /// Whether this member's history is known to differ from the leader's. Can be true before the member has stopped.
     pub fn differs_from_leader(&self) -> bool {
         crate::divergence::difference_from_leader(&self.inner).is_some()
     }

@@ -4,8 +4,8 @@
 //! each check: update the delays -> exchange what was sent with the other members -> decide -> send, if no lower node does -> save
 //! ```
 //!
-//! Nothing here writes to the log, so it works without a quorum and on full disks. A message is recorded after its delivery, so a
-//! crash repeats it.
+//! Nothing here writes to the operation log, so alerts work without a quorum and on full disks. A message is recorded only after
+//! its delivery, so a crash in between causes it to be sent again.
 
 mod decide;
 
@@ -72,11 +72,11 @@ pub struct Receiver {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Deliveries {
     sent: BTreeMap<String, Sent>,
-    /// Why this node's last attempt has failed. The next node then tries too.
+    /// Why this node last failed to deliver each alert. The next node then tries to deliver it too.
     errors: BTreeMap<String, String>,
 }
 
-/// The file in the state directory. Without it, delays start at zero and a message may be repeated.
+/// The alert state that is saved in the state directory. If it is lost, delays restart at zero and a message may be repeated.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Saved {
     sent: BTreeMap<String, Sent>,
@@ -239,7 +239,7 @@ impl Monitor {
         lower
     }
 
-    /// Sends what is due. `checks` is `None` if that is left to another node.
+    /// Sends one alert's message or heartbeat if it is due. `checks` is `None` if another node is responsible for sending.
     async fn deliver(&self, name: &str, encrypted: &[u8], checks: Option<&Checks>, text: &str, is_call_due: bool) {
         let Some(checks) = checks else { return self.record(name, Ok(())) };
         let receiver: Receiver = match self.targets.decrypt_alert(name, encrypted) {

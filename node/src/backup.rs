@@ -123,7 +123,7 @@ pub struct BackupAccess {
     cluster: ClusterId,
     settings_key: Zeroizing<[u8; 32]>,
     entropy: Arc<dyn Entropy>,
-    /// Keeps the connections and the root certificates from one round to the next.
+    /// Caches the opened external backup, so that its connections and root certificates are reused.
     opened: Mutex<Option<(BackupDestination, Repository)>>,
 }
 

@@ -48,7 +48,7 @@ pub struct Environment {
     pub memory: MemoryPlan,
     /// `None` reaches webhooks over the network.
     pub webhooks: Option<Arc<dyn cairn_events::WebhookSink>>,
-    /// `None` reaches S3 targets over the network.
+    /// Replaces the transport to S3 targets. With `None`, they are reached over the network.
     pub s3_transport: Option<Arc<dyn cairn_s3_client::S3Transport>>,
     /// `None` gives the gateway and repair a pool each, with a thread for each core unless this is a simulation.
     pub coding_pool: Option<CodingPool>,

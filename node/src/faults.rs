@@ -27,7 +27,7 @@ const VERSION: u8 = 1;
 const DAMAGE_BYTES_MAX: usize = 1 << 20;
 const FILE_BYTES_MAX: u64 = 2 << 20;
 
-/// Beyond this, the counts of absent drives are forgotten.
+/// With more drives than this in the fault record, the error counts of absent drives are dropped.
 const DRIVES_MAX: usize = 1024;
 
 /// How long a caller waits for a drive that may hang. The write continues afterwards.
@@ -106,7 +106,7 @@ struct State {
 struct OpenDir {
     counter: Arc<ErrorCounter>,
     has_write_failure: bool,
-    /// Locked while the drive's copy is written.
+    /// Locked while the drive's copy of the fault record is written.
     copy: Arc<tokio::sync::Mutex<StoredCopy>>,
 }
 
@@ -183,7 +183,7 @@ impl FaultRecord {
         }
     }
 
-    /// The state, with the errors that have occurred since the last call.
+    /// Locks the state, and adds to it the drive errors that have occurred since the last call.
     fn current(&self) -> MutexGuard<'_, State> {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -238,12 +238,12 @@ impl FaultRecord {
         self.reopen.notify_one();
     }
 
-    /// Completes when the node must open its drives again, to take one back that an operator has cleared.
+    /// Completes when the node must reopen its drives, to use a drive again whose errors an operator has cleared.
     pub async fn reopen_requested(&self) {
         self.reopen.notified().await;
     }
 
-    /// Brings one drive's copy up to date. The other drives have copies too, so a failure is only logged.
+    /// Updates one drive's copy of the fault record. The other drives have copies too, so a failure is only logged.
     pub(crate) async fn store_on(&self, drive: Arc<Drive>) {
         let id = drive.drive();
         let copy = self.current().open.get(&id).map(|open| open.copy.clone());

@@ -14,7 +14,7 @@ fn limit() -> Option<usize> {
     getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok())
 }
 
-/// How many segments each of these drives keeps open. They get a quarter of the descriptors, and a segment takes two.
+/// How many segments each drive keeps open. The drives share a quarter of the file descriptors; a segment takes two.
 pub fn open_segments_max(drives: usize) -> usize {
     (limit().unwrap_or(usize::MAX) / 4 / 2 / (drives + SPARE_DRIVES)).clamp(OPEN_SEGMENTS_MIN, OPEN_SEGMENTS_MAX)
 }

@@ -1,6 +1,6 @@
 //! The directories from which this process may migrate: those that it has taken over, and those under `--import-dir`.
 //!
-//! An administrator of the store need not be one of the machine, so the address of a target alone opens nothing.
+//! An administrator of the store may have no rights on the machine, so a target's address cannot open any other directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -88,7 +88,7 @@ impl Imports {
         self.open_taken_over().ok().flatten().as_ref().map_or(Ok(()), require_stopped)
     }
 
-    /// Like [`OpenDrives::open`], also while MinIO runs. `None` if its files are gone.
+    /// Like [`OpenDrives::open`] for the taken-over drives, but works while MinIO runs. `None` if MinIO's files are gone.
     pub(crate) fn open_taken_over(&self) -> Result<Option<Drives>, Error> {
         self.paths(TAKEOVER_ADDRESS).ok().map(|paths| Drives::open(&paths, self.secrets.clone())).transpose()
     }

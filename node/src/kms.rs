@@ -1,5 +1,5 @@
-//! The master keys of the gateways. Keys never travel between nodes: each node reports on its own, and is asked to
-//! unwrap a test key to prove that it has one.
+//! The master keys of the gateways. Keys never travel between nodes: each node reports which keys it has, and proves that it has
+//! a key by unwrapping a test key.
 
 pub mod rewrap;
 pub mod usage;

@@ -15,13 +15,13 @@ pub const MEMORY_BYTES_MAX: u64 = 64 * TIB;
 /// The program itself, the buffer pool, and the small caches and queues of fixed size.
 const FIXED_BYTES: u64 = 96 * MIB;
 
-/// The active and the frozen memtable, each of which takes up to three times the size of its keys and values.
+/// Memory per byte of memtable size: two memtables (active and frozen), each up to three times its keys and values.
 const MEMTABLES: u64 = 6;
 
 /// The chunk index takes 17 bytes per chunk, and 29 after many rebuilds.
 const CHUNK_INDEX_BYTES_PER_CHUNK: u64 = 29;
 
-/// A row's 1.25 bytes of filter, its share of the footers, and room for the index blocks in use.
+/// Covers each row's 1.25 bytes of filter, its share of the runs' footers, and room for the index blocks in use.
 const FILTER_BYTES_PER_TWO_ROWS: u64 = 3;
 
 /// The filters and all index blocks, with keys of about 50 bytes.
@@ -46,15 +46,15 @@ pub struct MemoryPlan {
     pub index_cache: u64,
     /// Each drive's cache of chunk headers.
     pub head_cache: u64,
-    /// The sizes of the metadata that do not depend on the budget. A simulation lowers them.
+    /// The size limits of the LSM tree that do not depend on the memory budget. A simulation lowers them.
     pub tree: LsmSizes,
-    /// What the other parts leave for the index cache and the drives.
+    /// The rest of the budget, shared by `index_cache` and the drives' chunk indexes and header caches.
     indexes: u64,
     /// The memory that the process may use, if known.
     machine: Option<u64>,
 }
 
-/// What a node stores, as far as it takes memory.
+/// The amounts of stored data that determine how much memory a node needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stored {
     /// Entries in the runs of the metadata.
@@ -110,7 +110,7 @@ impl MemoryPlan {
         Self::new(8 * GIB)
     }
 
-    /// The default for a process that may use this much. The rest is left to the page cache.
+    /// The default plan for a process that may use `machine_bytes`. It leaves part of that memory to the page cache.
     pub fn for_machine(machine_bytes: u64) -> Self {
         Self::new((machine_bytes / 4 * 3).clamp(MEMORY_BYTES_MIN, MEMORY_BYTES_MAX))
     }
@@ -166,7 +166,7 @@ impl MemoryPlan {
         stored.filter_bytes() <= self.index_cache
     }
 
-    /// The drives may also use the part of the index cache that the rows cannot fill.
+    /// Whether the chunk indexes fit the budget. They may use the part of `index_cache` that the rows cannot fill.
     pub fn chunk_index_fits(&self, stored: &Stored) -> bool {
         let cached = self.index_cache.min(stored.rows * INDEX_BYTES_PER_TWO_ROWS / 2);
         stored.chunk_index_bytes() + stored.drives * self.head_cache + cached <= self.indexes

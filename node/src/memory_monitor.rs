@@ -34,7 +34,7 @@ impl MemoryMonitor {
         }
     }
 
-    /// A sentence without its subject, which is the node.
+    /// The memory warning, if any, worded to follow the node's name: "has a memory budget of ...".
     pub fn warning(&self) -> Option<String> {
         self.plan.warning(&self.stored())
     }

@@ -39,8 +39,8 @@ use crate::environment::Environment;
 /// written, the memtable grows and no garbage is collected.
 const RUN_IO_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The delays before a log that seems unusable is opened again. An I/O error may be transient, and giving up a log costs a copy of the
-/// metadata and a vote.
+/// The delays before a log that seems unusable is opened again. An I/O error may be transient, and discarding a log loses a copy
+/// of the metadata and a Raft vote.
 const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(200), Duration::from_millis(800), Duration::from_secs(2)];
 
 /// A drive that hangs must not hold up a shutdown.
@@ -189,7 +189,7 @@ impl MetadataStore {
         Ok(Self { identity, log, report, failed_at_start, foreign, reserves, log_end, node: started?, markers })
     }
 
-    /// Starts a member of a cluster, which gives up its log if that [is unusable](StoreError::is_unusable).
+    /// Starts a member of a cluster. Such a member discards its log if the log [is unusable](StoreError::is_unusable).
     pub async fn start_with_retries(
         env: &Environment,
         locked: &LockedDrives,
@@ -210,8 +210,8 @@ impl MetadataStore {
 
     /// Starts the only voter of a standalone server.
     ///
-    /// A move to metadata drives leaves the old log on the data drives. Declaring all metadata drives lost would continue that
-    /// log, whose runs are deleted, and would void the real one even if its drives returned.
+    /// Refuses to declare drives lost while the log on the metadata drives is missing. The server would continue the old log left
+    /// on the data drives, whose runs are deleted, and that would invalidate the real log even if its drives returned.
     pub async fn start_standalone(
         env: &Environment,
         locked: &LockedDrives,
@@ -322,8 +322,8 @@ struct LogOpening<'a> {
 }
 
 impl LogOpening<'_> {
-    /// Opens the log, which must reach the end that the markers record. Unless a loss is accepted, also returns the highest index
-    /// that the member may have applied.
+    /// Opens the log, which must not end earlier than the marker files record. Unless a loss is accepted, also returns the
+    /// highest index that the member may have applied.
     async fn open(
         self,
         identity: LogIdentity,
@@ -378,7 +378,7 @@ impl LogOpening<'_> {
 async fn mark_closed(markers: &RecordWriter, member: u64, log: &OpLog, applied_max: LogIndex) {
     let group = log.stats().acknowledged.0;
     let marking = markers.write(move |dir| {
-        // In this order, because the second marker makes the first one valid.
+        // Write `Applied` first, because `Closed` is what makes it valid.
         LogMarker::Applied.raise(dir, member, applied_max.0)?;
         LogMarker::Closed.raise(dir, member, group)
     });

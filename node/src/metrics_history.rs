@@ -33,7 +33,7 @@ use crate::drives::local::LocalDrives;
 
 const QUEUE_LENGTH: usize = 64;
 
-/// A sample is taken this long after the end of its interval, so that an early timer does not split it.
+/// A sample is taken this long after the end of its interval, so that an early timer does not split the interval.
 const TIMER_MARGIN_MS: u64 = 20;
 
 #[derive(Debug)]
@@ -82,7 +82,7 @@ impl History {
         loop {
             let delay_ms = interval_ms - self.clock.wall().as_millis() % interval_ms + TIMER_MARGIN_MS;
             tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-            // The length is measured with the monotonic clock, so a jump of the wall clock does not distort rates.
+            // Measure the interval with the monotonic clock, so that a jump of the wall clock does not distort rates.
             let now = self.clock.elapsed();
             let seconds = now.since(std::mem::replace(&mut previous, now)).as_secs_f64().round().max(1.0) as u64;
             let sample = Sample { seconds, used_bytes: self.used_bytes(), ..self.counters.take() };

@@ -82,7 +82,7 @@ enum RunningProtocol {
 }
 
 impl RunningProtocol {
-    /// Adds the protocol's service to the listener, and starts both.
+    /// Adds the membership protocol's service to the listener, and starts the listener and the protocol.
     async fn start(
         options: &PeerOptions,
         mut listener: ListenerOptions,
@@ -337,7 +337,7 @@ async fn contact_seeds(
     }
 }
 
-/// The nodes that have opened their drives, each with the number of its start.
+/// The nodes that have opened their drives, each with its start counter.
 fn starts_of(members: &Members) -> BTreeSet<(NodeId, u64)> {
     members.0.values().filter(|member| !member.is_loading()).map(|member| (member.node, member.generation)).collect()
 }

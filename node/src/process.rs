@@ -158,7 +158,7 @@ impl Process {
         Ok(())
     }
 
-    /// Call it for each start, because the saved key can change.
+    /// Call it for each start, because the root key that is saved in the state directory can change.
     pub fn root_key_sources(&self) -> RootKeySources {
         RootKeySources {
             from_env: self.gateway.root_key.clone(),

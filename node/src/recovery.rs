@@ -55,7 +55,7 @@ use crate::peers::seeds::Seeds;
 /// The stopped node on which a command runs.
 #[derive(Debug)]
 pub struct RecoveryOptions {
-    /// Its data drives. A scan without any chooses a node from the directories that it is given.
+    /// The node's data drives. If there are none, `--scan` chooses a node from the directories that it is given.
     pub dirs: Vec<PathBuf>,
     pub metadata_drives: MetadataDriveSettings,
     /// The cluster file, as a token, or else the configured secret.
@@ -91,13 +91,13 @@ pub fn with_remembered(config: &NodeConfig, listed: &[PathBuf], is_drill: bool) 
 /// Opens the backup of the cluster to which the drives belong.
 pub type OpenBackup<'a> = Box<dyn FnOnce(ClusterId) -> anyhow::Result<Repository> + 'a>;
 
-/// The point of a backup that an operator has asked for.
+/// The restore point that an operator has asked for.
 #[derive(Debug, Clone, Copy)]
 pub struct PointChoice {
     pub target: RestoreTarget,
-    /// Required if more than one history has the target.
+    /// Which of the backup's timelines to restore. Required if more than one contains `target`.
     pub timeline: Option<LogIndex>,
-    /// Accept a point of an external backup whose data is no longer kept, or is incomplete.
+    /// Accept a restore point of an external backup even if its object data is incomplete or no longer kept.
     pub force: bool,
 }
 
@@ -107,7 +107,7 @@ impl PointChoice {
 
 /// Where the metadata comes from.
 pub enum Source<'a> {
-    /// The most advanced copy on this node and its running peers.
+    /// The most advanced copy of the metadata among this node and its running peers.
     Survivors,
     /// Like [`Self::Survivors`], but drops the entry that panics and all later ones. Also works for a standalone server.
     Before { index: LogIndex, accept_loss: bool },

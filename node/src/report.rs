@@ -98,7 +98,7 @@ pub async fn machine_files(config: Option<NodeConfig>, mut drives: Vec<PathBuf>)
     let system = rustix::system::uname();
     let system = [system.sysname(), system.release(), system.machine()].map(|it| it.to_string_lossy()).join(" ");
     let mut settings = serde_json::to_value(&config).unwrap_or_default();
-    shorten_urls(&mut settings);
+    hide_urls(&mut settings);
 
     // A hung disk blocks the thread forever, so allow only one thread at a time, and never join it.
     static THREAD: Semaphore = Semaphore::const_new(1);
@@ -132,11 +132,11 @@ pub fn dev_drives(dir: &Path) -> impl Iterator<Item = PathBuf> {
     entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("drive-")).map(|entry| entry.path())
 }
 
-/// Secret settings cannot be serialized, but a URL can have a password or a token too.
-fn shorten_urls(value: &mut Value) {
+/// Hides every URL, because a URL can contain a password or a token. Secret settings are never serialized.
+fn hide_urls(value: &mut Value) {
     match value {
-        Value::Object(fields) => fields.values_mut().for_each(shorten_urls),
-        Value::Array(items) => items.iter_mut().for_each(shorten_urls),
+        Value::Object(fields) => fields.values_mut().for_each(hide_urls),
+        Value::Array(items) => items.iter_mut().for_each(hide_urls),
         Value::String(text) if text.contains("://") => *text = "(a URL)".to_owned(),
         _ => {}
     }

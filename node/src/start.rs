@@ -325,7 +325,7 @@ fn undo_start(
     })
 }
 
-/// Several nodes can share a state directory.
+/// The path includes the node id, because several nodes can share a state directory.
 fn metrics_history_dir(state: &Path, node: NodeId) -> PathBuf {
     state.join("metrics-history").join(node.to_string())
 }

@@ -98,9 +98,9 @@ pub struct StatusService {
 #[derive(Debug, Default)]
 pub struct EarlierFindings {
     known_damage: Mutex<Damage>,
-    /// The applied index at which the drives could not be woken. The next entry makes it obsolete.
+    /// The applied index at which waking the idle drives failed. Obsolete once another log entry is applied.
     stalled_at: Mutex<Option<LogIndex>>,
-    /// The drives that could not be read after idleness. Each status tries them again.
+    /// The drives that could not be read after an idle period. Each status request tries them again.
     unreadable: Mutex<Vec<DriveId>>,
     pub has_unreadable_data: Arc<AtomicBool>,
 }

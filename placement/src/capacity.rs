@@ -48,7 +48,7 @@ pub(crate) fn estimate(ring: &Ring, requested: Geometry, mut drives: BTreeMap<Dr
     while let Some(geometry) = requested.fit(drives.len()) {
         counter += 1;
         let stripe = StripeId(WriteId { session: SessionId(0), counter });
-        // Only a drive of weight 0 is missing from the ring. A real write fails in the same way.
+        // Placement fails only if it needs a drive of weight 0, which is not on the ring. A real write would fail too.
         let Ok(chosen) = ring.place(stripe, geometry.positions(), &|drive| drives.contains_key(&drive)) else { break };
         let chunks = count_by_filesystem(chosen.iter().map(|drive| &drives[drive]));
         // If every stripe uses the same drives or the same filesystem, simulate one huge stripe that fills a filesystem.

@@ -62,7 +62,7 @@ pub struct PendingExtent {
 }
 
 impl PendingExtent {
-    /// An extent that is being moved out of the stripe that has this entry.
+    /// An extent that is being moved to a new stripe. `entry` is from its old stripe's table of contents.
     pub fn moved(entry: TocEntry, data: Bytes) -> Self {
         let TocEntry { extent, bucket, key, part, object_offset, origin, .. } = entry;
         Self { id: Some(extent), bucket, key, part, offset: object_offset, data, cipher: None, origin, frames: None }

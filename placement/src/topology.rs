@@ -38,7 +38,7 @@ pub struct Layout {
     profiles: BTreeMap<ProfileId, ProfileRow>,
     active: ActiveDrives,
     classes: BTreeMap<String, ActiveDrives>,
-    /// The profiles whose drive class is sufficient while all active drives are usable.
+    /// The profiles whose drive class has enough drives and failure domains, if all active drives are usable.
     confined: BTreeSet<ProfileId>,
     /// The result of [`Topology::usable`], and its time.
     last_check: Mutex<Option<(UsableDrives, Instant)>>,
@@ -124,7 +124,8 @@ impl Topology {
         if let Some(layout) = current(&lock()) {
             return Ok(layout);
         }
-        // The scan may wait for a drive, so it runs outside the lock. Concurrent callers still share one layout and its rings.
+        // Read the layout outside the lock, because that may wait for a drive. Concurrent callers still share one layout and its
+        // rings.
         let layout = Arc::new(Layout::read(&view)?);
         let mut cached = lock();
         if let Some(layout) = current(&cached) {
@@ -208,17 +209,17 @@ impl Layout {
         self.active.ring()
     }
 
-    /// The ring on which a profile's stripes belong, or `None` if its drive class is insufficient.
+    /// The ring for a profile's stripes, or `None` if its drive class has too few drives or failure domains.
     pub fn ring_of(&self, profile: ProfileId) -> Option<&Ring> {
         (!self.lacks_drives(profile)).then(|| self.class(profile).unwrap_or(&self.active).ring().as_ref())
     }
 
-    /// Whether the profile has a drive class, and that is insufficient.
+    /// Whether the profile has a drive class with too few drives or failure domains for its stripes.
     pub fn lacks_drives(&self, profile: ProfileId) -> bool {
         self.drive_class(profile).is_some() && !self.confined.contains(&profile)
     }
 
-    /// Whether a drive is active and in the profile's drive class, if that has one.
+    /// Whether a drive is active and, if the profile has a drive class, in that class.
     pub fn belongs(&self, profile: ProfileId, drive: DriveId) -> bool {
         match self.drive_class(profile) {
             Some(class) => self.classes.get(class).is_some_and(|class| class.drives.contains_key(&drive)),
@@ -232,8 +233,8 @@ impl Layout {
         self.drive_class(row.profile()).is_some() && row.positions.iter().any(|placed| is_outside(placed.drive))
     }
 
-    /// The ring and the drives for a new stripe: those of the profile's drive class if the usable ones are sufficient and at
-    /// least `drives_min`, and otherwise all.
+    /// The ring and the drives for a new stripe. Uses the profile's drive class if its usable drives suffice for the geometry and
+    /// number at least `drives_min`. Otherwise uses all usable drives.
     pub fn select(&self, profile: ProfileId, usable: UsableDrives, drives_min: usize) -> (&Arc<Ring>, UsableDrives) {
         if let Some(class) = self.class(profile).filter(|_| self.confined.contains(&profile)) {
             let own = match usable.count() == self.active.drives.len() {
@@ -266,7 +267,7 @@ impl Layout {
         // Exclude full drives only after the selection, so that writes to a full class do not spill into other classes.
         let (ring, selected) = self.select(profile, usable.clone().without(&impaired.failed), 0);
         let selected = selected.without(&impaired.full);
-        // An earlier refusal never fails a write: if the drive is needed, it is tried again.
+        // An earlier refusal for lack of space never fails a write: if the drive is needed, it is tried again.
         let with_space = selected.clone().without(&impaired.probably_full);
         let selected = if requested.fit(with_space.count()).is_some() { with_space } else { selected };
         let targets = self.without_if_safe(selected, &impaired.slow, requested);

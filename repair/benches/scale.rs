@@ -223,7 +223,7 @@ async fn run_scan(stripes: u64, changed: bool) -> ScanResult {
     scan::run(|| std::future::ready(Ok(&rows)), scope).await.unwrap()
 }
 
-/// Stripes that can be read in any order. They repeat a set of placements; a rebuilt one gets the last, which is intact.
+/// Stripe rows that can be read in any order. They cycle through `placements`; rebuilt stripes use the last, intact one.
 struct Repeating {
     placements: Vec<Bytes>,
     is_rebuilt: Vec<bool>,
@@ -260,7 +260,8 @@ impl RowSource for Repeating {
     }
 }
 
-/// Hands out all stripes of the lost drives, one for each page that the cursor reads, and as many as are queued while it waits.
+/// Simulates rebuilding the `lost` drives: takes one stripe per page of rows read, and keeps taking queued stripes while the
+/// cursor waits.
 fn run_stream(stripes: u64, lost: &[u64]) {
     let state = |number| if lost.contains(&number) { DriveState::Lost } else { DriveState::Active };
     let mut drives = topology(&(0..DRIVES).map(|number| (number, state(number))).collect::<Vec<_>>());

@@ -33,7 +33,7 @@ pub struct RepairConfig {
     /// The same delay for other stripes. Also how long the drives must be stable before data returns to the profile's
     /// geometry.
     pub reshape_delay: Duration,
-    /// Interval between compactions of the stripes that have lost data. While a drive is low on space, `gc_interval` applies.
+    /// Interval between compactions of stripes with deleted data. While a drive is low on space, `gc_interval` applies.
     pub compact_interval: Duration,
     /// After each batch, compaction pauses for this many times the batch's duration, unless it has a backlog.
     pub compact_backoff_factor: u32,

@@ -58,7 +58,8 @@ use crate::throttle::{RateLimiter, Urgency};
 /// prompt without spending most of the time scanning.
 pub(crate) const RETRY_BACKOFF_FACTOR: u32 = 4;
 
-/// The scan pauses after each range for as long as that took, up to this limit. A range that took longer waited for a drive.
+/// After each range of stripes, the scan pauses as long as the range took, up to this limit. Slower ranges were waiting for a
+/// drive.
 const SCAN_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -74,7 +75,7 @@ pub struct RepairDeps {
     pub client: Client,
     pub drives: Arc<Drives>,
     pub pool: CodingPool,
-    /// This node's worker, which must reach the same drives.
+    /// This node's worker for moving chunks. It must reach the same drives as `drives`.
     pub worker: Arc<MoveWorker>,
     pub faults: Arc<FaultQueue>,
     pub damage: Arc<DamageSet>,
@@ -304,7 +305,8 @@ impl MainLoop {
         }
     }
 
-    /// Completes when an extent has left a lost stripe, so that the verdict recovers without waiting for the next regular scan.
+    /// Completes when an extent of a lost stripe is deleted or moved, so that the safety verdict need not wait for the next
+    /// regular scan.
     async fn lost_data_deleted(&self) {
         let client = &self.deps.client;
         loop {

@@ -29,7 +29,7 @@ use self::summary::Summary;
 pub use self::summary::{Margin, Margins};
 use crate::scan::{PAGE, backup, stripe_page};
 
-/// How long a request waits for a walk before it settles for a lower bound.
+/// How long a request waits for a walk over the stripe rows before it settles for a lower bound on the margins.
 const WALK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A walk over this many stripes takes milliseconds, and is repeated whenever its result may be too low.
@@ -57,14 +57,14 @@ pub struct State {
     pub complete: Option<Summary>,
     /// The summary of the running walk.
     pub partial: Option<Summary>,
-    /// Whether no row has changed since the last walk began.
+    /// Whether no stripe row has changed since the last walk over those rows began.
     pub is_exact: bool,
     /// The end and the duration of the last walk, unless it was short.
     pub long_walk: Option<(Instant, Duration)>,
 }
 
 impl MarginTracker {
-    /// Starts the first walk, so that a large cluster has a summary when it is first needed.
+    /// Starts the first walk over the stripe rows, so that a large cluster has a summary when it is first needed.
     pub fn start(client: Client) -> Self {
         let shared = Arc::new(Shared::default());
         client.observe_stripes(Arc::<Shared>::downgrade(&shared));
@@ -76,7 +76,7 @@ impl MarginTracker {
         Self { client, shared, walk: Some(AbortOnDropHandle::new(first)).into() }
     }
 
-    /// The margins of the locally applied stripes under these conditions. `None` until a walk has finished.
+    /// The margins of the locally applied stripes under these conditions. `None` until all stripe rows have been read once.
     pub async fn margins(&self, conditions: &Conditions) -> Result<Option<Margins>, RowError> {
         // After the timeout the walk continues in the background, so that a later request can use its result.
         tokio::time::timeout(WALK_TIMEOUT, self.refresh(conditions)).await.unwrap_or(Ok(()))?;

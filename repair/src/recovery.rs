@@ -35,18 +35,18 @@ pub(crate) use cairn_metadata_jobs::RECOVERING;
 /// The findings of the current or last adoption pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AdoptionReport {
-    /// The log index at which the pass ended. `None` while it runs.
+    /// The log index at which the adoption pass ended. `None` while it runs.
     pub completed_at: Option<LogIndex>,
     pub stripes_examined: u64,
-    /// Includes the earlier passes of this daemon.
+    /// Includes this daemon's earlier adoption passes.
     pub adopted: Adopted,
     /// Adoptions that failed. The next pass tries them again.
     pub failures: u64,
     pub last_failure: Option<String>,
-    /// The drives in use that the pass has listed without an error.
+    /// The active or draining drives whose chunks the adoption pass has listed without an error.
     pub listed: BTreeSet<DriveId>,
     pub unknown: UnknownData,
-    /// The same chunks by session, which is how they are purged.
+    /// The chunks of `unknown`, grouped by the session that wrote them, because they are purged by session.
     pub quarantine: Quarantine,
 }
 
@@ -83,7 +83,7 @@ pub struct UnknownData {
     pub is_approximate: bool,
 }
 
-/// A recovery begins only while the node is stopped, so the local rows never miss one.
+/// A stale read is enough, because a recovery begins only while the node is stopped.
 pub(crate) fn is_recovering(client: &Client) -> Result<bool, RowError> {
     Ok(RecoveryRow::unfinished(&client.read_stale())?.is_some())
 }

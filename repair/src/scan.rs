@@ -201,7 +201,7 @@ where
     let view = loop {
         let view = open_view().await?;
         let rows = &view;
-        // Chunks that became garbage since the last range must not look like orphans.
+        // Read the new garbage rows first, or chunks that became garbage since the last range of stripes would look like orphans.
         if !garbage.catch_up(rows)? {
             continue;
         }
@@ -276,7 +276,7 @@ async fn readable_lost_drives(states: &BTreeMap<DriveId, DriveRow>, input: &Scan
     readable
 }
 
-/// A scanner for each drive. One that has not responded to an earlier range of this scan is not asked again.
+/// A scanner for each drive. A drive that failed to respond earlier in this scan is not asked again.
 fn scanners_for(
     states: &BTreeMap<DriveId, DriveRow>,
     before: &[(DriveId, DriveScanner)],
@@ -386,7 +386,7 @@ impl ScanResult {
         Ok(())
     }
 
-    /// After the last range, limits the plan to what may run now and fits on the drives.
+    /// After the last range of stripes, limits the plan to what may run now and fits on the drives.
     async fn finish(
         &mut self,
         rows: &(impl RowSource + Sync),

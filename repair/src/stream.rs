@@ -72,7 +72,7 @@ struct Round {
 struct State {
     round: Option<Round>,
     moves: JoinSet<Moved>,
-    /// The stripes of `moves`, and whether each came up again meanwhile.
+    /// The stripes that `moves` is working on, and whether each came up in the queue again meanwhile.
     busy: BTreeMap<StripeId, bool>,
     /// Events that have not been handled yet.
     is_woken: bool,
@@ -223,8 +223,8 @@ impl RepairStream {
         Ok(situation)
     }
 
-    /// Starts the most urgent moves while the window has room. Only the first in the queue waits for the rate limiter, so the
-    /// limit does not change the order.
+    /// Starts the most urgent moves, up to the concurrency limit. Only the first in the queue waits for the rate limiter, so the
+    /// rate limit does not change the order.
     fn start_moves(&self, state: &mut State) -> Result<Option<Duration>, RepairError> {
         let Some(round) = &mut state.round else { return Ok(None) };
         let (rows, status) = (self.deps.client.read_stale(), &self.deps.status);

@@ -12,7 +12,7 @@
 //! rebuilt anyway. On a single machine, each drive is a failure domain. A lost drive becomes active again when its node is
 //! alive and it works; the scan then finds its obsolete chunks.
 //!
-//! A node that died while it was full cannot withdraw its report, which blocks all writes. That is done here too.
+//! A node's report that it is full blocks all writes. If the node dies, this module withdraws the report for it.
 //!
 //! Only the lease holder proposes changes. The other daemons track liveness too, so a new leader need not start from
 //! scratch.
@@ -495,7 +495,7 @@ impl Supervisor {
     }
 }
 
-/// Whether the last scan could read every stripe, other than those that have nothing left to protect.
+/// Whether the last scan found every stripe readable, apart from stranded stripes, which have nothing left to protect.
 fn is_readable(scan: &Redundancy) -> bool {
     let lost = scan.stripes_lost - scan.stripes_stranded + scan.backup_stripes_lost + scan.stripes_in_backup;
     scan.as_of_index.is_some() && lost + scan.stripes_unreachable == 0

@@ -4,8 +4,8 @@
 //! behind fewer of them. The job's rate falls at most in proportion, because a shorter queue makes no request slower, so the share
 //! is a guarantee on any kind of disk. No latency is measured.
 //!
-//! The operator's limit is a token bucket. A job requests the bytes that it will write before it starts reading. It is admitted
-//! whenever the bucket is not empty and may overdraw it, so that a chunk need not fit.
+//! The operator's limit is a token bucket. A job requests the bytes that it will write before it starts reading. The job is
+//! admitted whenever tokens remain and may overdraw them, so a chunk can be larger than the token bucket.
 
 pub mod headroom;
 pub mod memory;

@@ -189,7 +189,8 @@ impl ClientArgs {
         if self.quiet { ProgressOutput::Silent } else { ProgressOutput::Shown }
     }
 
-    /// Runs a load, which gets a token that a signal cancels, so that it can clean up. Uses few threads by default, because the server often runs on the same machine.
+    /// Runs a load, and gives it a token that is cancelled on a signal, so that the load can clean up. Uses few threads by
+    /// default, because the server often runs on the same machine.
     fn block_on<T>(&self, load: impl AsyncFnOnce(CancellationToken) -> T) -> std::io::Result<T> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let runtime = match self.threads.map_or((cores / 4).max(1), usize::from) {

@@ -77,7 +77,7 @@ fn load(path: &Path) -> anyhow::Result<Document> {
 
 pub async fn run(CommitArgs { bucket, file, token, connection }: CommitArgs) -> anyhow::Result<()> {
     let (bucket, mut document) = (BucketName::new(bucket)?, load(&file)?);
-    // The client repeats a request on another node if it gets no response, which is safe only with a token.
+    // Always set an idempotency token: without a response, the client repeats the request on another node.
     let token = token.or(document.token).unwrap_or_else(|| format!("{:032x}", SystemEntropy::shared().next_u128()));
     document.token = Some(token.clone());
     let body = serde_json::to_vec(&document)?.into();

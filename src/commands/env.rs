@@ -27,7 +27,7 @@ pub fn run(args: &ConnectionArgs) -> anyhow::Result<()> {
     output::print(args.json, &variables, script)
 }
 
-/// The variables that are the same for every key.
+/// The environment variables that are the same for every access key.
 pub fn server_variables(args: &ConnectionArgs, target: &Target) -> anyhow::Result<BTreeMap<&'static str, String>> {
     let nodes = if args.endpoint.is_some() { Vec::new() } else { read_nodes(&args.directory())? };
     let region = nodes.into_iter().find_map(|node| node.region).unwrap_or_else(|| REGION.to_owned());

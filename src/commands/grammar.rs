@@ -8,11 +8,11 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command};
 
-/// Each name that the help shows, and the hidden aliases that it has under every noun.
+/// Each subcommand name that the help shows, and its hidden aliases, which work under every parent command.
 const SYNONYMS: [(&str, &[&str]); 5] =
     [("ls", &["list"]), ("show", &["info"]), ("add", &["create"]), ("rm", &["remove", "delete"]), ("jobs", &["job"])];
 
-/// The spellings of release 0.1.0 that are refused: the command, or "" for all, its verb or option, and what to do instead.
+/// Spellings of release 0.1.0 that are now refused, as (command or "" for any, removed verb or option, advice).
 const REMOVED: [(&str, &str, &str); 9] = [
     ("bucket", "usage", "use `bucket show`"),
     ("bucket", "quota", "use `limit set --bucket NAME`, or `show` or `rm` in place of `set`"),

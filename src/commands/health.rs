@@ -72,7 +72,8 @@ async fn check(HealthArgs { live, connection, .. }: &HealthArgs) -> anyhow::Resu
     ))
 }
 
-/// Where the server on this machine may listen. It records its address only once it is ready, and its flags are not known here.
+/// The addresses at which the local server may listen. They are partly guessed: the server records its address only once it is
+/// ready, and its flags are not known here.
 fn local_endpoints(connection: &ConnectionArgs) -> anyhow::Result<Vec<String>> {
     let nodes = read_nodes(&connection.directory())?;
     let has_no_gateway = !nodes.is_empty() && nodes.iter().all(|node| node.s3.is_empty());

@@ -108,7 +108,7 @@ mod tests {
             ErrorKind::MissingRequiredArgument
             | ErrorKind::MissingSubcommand
             | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => may_be_name,
-            // The rejected word is filled in at run time.
+            // Accept the error if the rejected word is a placeholder that is filled in at run time.
             _ => text.split('\'').nth(1).is_some_and(|word| word.contains('{') || word == "COMMAND"),
         };
         (!is_acceptable).then_some(text)
@@ -150,7 +150,7 @@ mod tests {
         let mut count = 0;
         for path in sources {
             let code = code(&fs::read_to_string(&path).unwrap());
-            // These are not remedies: the counterparts of `mc admin` commands, and the descriptions of settings.
+            // These files only name commands, so arguments may be omitted: `mc admin` counterparts, and descriptions of settings.
             let lists_names = path.ends_with("minio/unsupported.rs") || path.ends_with("config/settings.rs");
             for (start, _) in code.match_indices("`cairn ") {
                 let (command, rest) = code[start + 1..].split_once('`').unwrap();

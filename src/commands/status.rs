@@ -233,7 +233,7 @@ fn redundancy(status: &ClusterStatus) -> String {
 fn add_data(text: &mut Text, status: &ClusterStatus) {
     let data = &status.data;
     let redundancy = redundancy(status);
-    // Until a scan has counted the stripes, a zero would suggest data loss.
+    // Omit the number of stripes until a repair scan has counted them, because a zero would suggest data loss.
     let is_counted = data.stripes > 0 || !status.has_chunks();
     let stripes = if is_counted { counted(data.stripes, "stripe") + ", " } else { String::new() };
     text.field("Data", format!("{redundancy} ({stripes}STANDARD is {})", status.standard));

@@ -1,4 +1,4 @@
-//! `cairn tables`. The catalog's code runs in the command, and reaches the bucket with S3 requests.
+//! `cairn tables`. The Iceberg catalog's code runs in this process, and reaches the bucket with S3 requests.
 
 mod restore;
 mod transport;

@@ -174,7 +174,7 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// There is no option for the value itself, because other users of a machine can read command lines.
+/// Reads a secret from a file. No option takes the secret itself, because other users can read command lines.
 pub(super) fn secret(file: PathBuf) -> anyhow::Result<String> {
     let secret = Secret::read(if file == Path::new("-") { Path::new("/dev/stdin") } else { &file });
     Ok(secret.with_context(|| format!("cannot read {}", file.display()))?.expose().to_owned())
@@ -278,7 +278,7 @@ async fn failures(FailuresArgs { name, bucket, clear, retry, connection }: Failu
 async fn current_error(client: &Client, consumer: ConsumerRequest) -> anyhow::Result<Option<String>> {
     let request = ListConsumersRequest { bucket: Some(consumer.bucket), target: Some(consumer.target), after: None };
     let page = match client.call(endpoints::LIST_CONSUMERS, &request).await {
-        // The failure list has a permission of its own.
+        // A user who may read the failure list may still lack the separate permission to list consumers.
         Err(error) if error.status() == Some(403) => {
             return Ok(Some(format!("cannot check whether sending fails now: {error}")));
         }

@@ -89,7 +89,7 @@ async fn fetch(client: &Client, by: Option<ClientGroup>) -> Result<(serde_json::
 }
 
 fn render_clients(clients: &Clients, by: ClientGroup) -> String {
-    /// Both tables then fit on a screen.
+    /// Rows per table, so that the clients and the running requests fit on one screen.
     const ROWS_MAX: usize = 10;
     let name = by.to_string().to_uppercase();
     let mut groups = Table::new(&[&name, "REQUESTS", "ERRORS", "DATA", "SLOWEST", "RUNNING"]).align_right(1..=5);

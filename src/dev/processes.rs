@@ -177,7 +177,7 @@ async fn wait_until_ready(node: &mut NodeProcess) -> anyhow::Result<()> {
 /// Forwards a node's output until it exits, so that it never blocks on a full pipe.
 async fn forward_output(mut node: NodeProcess) -> (u16, io::Result<ExitStatus>) {
     while let Ok(Some(line)) = node.lines.next_line().await {
-        // The banner already has the console's address, and all nodes have the same memory budget.
+        // Skip these lines: the banner already has the console's address, and all nodes have the same memory budget.
         if !line.starts_with("  console ") && !line.starts_with("  memory ") {
             output::println(format_args!("node-{}: {line}", node.number));
         }

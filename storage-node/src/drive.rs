@@ -56,14 +56,14 @@ pub struct Drive {
 /// State shared with the drive's tasks and blocking threads.
 struct DriveInner {
     id: DriveId,
-    /// Dropped before `dir`, through whose descriptor it reaches its files.
+    /// Must be dropped before `dir`, because the index reaches its files through the descriptor of `dir`.
     index: Box<dyn ChunkIndex>,
     dir: Arc<DriveDir>,
     journal: JournalHandle,
     /// The space that chunks must leave free in the filesystem.
     headroom_bytes: u64,
     filesystem: FsCapabilities,
-    /// A write has met a quota that the free space does not show, and no probe has found room since.
+    /// Set when a write hits a filesystem quota that the free space does not show, until a probe finds room again.
     is_over_quota: AtomicBool,
     quota_probe: Mutex<()>,
     heads: HeadCache,

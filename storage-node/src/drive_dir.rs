@@ -44,7 +44,7 @@ const FAULTS: &str = "faults";
 const SCRUB: &str = "scrub.position";
 pub(crate) const CACHE: &str = "cache";
 
-/// An empty file that a data drive has while metadata drives hold its node's log or durable runs.
+/// An empty marker file on a data drive. It exists while the node's log or durable runs are on metadata drives.
 pub const METADATA_ELSEWHERE: &str = "metadata.elsewhere";
 /// An empty file that marks each drive used in a cluster's restore drill.
 pub const DRILL_MARKER: &str = "cairn-drill";
@@ -169,7 +169,7 @@ pub enum DirError {
 }
 
 impl DirError {
-    /// What the error means for a drive that the node starts without.
+    /// The fault to report for a drive when the node starts without it because of this error.
     pub fn fault(&self) -> Fault {
         let kind = match self {
             Self::Io { source, .. } => cairn_journal::files::fault_kind(source),

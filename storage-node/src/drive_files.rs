@@ -64,8 +64,8 @@ struct Directory {
     checked: Mutex<PathBuf>,
 }
 
-/// An identity is kept only while the file is open. That of a closed file can change by itself: on overlayfs when it is copied
-/// up, and on FUSE or CIFS when it leaves the kernel's cache.
+/// A file's identity is kept only while the file is open. A closed file's identity can change by itself: on overlayfs when it is
+/// copied up, and on FUSE or CIFS when it leaves the kernel's cache.
 type Names = BTreeMap<PathBuf, Weak<FileIdentity>>;
 
 #[derive(Debug)]
@@ -222,7 +222,7 @@ impl DriveFiles {
         }
     }
 
-    /// Detaches the drive unless the paths of the root and of `dir` still name them.
+    /// Detaches the drive unless the paths of the root and of `dir` still lead to the open directories.
     fn verify_directory(&self, dir: &Directory) -> io::Result<()> {
         for dir in [&*self.root, dir] {
             let found = self.look_up(&dir.path)?;

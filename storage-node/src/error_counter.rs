@@ -1,4 +1,4 @@
-//! Counts the errors of one disk, whether the chunks, the log or the runs have met them.
+//! Counts the errors of one disk, whether they occurred in chunks, the operation log or the LSM runs.
 
 use std::io;
 

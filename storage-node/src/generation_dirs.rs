@@ -23,7 +23,7 @@ pub(crate) fn parse_name(name: &str) -> Option<u64> {
     (generation > 0 && name == format!("{PREFIX}{generation}")).then_some(generation)
 }
 
-/// The generations on one drive. The caller must hold the drive's lock. All methods but the paths block.
+/// The generations on one drive. The caller must hold the drive's lock. Methods block unless they only return a path.
 #[derive(Debug, Clone)]
 pub struct GenerationDirs(pub Arc<Reserve>);
 

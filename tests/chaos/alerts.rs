@@ -42,7 +42,7 @@ impl Receiver {
         self.bodies.lock().iter().filter(|body| !body.is_empty()).cloned().collect()
     }
 
-    /// Between two heartbeats, there are enough checks to confirm a problem.
+    /// Waits long enough for the server to confirm any problem: it runs enough checks between two heartbeats.
     pub(crate) fn wait_for_two_heartbeats(&self) {
         let count = || self.bodies.lock().iter().filter(|body| body.is_empty()).count();
         let before = count();

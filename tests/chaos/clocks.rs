@@ -73,7 +73,7 @@ impl Machine {
         }
     }
 
-    /// Runs a command that must refuse a time, and returns the index that it offers for the state after the uncertain changes.
+    /// Runs a command that must refuse a time because a clock was wrong. Returns the later log index that the error suggests.
     fn later_index(&mut self, command: &str) -> String {
         let (text, code) = self.testbed.run("one", command);
         assert!(code != 0 && text.contains("a clock was wrong"), "{text}");

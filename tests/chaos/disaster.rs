@@ -40,7 +40,7 @@ fn follow(testbed: &mut Testbed, section: &str) {
     page::run(testbed, page::section(RUNBOOK, section));
 }
 
-/// Follows the last section, with the objects intact before and after it.
+/// Follows the runbook's last section, and checks that the objects are intact before and after it.
 async fn finish(testbed: &mut Testbed, mix: &ObjectMix) -> S3 {
     testbed.run_until_ok("one", "cairn recover status --wait");
     let s3 = s3(testbed, "one");

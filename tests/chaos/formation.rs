@@ -118,7 +118,7 @@ async fn cluster_forms_once_grows_and_is_not_formed_again() {
     s3.put("films", "first", body.clone()).await.ok();
     assert!([2, 3].iter().all(|machine| machines.serving(*machine).0 == cluster));
 
-    // A longer list, and a missing peer, do not matter once there is a cluster.
+    // A longer `--peers` list, and a missing peer, do not matter once the cluster has formed.
     machines.start(4, "10.0.0.{1..5}", SECRET);
     assert_eq!(machines.serving(4).1.get("films", "first").await.ok(), body);
 

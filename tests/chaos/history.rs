@@ -1,4 +1,4 @@
-//! Bucket history through the admin API and the CLI: its page, its permissions, and recovery from an attack.
+//! Bucket history through the admin API and the CLI: its documentation page, its permissions, and recovery from an attack.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! An idle standalone server as a real process. `tests/sim/world/idle.rs` covers the hours.
+//! An idle standalone server as a real process. `tests/sim/world/idle.rs` simulates hours of idleness.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

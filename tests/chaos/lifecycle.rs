@@ -11,7 +11,7 @@ use crate::CAIRN;
 
 const CLUSTER_PAGE: &str = include_str!("../../docs/how-to/cluster.md");
 
-/// Gives six machines the configuration that the page shows.
+/// Gives six machines the configuration that `docs/how-to/cluster.md` shows.
 fn install(testbed: &mut Testbed) {
     let (_, block) = CLUSTER_PAGE.split_once("```toml\n").unwrap();
     let (config, _) = block.split_once("```").unwrap();

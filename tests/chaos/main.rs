@@ -74,7 +74,7 @@ use cairn_harness::long;
 
 const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
-/// The program for the tests of formats, which can be a build for another processor (`docs/reference/platforms.md`).
+/// The `cairn` binary for the format tests. It can be a build for another processor (`docs/reference/platforms.md`).
 fn cross_program() -> String {
     std::env::var("CAIRN_CROSS_PROGRAM").unwrap_or_else(|_| CAIRN.to_owned())
 }

@@ -157,7 +157,7 @@ async fn metadata_moves_to_its_drives_survives_their_loss_and_moves_back() {
     server.kill();
     assert_refused(&machine.launch(0), "--metadata-cache-only");
 
-    // With a spare, a loss needs no operator.
+    // With a spare metadata drive, the loss of one needs no operator.
     let server = machine.launch(3).start();
     assert!(status(&server)["nodes"][0]["metadata"]["log_paths"].to_string().matches("flash-").count() == 3);
     destroy(machine.flash(1));

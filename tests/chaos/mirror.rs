@@ -331,7 +331,7 @@ async fn drive_that_has_lost_the_end_of_its_log_does_not_overrule_the_complete_o
     copy_dir(&snapshot, &machine.drives[0].join("log"));
     assert_start_fails(&machine.only(0), &["are stale"]);
 
-    // As if the server had crashed before it updated the witness.
+    // As if the server had crashed before it updated the witness file.
     fs::rename(&earlier_witness, machine.witness()).unwrap();
     machine.only(0).start().kill();
     assert_start_fails(&machine.all().args(&["--accept-loss"]), &["divergent histories"]);
@@ -432,7 +432,7 @@ async fn rollback_of_the_state_directory_never_overwrites_the_current_drive() {
     fs::rename(&running, machine.witness()).unwrap();
     assert_start_fails(&machine.only(1), &["may have continued"]);
 
-    // The witness and the drive are now exactly as they were after the shutdown.
+    // The witness file and the drive are now exactly as they were after the shutdown.
     fs::rename(&stopped, machine.witness()).unwrap();
     put(&machine.only(1).start(), "second").await;
     let error = assert_start_fails(&machine.all(), &["divergent histories"]);

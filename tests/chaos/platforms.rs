@@ -83,7 +83,7 @@ async fn builds_agree_on_checksums_and_parity() {
     let server = start(&cross_program());
     let s3 = &server.s3();
     s3.make_bucket("stones").await.ok();
-    // Concurrent uploads share the lanes of MD5.
+    // Upload concurrently, so that the uploads share the lanes of the multi-buffer MD5.
     let uploads = CHECKSUMS.map(|(name, value)| async move {
         let path = format!("/stones/{name}");
         let response = s3.exchange("PUT", &path, "", &[(name, value)], body()).await.unwrap();

@@ -23,7 +23,8 @@ use crate::report::{self, Chart, Points, Table};
 use crate::timeline::{self, Failure, Timeline, percentile};
 use crate::workload::BUCKET;
 
-/// Deleted data is freed after checkpoints, which are up to ten minutes apart. Each third of a run must contain one.
+/// The shortest test run whose trends are checked. Each third must contain a checkpoint, after which deleted data is freed, and
+/// checkpoints are up to ten minutes apart.
 const TREND_DURATION_MIN: Duration = Duration::from_secs(30 * 60);
 
 const CLIENTS: usize = 6;

@@ -319,7 +319,7 @@ async fn failed_accept_loss_leaves_the_log_intact() {
     server.s3().make_bucket(BUCKET).await.ok();
     server.s3().put(BUCKET, "key", Bytes::from_static(b"kept")).await.ok();
     server.stop();
-    // The log's first group is never hedged, so only the first three drives have it.
+    // The log's first group commit is never hedged, so only the first three drives have it.
     let remaining = || Launch::server(CAIRN, &state, &drives[3..]);
     let error = assert_start_fails(&remaining(), &["--accept-loss"]);
     let names = error.split("--without ").nth(1).unwrap().split(' ').next().unwrap();

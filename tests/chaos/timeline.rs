@@ -10,8 +10,8 @@ use crate::report::{Chart, Points, Report, Span, Table};
 /// A run is divided into about this many intervals, so that memory does not depend on the number of requests.
 const INTERVALS: u32 = 360;
 
-/// `CAIRN_DURATION`, or else `long` if `CAIRN_LONG` is set or the caller was named in full, as the cargo aliases do.
-/// `None` if the run is not wanted.
+/// `CAIRN_DURATION` if it is set. Otherwise `long`, if `CAIRN_LONG` is set or the command line names `test` in full, as the cargo
+/// aliases do. `None` if the test should be skipped.
 pub fn duration(test: &str, long: Duration) -> Option<Duration> {
     match std::env::var("CAIRN_DURATION") {
         Ok(text) => Some(cairn_loadgen::quantity::parse_duration(&text).expect("CAIRN_DURATION is a duration")),
@@ -97,7 +97,7 @@ impl Timeline {
         *recorded.totals.entry((operation, result)).or_default() += 1;
     }
 
-    /// Starts a span. A lane has at most one open span.
+    /// Starts a period, such as a fault, in one lane of the report's timeline. A lane has at most one open period.
     pub fn open(&self, lane: &'static str, text: String) {
         self.recorded().spans.push(Span { lane, from: self.seconds(), to: None, text });
     }

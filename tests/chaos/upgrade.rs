@@ -77,7 +77,7 @@ async fn standalone_server_can_be_rolled_back_until_the_upgrade_is_finalized() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_must_run_the_new_release_before_and_after_finalizing() {
     let home = tempfile::tempdir().unwrap();
-    // No drive is declared lost while its node restarts.
+    // Use a long grace period, so that no drive is declared lost while its node restarts.
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
     let token = testbed.form(&["one"], "/srv/disk-1 /srv/disk-2", &EARLIER);
     let join = |number| format!("cairn join /srv/disk-1 --peer-listen 10.0.0.{number}:7000 --token {token}");

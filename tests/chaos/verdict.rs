@@ -125,7 +125,7 @@ fn mirror_is_safe_only_on_two_disks() {
 fn move_mirror_to_two_disks(home: &Path) {
     let other_disk = home.join("other");
     mount(&other_disk, 1 << 30);
-    // The witness needs a disk that holds no drive.
+    // The witness file needs a disk that holds no drive.
     mount(&home.join("system"), 64 << 20);
     let server = Launch::server(CAIRN, &home.join("system/state"), &disks(home, 2)).start();
     tokio::runtime::Runtime::new().unwrap().block_on(async { store_object(&server.s3()).await });

@@ -1,6 +1,7 @@
 //! Every job of a complete node, as the admin API reports it. `repair/tests/healing/jobs.rs` checks the cursors.
 //!
-//! The node is simulated, but this is not part of `tests/sim`: recorded panics belong to the process, and would change its traces.
+//! The node is simulated, but this test is not in `tests/sim`: recorded panics are global to the process, and would change the
+//! traces of the simulations there.
 
 use std::path::Path;
 use std::time::Duration;

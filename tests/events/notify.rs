@@ -29,7 +29,7 @@ const SECRET: &str = "whsec_c2lnbmluZyBrZXk=";
 enum Behavior {
     #[default]
     Accept,
-    /// Responds only after the behavior has changed.
+    /// Responds only after the test has set another behavior.
     Hang,
     Fail(Reply),
     /// Responds with 400 once, and then accepts.
@@ -99,7 +99,7 @@ fn records_in(document: &[u8]) -> Vec<Value> {
     serde_json::from_slice::<Value>(document).unwrap()["Records"].as_array().unwrap().clone()
 }
 
-/// Drops the repetitions, and checks that the rest is in order.
+/// Drops events that were delivered again, and checks that the rest are in order.
 fn first_arrivals(mut records: Vec<Value>) -> Vec<Value> {
     let (mut seen, sequencer) =
         (BTreeSet::new(), |it: &Value| it["s3"]["object"]["sequencer"].as_str().unwrap().to_owned());
@@ -252,7 +252,7 @@ async fn open_breaker_admits_one_probe_at_a_time_until_one_succeeds() {
         attempt.failed();
     };
     futures::future::join_all((0..50).map(|_| worker())).await;
-    // Each worker fails once before the breaker opens. The delay then grows to between 15 and 30 seconds.
+    // Each worker fails once before the circuit breaker opens. The retry delay then grows to 15 to 30 seconds.
     assert!((50 + 20..=50 + 55).contains(&failures.get()), "{failures:?}");
     assert!(started.elapsed() < outage + Duration::from_secs(31));
 }
@@ -349,7 +349,7 @@ async fn mc_manages_rules_and_watches_events() {
         }
     };
     let act = async {
-        // `mc` does not say when it has connected.
+        // `mc` does not report when it has connected, so write a probe object until `mc` prints an event.
         eventually("mc listens", async || {
             put_all(&s3, "photos", &["in/probe"]).await;
             (!seen.lock().unwrap().is_empty()).then_some(())

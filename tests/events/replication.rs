@@ -100,7 +100,7 @@ struct Site {
 }
 
 impl Site {
-    /// A bucket with Object Lock is versioned.
+    /// `is_locked` creates the bucket with Object Lock, which also enables versioning.
     async fn start(is_locked: bool) -> Self {
         let home = tempfile::tempdir().unwrap();
         let server = Launch::dev(CAIRN, home.path()).start();
@@ -138,7 +138,7 @@ impl Site {
         self.cli(&format!("replication add data {name} --deletes"), 0).await;
     }
 
-    /// Waits until everything is processed, and returns the first consumer.
+    /// Waits until replication has caught up, and returns the first consumer's status. `code` is the expected exit code.
     async fn catch_up(&self, code: i32) -> Value {
         self.cli("replication status --wait", code).await[0].take()
     }

@@ -1,4 +1,5 @@
-//! Cairn on the drives of a real MinIO (ADR 0132): it serves the same before the copy, after it, and after pruning.
+//! Cairn on the drives of a real MinIO (ADR 0132). Cairn must serve what MinIO served: before it copies the objects, afterwards,
+//! and after it prunes MinIO's files.
 
 mod content;
 mod damage;
@@ -91,7 +92,7 @@ impl Site {
         Launch { dir: self.drives[0].join(".cairn/state"), names_state: false, ..self.cairn(reserve_percent) }
     }
 
-    /// The time and the digest of each of MinIO's files below this path of the drives.
+    /// The modification time and the digest of each of MinIO's files under the path `below` on each drive.
     fn fingerprints(&self, below: &str) -> BTreeMap<String, String> {
         let describe = |file: PathBuf| {
             let modified = file.metadata().unwrap().modified().unwrap();
@@ -234,7 +235,7 @@ async fn one_drive_is_served_copied_and_pruned() {
 #[tokio::test]
 async fn two_pools_are_served_copied_and_pruned() {
     let Some(mut first) = Site::for_long_test(&[5]) else { return };
-    // The second pool has no directory for this bucket.
+    // Create a bucket before the second pool exists, so that the second pool has no directory for it.
     content::add_keys(&first, &["older"]).await;
     first.minio.kill();
     take_over(Site::start(&[5, 4], Some(first.home.path())).unwrap()).await;

@@ -24,7 +24,7 @@ const ODD_KEYS: [&str; 7] = ["a b", "a+b", "a%2Fb", "q?x=1&y#z", "<&>\"'", "√ºn√
 /// The objects that `plain` should have.
 type Model = BTreeMap<String, Bytes>;
 
-/// `request` is such as `GET /bucket/key query`. Only the query must be percent-encoded.
+/// `request` has the form `GET /bucket/key query`. Only the query must be percent-encoded.
 async fn send(s3: &S3, request: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Response {
     let (mut words, body) = (request.split(' '), body.into());
     let [method, path, query] = [(); 3].map(|()| words.next().unwrap_or_default());
@@ -181,7 +181,7 @@ async fn check_reads(alice: &S3, large: &Bytes) {
     assert_eq!(status(alice, "GET /plain/zeta", &[("if-none-match", &etag)]).await, 304);
     assert_eq!(status(alice, "GET /plain/zeta", &[("if-match", "\"other\"")]).await, 412);
     assert_eq!(status(alice, "GET /plain/zeta", &[("range", "bytes=99-")]).await, 416);
-    // MinIO refuses some of these names, and takes `/zeta` for `zeta`.
+    // Cairn must return 404, although MinIO refuses some of these keys and treats `/zeta` as `zeta`.
     for absent in ["/plain/absent", "/locked/deleted", "/plain//zeta", "/plain/dir//a", "/plain/dir/../zeta"] {
         assert_eq!(status(alice, &format!("HEAD {absent}"), &[]).await, 404, "{absent}");
     }
@@ -218,7 +218,7 @@ async fn check_authorization(endpoint: &str) {
 /// Each request depends on an object that only the source has.
 async fn change_pending_keys(alice: &S3, root: &S3, model: &mut Model) {
     assert_eq!(status(alice, "PUT /plain/taken", &[("if-none-match", "*")]).await, 412);
-    // This imports the newest version, whose time is later compared with the source's.
+    // This refused PUT imports the key's newest version, whose timestamp is later compared with the source's.
     assert_eq!(status(alice, "PUT /locked/q?x=1&y#z", &[("if-none-match", "*")]).await, 412);
     assert_eq!(status(alice, "PUT /plain/a//fresh", &[("if-none-match", "*")]).await, 200);
     assert_eq!(document(alice, "GET /plain/tagged tagging=").await.text("TagSet/Tag/Value"), Some("no"));

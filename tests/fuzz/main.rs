@@ -53,7 +53,7 @@ fn text_in_a_lifecycle_filter_is_not_read_as_an_empty_filter() {
     assert_eq!(s3.check(put("logs/").as_bytes()), Ok(false));
 }
 
-/// The S3 target, for which a refused request is a failure.
+/// A variant of the S3 fuzz target that treats a refused request as a failure.
 const STRICT_S3: targets::Target = targets::Target {
     run: |input| {
         assert!((TARGETS.iter().find(|target| target.name == "s3").unwrap().run)(input), "refused");

@@ -90,7 +90,7 @@ async fn outgrown_memory_budget_is_reported() {
     let home = tempfile::tempdir().unwrap();
     let launch = fresh(&home).args(&["--metrics", "127.0.0.1:0", "--memory", "512MiB", "--index-cache-mib", "8"]);
     let drives = (1..=3).map(|number| home.path().join(format!("disk-{number}"))).collect();
-    // The caches of three chunk indexes do not fit into the smallest budget.
+    // Use three drives, so that their chunk index caches exceed the smallest memory budget.
     let server = Launch { drives: Some(drives), dir: home.path().join("state"), ..launch }.start();
     let (_, _, text) = get(&server.metrics(), "GET", "/metrics");
     assert_eq!(value(&text, "cairn_memory_budget_bytes"), f64::from(512 << 20));

@@ -1,4 +1,4 @@
-//! MinIO's client `mc` against MinIO's health checks and admin API.
+//! MinIO's client `mc` against Cairn's implementation of MinIO's health checks and admin API.
 
 use std::fs;
 use std::process::Command;

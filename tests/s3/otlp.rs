@@ -25,7 +25,7 @@ const PARENT: &str = "00000000000000b2";
 /// Too large for the batcher.
 const LARGE: usize = 2 << 20;
 
-/// Packed, and too large to be stored inline.
+/// Small enough for the batcher, but too large to be stored inline.
 const SMALL: usize = 80 << 10;
 
 fn launch(home: &tempfile::TempDir, endpoint: &str, percent: &str) -> Launch {
@@ -147,7 +147,7 @@ async fn only_signed_requests_force_sampling_and_no_secret_is_exported() {
         assert_eq!(response.unwrap().status(), status);
         last = trace;
     }
-    // The last batch is not due yet, so it is the shutdown that exports it.
+    // The last batch of spans is not due for export yet, so the shutdown must export it.
     assert!(server.stop().1.success());
     let (text, spans) = collector.wait(|received| Some((received.text.clone(), received.spans.clone())));
     assert_eq!(BTreeSet::from_iter(spans.iter().map(|span| &span.trace)), [&last].into());
@@ -162,7 +162,7 @@ async fn only_signed_requests_force_sampling_and_no_secret_is_exported() {
 async fn rejected_spans_are_counted() {
     let (home, collector) = (tempfile::tempdir().unwrap(), Collector::start(400));
     let server = launch(&home, &collector.endpoint, "100").args(&["--metrics", "127.0.0.1:0"]).start();
-    // Batches are sent one at a time, so the second shows that the first has been counted.
+    // Span batches are sent one at a time, so once the second arrives, the metrics have counted the first.
     for batches in 1..=2 {
         assert_eq!(server.s3().get("missing", "key").await.status(), Some(404));
         collector.wait(|received| (received.text.matches("POST /v1/traces").count() >= batches).then_some(()));

@@ -68,7 +68,7 @@ fn iceberg_clients_work_with_the_catalog() {
     {
         python.env("ICEBERG_JARS", dir);
     }
-    // DuckDB installs its extensions there, and the clients must not find the user's configuration.
+    // Use a temporary `HOME`: DuckDB installs extensions there, and clients must not find the user's configuration.
     let home = tempfile::tempdir().unwrap();
     python.env("HOME", home.path());
     run_with_server(python.args(["-m", "pytest", SOURCES]));

@@ -63,7 +63,7 @@ fn certificate_is_verified_and_reloaded() {
         ("there are no buckets", 0),
         "the state directory identifies the server's certificate"
     );
-    // As in a container whose server has not recorded its address yet.
+    // Use an empty state directory, as in a container whose server has not recorded its address yet.
     let mut health = Command::new(CAIRN);
     health.args(["health", "--wait", "60s"]).env_clear().env("CAIRN_STATE", at("empty"));
     assert_eq!(crate::run(health.env("CAIRN_LISTEN", &server.endpoint()["https://".len()..])), "ready\n");

@@ -270,10 +270,10 @@ fn find_log_statements(path: &Path, found: &mut Vec<(String, u32, String)>) {
     }
 }
 
-/// Fails if the report no longer connects the running code with its sources.
+/// Fails if a section of the coverage report is missing, or shows that nothing was reached.
 pub fn assert_report_is_meaningful() {
     let path = write_report();
-    // Other tests rewrite the file while they hold this lock.
+    // Hold the `coverage()` lock while reading, because other tests rewrite the report under that lock.
     let report = (coverage(), std::fs::read_to_string(path).unwrap()).1;
     let headings: Vec<&str> = report.lines().filter(|line| line.starts_with("## ")).collect();
     assert!(headings.len() == 6 && headings.iter().all(|heading| !heading.contains(": 0 of")), "{headings:?}");

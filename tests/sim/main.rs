@@ -293,7 +293,7 @@ fn cluster_simulation_is_deterministic() {
     coverage::assert_report_is_meaningful();
 }
 
-/// Puts off the backup on the drives, whose stripes would upset exact counts.
+/// Postpones the metadata backup to the drives, whose stripes would upset exact counts.
 fn rare_backups() -> cairn_backup::BackupConfig {
     cairn_backup::BackupConfig { interval: std::time::Duration::from_secs(86_400), ..Default::default() }
 }

@@ -102,7 +102,7 @@ impl Driver<'_> {
         self.trace.push(line);
     }
 
-    /// Only the buckets in `changed` may have a new state.
+    /// Records the listings of site `at`. Only the buckets in `changed` may have a listing that was not seen before.
     async fn observe(&mut self, at: usize, changed: &[&str]) {
         let record = &mut self.records[at];
         record.current.clear();

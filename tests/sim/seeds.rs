@@ -1,4 +1,4 @@
-//! Runs many seeds of a simulation in parallel: the kept seeds, and then a range.
+//! Runs many seeds of a simulation in parallel: seeds that once failed (`kept-seeds.txt`), and then a range.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -14,11 +14,11 @@ const STACK_BYTES: usize = 64 << 20;
 
 const KEPT_SEEDS: &str = include_str!("kept-seeds.txt");
 
-/// How many kept seeds of each simulation a default run replays.
+/// How many seeds from `kept-seeds.txt` each simulation replays by default.
 const KEPT_SEEDS_DEFAULT: usize = 2;
 
 pub struct Seeds {
-    /// The test name, for the replay command and the kept seeds.
+    /// The test's name, as used in the replay command and in `kept-seeds.txt`.
     pub test: &'static str,
     pub default_count: u64,
     /// The number of seeds with `CAIRN_LONG=1`.

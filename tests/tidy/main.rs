@@ -395,7 +395,7 @@ fn bodies_are_read_in_one_place() {
 /// the errors of release 0.2.0.
 #[test]
 fn no_decision_searches_a_message() {
-    // These read the errors of sled, s3s, serde and other servers, which have no types for the cases.
+    // These files search the error messages of sled, s3s, serde and other servers, which lack typed errors for the cases.
     let foreign = [
         "gateway/src/protocol/response.rs",
         "node/src/config/sources.rs",
@@ -404,7 +404,7 @@ fn no_decision_searches_a_message() {
         "src/commands/target.rs",
         "storage-node/src/index/sled.rs",
     ];
-    // These only decide how a message is printed.
+    // These files search a message only to decide how to print it.
     let printing = ["gateway/tables/src/store.rs", "src/commands/pasteable.rs"];
     let mut wrong = Vec::new();
     for path in files(".rs") {

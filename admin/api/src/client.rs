@@ -303,7 +303,7 @@ impl HttpRequest {
         Self { method, path, query, body, timeout: S3_TIMEOUT }
     }
 
-    /// The request for a node. If a time is given, it is signed and has the `signed_headers`.
+    /// Builds the HTTP request for a node. With `signed_at`, the request is signed and includes `signed_headers`.
     pub fn build(
         &self,
         target: &Target,

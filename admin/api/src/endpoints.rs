@@ -18,7 +18,7 @@ pub const PREFIX: &str = "/.cairn/v1/";
 /// The action of an endpoint whose handler authorizes the `iam:` actions that the request needs, on the entities that it names.
 pub const IDENTITY: &str = "identity";
 
-/// The endpoints below this path require their action on the bucket that the request names, instead of on the cluster.
+/// Endpoints below this path are authorized against the bucket that the request names, not against the cluster.
 const BUCKET_SCOPE: &str = "history/";
 
 /// For endpoints below this path, a caller who lacks permission for the action sees only their own usage.
@@ -155,7 +155,7 @@ endpoints! {
     GET_BACKUPS: GET "backup", Empty => OK backup::Backups, SHORT, "cairn:GetBackup";
     /// Tests a directory or an S3 bucket, and starts backing up the metadata and the cluster secret to it.
     ENABLE_EXTERNAL_BACKUP: POST "backup/external", backup::EnableExternalRequest => OK backup::EnabledExternal, LONG, "cairn:EnableExternalBackup";
-    /// Makes this cluster the owner of the external backup's location, after another copy of it has used the location.
+    /// Makes this cluster the owner of the external backup's location, after another copy of the cluster has used it.
     TAKE_OVER_BACKUP: POST "backup/take-over", Empty => OK backup::TakenOver, LONG, "cairn:EnableExternalBackup";
     /// Enables the backup on the cluster's own drives.
     ENABLE_DRIVE_BACKUP: POST "backup/drives", Empty => OK Empty, LONG, "cairn:EnableDriveBackup";
@@ -288,11 +288,11 @@ endpoints! {
     TEST_ALERTS: POST "alerts/test", Empty => OK alert::Alerts, LONG, "cairn:TestAlerts";
     /// Removes an alert.
     REMOVE_ALERT: POST "alerts/remove", alert::AlertRequest => OK Empty, LONG, "cairn:ManageAlerts";
-    /// Sets when a protection counts as lapsed.
+    /// Sets the threshold beyond which a protection, such as the backup or the scrub, counts as lapsed.
     SET_THRESHOLD: POST "alerts/threshold", alert::ThresholdRequest => OK Empty, LONG, "cairn:ManageAlerts";
     /// Lists the targets, without their credentials.
     LIST_TARGETS: GET "targets", Empty => OK Vec<target::Target>, SHORT, "cairn:ListTargets";
-    /// Connects to a target with its credentials, and then adds or replaces it.
+    /// Tests the connection to a target with the given credentials, and then adds or replaces the target.
     PUT_TARGET: POST "targets", target::PutTargetRequest => OK target::Target, LONG, "cairn:PutTarget";
     /// Connects to a target from the node that receives the request.
     TEST_TARGET: POST "targets/test", target::TargetRequest => OK target::Target, LONG, "cairn:TestTarget";
@@ -373,7 +373,7 @@ endpoints! {
     GET_RAFT: GET "raft", Empty => OK raft::RaftStatus, SHORT, "cairn:GetRaft";
     /// Changes the voters or the leader.
     CHANGE_RAFT: POST "raft", raft::RaftCommand => OK raft::RaftStatus, LONG, "cairn:ChangeRaft";
-    /// Confirms that the clocks are right, and corrects the time in the log.
+    /// Confirms that the nodes' clocks are right, and corrects the time in the operation log.
     CONFIRM_CLOCK: POST "clock", clock::ConfirmClockRequest => OK clock::ClockPlan, LONG, "cairn:ChangeRaft";
     /// Raises the state machine version, which enables the features of a new release and rules out a rollback.
     FINALIZE_UPGRADE: POST "upgrade", upgrade::FinalizeUpgradeRequest => OK upgrade::UpgradeStatus, LONG, "cairn:FinalizeUpgrade";
@@ -411,7 +411,7 @@ endpoints! {
     LIST_PROVIDERS: GET "sso/providers", sso::ListProvidersRequest => OK sso::ProviderPage, SHORT, IDENTITY;
     /// Returns the settings of an identity provider, without its secret.
     GET_PROVIDER: GET "sso/provider", sso::ProviderRequest => OK sso::IdentityProvider, SHORT, IDENTITY;
-    /// Fetches the keys of an OpenID Connect provider, and then adds or replaces it.
+    /// Fetches the signing keys of an OpenID Connect provider, and then adds or replaces the provider.
     PUT_OIDC_PROVIDER: POST "sso/oidc", sso::PutOidcRequest => OK sso::IdentityProvider, LONG, "cairn:ManageSso";
     /// Connects to the LDAP directory, and then adds or replaces it.
     PUT_LDAP_PROVIDER: POST "sso/ldap", sso::PutLdapRequest => OK sso::IdentityProvider, LONG, "cairn:ManageSso";

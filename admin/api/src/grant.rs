@@ -37,13 +37,13 @@ const REPLICATE_OBJECTS: &[&str] = &[
     "s3:ReplicateDelete",
 ];
 
-/// The characters that a policy matches literally only in the form `${*}`.
+/// The characters that a policy must escape to match them literally, for example `*` as `${*}`.
 pub const SPECIAL: [char; 3] = ['*', '?', '$'];
 
 /// The `Sid` of a [`public_read_statement`].
 pub const PUBLIC_READ_SID: &str = "ConsolePublicRead";
 
-/// Why a text does not name the objects of a grant.
+/// Why a text is not a valid bucket or `BUCKET/PREFIX` for a grant.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidScope {
     /// The prefix ends with a wildcard.

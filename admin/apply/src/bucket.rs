@@ -1,4 +1,4 @@
-//! One bucket of a file. A field that is `None` is omitted in the file, and is neither read nor changed.
+//! One bucket of a setup file. A field is `None` if the file omits it; that setting is neither read nor changed.
 
 use std::collections::BTreeSet;
 
@@ -105,7 +105,7 @@ impl Quota {
     }
 }
 
-/// The result has no schedule: a file does not manage that.
+/// The result has no snapshot schedule, because a setup file does not manage schedules.
 fn parse_history(node: &Node<'_>) -> Parsed<Option<HistorySettings>> {
     if node.value.as_bool() == Some(false) {
         return Ok(None);
@@ -163,7 +163,7 @@ pub struct WantedBucket {
 }
 
 impl WantedBucket {
-    /// A bucket that only has to exist.
+    /// A bucket without any settings, so that applying it only ensures that it exists.
     pub fn named(name: &BucketName) -> Self {
         Self { name: name.to_string(), ..Self::default() }
     }
@@ -350,7 +350,7 @@ pub async fn describe(server: &dyn Transport, name: &str) -> Result<Option<Bucke
     Ok(page.buckets.into_iter().find(|bucket| bucket.name == name))
 }
 
-/// The lines of a bucket's table. `buckets` are the names of all exported buckets.
+/// The lines of a bucket's TOML table. `buckets` are the names of all exported buckets.
 pub async fn export(
     server: &dyn Transport,
     (name, described): (&str, Option<&Bucket>),

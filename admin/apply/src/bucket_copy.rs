@@ -23,7 +23,8 @@ pub struct BucketCopy {
     pub omitted: Vec<String>,
 }
 
-/// Recognizes MinIO by its fixed ACL, which has no owner and an element that S3 lacks. A proxy would replace its `Server` header.
+/// Recognizes MinIO by its fixed ACL, which has no owner and has an element that S3 lacks. The `Server` header is not used,
+/// because a proxy would replace it.
 pub fn is_minio_acl(document: &str) -> bool {
     Element::parse(document.as_bytes()).is_some_and(|acl| {
         acl.text("Owner/ID").is_none_or(str::is_empty) && acl.get("AccessControlList/Grant/Grantee/Type").is_some()

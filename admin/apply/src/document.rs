@@ -22,7 +22,7 @@ pub fn from_server(text: &[u8]) -> Result<Value> {
     serde_json::from_slice(text).map_err(|_| ServerError::Malformed)
 }
 
-/// The text for an export or a diff. It is indented unless that would make it too long to be applied.
+/// A policy's text for an export or a diff. It is indented unless it would then exceed the size limit.
 pub fn display(document: &Value) -> Value {
     let indented = format!("{document:#}\n");
     if indented.len() <= POLICY_BYTES_MAX { indented.into() } else { document.to_string().into() }

@@ -1,7 +1,7 @@
-//! One policy, group, user or role of a file. A field that is `None` is omitted in the file, and is not changed.
+//! One policy, group, user or role of a setup file. A field is `None` if the file omits it, and is then not changed.
 //!
-//! A name does not show that an identity of the server is the one that is meant, because MinIO's names were chosen by someone
-//! else. So an import marks what it creates, and the mark must match too (ADR 0137).
+//! A name from MinIO was chosen by someone else, so it may collide with an unrelated identity on the server. An import therefore
+//! marks the identities that it creates, and both the name and the mark must match (ADR 0137).
 
 mod parse;
 
@@ -22,7 +22,7 @@ use crate::plan::Plan;
 use crate::transport::{self, Result, ServerError, Transport, admin_request, optional};
 use crate::{document, text};
 
-/// The kinds and their tables. An identity refers only to those of earlier kinds.
+/// Each kind of identity and the name of its TOML table. An identity refers only to kinds that are listed earlier.
 pub const TABLES: [(Kind, &str); 4] =
     [(Kind::Policy, "policies"), (Kind::Group, "groups"), (Kind::User, "users"), (Kind::Role, "roles")];
 
@@ -124,7 +124,7 @@ async fn read(server: &dyn Transport, kind: Kind, name: &str) -> Result<Option<I
 }
 
 impl WantedIdentity {
-    /// An identity that only has to exist.
+    /// An identity without any settings, so that applying it only ensures that it exists.
     pub fn named(kind: Kind, name: &str) -> Self {
         let (document, description, session_seconds_max, policies, groups, inline, keys) = Default::default();
         let (name, has_access, has_inline_policies) = (name.to_owned(), false, false);
@@ -224,7 +224,7 @@ impl WantedIdentity {
         self.former_holders.get(id).is_some_and(|former| former.eq_ignore_ascii_case(holder) || is_named_after_id)
     }
 
-    /// The admin API sets these fields only when it creates an identity.
+    /// Plans the fields that the admin API sets only when it creates an identity.
     fn plan_fixed_fields(&self, plan: &mut Plan, current: Option<&Identity>) {
         let description = current.map(|it| it.summary.description.clone().into());
         let seconds = current.map(|it| it.session_seconds_max.into());
@@ -312,7 +312,7 @@ impl WantedIdentity {
     }
 }
 
-/// The lines of an identity's table; `None` if it no longer exists. `buckets` are the names of all exported buckets.
+/// The lines of an identity's TOML table; `None` if the identity is gone. `buckets` names all exported buckets.
 pub async fn export(
     server: &dyn Transport,
     (kind, name): (Kind, &str),

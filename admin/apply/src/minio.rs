@@ -27,7 +27,7 @@ use crate::setup::{InvalidFile, Setup};
 const TABLES: [&str; 7] =
     ["policies", "groups", "group_mappings", "users", "user_mappings", "svcaccts", "stsuser_mappings"];
 
-/// One file of the archive, by name. It is not parsed into types, because an error of serde could quote a secret.
+/// The entries of one file of the archive, by name. They stay untyped, because a serde error could quote a secret.
 type Table = BTreeMap<String, Value>;
 
 /// The reason why something is not imported.
@@ -43,7 +43,7 @@ pub struct MinioImport {
 
 #[derive(Debug, Clone)]
 struct TranslatedPolicy {
-    /// Its name in Cairn. `None` if no statement is left.
+    /// The policy's name in Cairn. `None` if no statement is left after the translation.
     name: Option<String>,
     statements: Vec<Value>,
 }
@@ -54,7 +54,7 @@ struct Importer {
     omitted: Vec<String>,
     /// `None` for a policy that cannot be imported without losing a Deny.
     policies: BTreeMap<String, Option<TranslatedPolicy>>,
-    /// Everything that applies to an imported user, also through its groups.
+    /// All policy statements that apply to each imported user, including those of its groups.
     statements: BTreeMap<String, Vec<Value>>,
 }
 
@@ -196,7 +196,7 @@ impl Importer {
         Ok(TranslatedPolicy { name: (!statements.is_empty()).then_some(name), statements })
     }
 
-    /// An identity with the policies of a mapping, and their statements. MinIO ignores a name that no policy has.
+    /// An identity with the policies that `mapping` names, and their statements. Unknown names are skipped, as in MinIO.
     fn holder(&mut self, kind: Kind, name: &str, mapping: Option<&Value>) -> Imported<(WantedIdentity, Vec<Value>)> {
         let (mut attached, mut statements) = (BTreeSet::new(), Vec::new());
         for policy_name in mapping.map_or("", |mapping| text(mapping, "policy")).split(',').map(str::trim) {
@@ -240,7 +240,8 @@ impl Importer {
         Ok(())
     }
 
-    /// A service account becomes a key of its parent. Cairn has no policies for single keys, so one with a policy becomes a user.
+    /// A service account becomes a key of its parent user. If it has its own policy, it becomes a separate user, because Cairn
+    /// has no policies for single keys.
     fn add_service_account(&mut self, id: &str, account: &Value, user: Option<&Value>, now: WallTime) -> Imported {
         let (parent, mut key) = (text(account, "parent"), key(id, account)?);
         let hint =

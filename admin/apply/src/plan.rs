@@ -1,4 +1,4 @@
-//! The differences between a file and a server, and the requests that remove them.
+//! The differences between a setup file and a server, and the requests that remove them.
 
 use core::fmt;
 
@@ -53,7 +53,7 @@ pub(crate) enum Stage {
     Final,
 }
 
-/// What one table of the file needs. It has no `Debug`, because a request may contain a secret.
+/// The changes and requests for one bucket or identity. It has no `Debug`, because a request may contain a secret.
 pub(crate) struct Plan {
     pub change: Change,
     pub steps: Vec<(Stage, HttpRequest)>,

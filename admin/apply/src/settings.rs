@@ -1,4 +1,4 @@
-//! The S3 configurations of a bucket. A file writes them with the names of the S3 API, without the enclosing elements.
+//! The S3 configurations of a bucket. A setup file uses the S3 API's element names, without the enclosing elements.
 //!
 //! A value is converted to XML, normalized by the gateway's own code, and converted back. It then equals what the server returns
 //! once it is applied.
@@ -22,9 +22,9 @@ pub struct Setting {
     pub key: &'static str,
     /// The name of its root element.
     root: &'static str,
-    /// What the file may contain, other than `false`.
+    /// Describes the values that a setup file may give this setting, other than `false`.
     expected: &'static str,
-    /// From the form of the file to the content of the root element. `None` if the value has the wrong type.
+    /// Converts the setup file's value to the content of the XML root element. `None` if the value has the wrong type.
     encode: fn(Value) -> Option<Value>,
     /// The inverse. Null stands for no configuration.
     decode: fn(Value) -> Value,
@@ -78,7 +78,7 @@ fn form_in_file(kind: BucketSetting) -> Option<Setting> {
                 let members = default.as_object_mut()?;
                 let mut rule = json!({
                     "BucketKeyEnabled": members.remove("BucketKeyEnabled").unwrap_or(false.into()),
-                    // If the file blocks no type, send NONE: a request without this element would keep an earlier block.
+                    // If the file blocks no encryption type, send NONE. Without this element, types blocked earlier stay blocked.
                     BLOCKED: {"EncryptionType": members.remove(BLOCKED).unwrap_or("NONE".into())},
                 });
                 if !members.is_empty() {

@@ -1,4 +1,4 @@
-//! A validated file, and how it is applied.
+//! A validated setup file, and how it is applied to a server.
 
 use core::fmt;
 use std::fs::File;
@@ -15,7 +15,7 @@ use crate::transport::{Result, ServerError, Transport};
 
 pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// Bounds the attempts for one table, in case other clients keep changing it.
+/// Bounds the attempts to apply one bucket or identity, in case other clients keep changing it.
 const ATTEMPTS_MAX: usize = 20;
 
 /// A file cannot be read or is invalid. The message is one line, which begins with the file and the position.
@@ -59,7 +59,7 @@ impl ApplyError {
 /// The buckets and identities that a file asks for, with the secrets of its keys.
 #[derive(Debug, Default)]
 pub struct Setup {
-    /// Each one refers only to earlier ones, except in its final stage.
+    /// Each resource refers only to earlier resources, except in its `Stage::Final` requests.
     resources: Vec<Resource>,
 }
 

@@ -44,7 +44,7 @@ pub struct Comparison {
     pub interrupted: bool,
 }
 
-/// The result of one load. Pairs are in the order of the endpoints.
+/// The result of one workload. Each two-element array has one value per server, in the order of the endpoints.
 #[derive(Debug, Serialize)]
 pub struct Row {
     pub workload: Workload,
@@ -57,7 +57,7 @@ pub struct Row {
     /// The medians of the turns.
     pub p50_ms: [f64; 2],
     pub p99_ms: [f64; 2],
-    /// The speed of the first server divided by that of the second: the median of the turns.
+    /// The speed of the first server divided by that of the second, as the median over all measurement turns.
     pub ratio: f64,
     pub ratio_min: f64,
     pub ratio_max: f64,

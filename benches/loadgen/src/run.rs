@@ -108,7 +108,7 @@ impl Session {
         }
     }
 
-    /// Runs the workers for one turn. They continue where the previous call left off.
+    /// Runs the workers for one measurement turn. They continue where the previous call left off.
     pub(crate) async fn measure(&mut self, turn: Turn) -> Report {
         let Self { shared, workers, .. } = self;
         let start = shared.clock.elapsed();

@@ -1,6 +1,6 @@
 //! A client: it sends a request, reads the whole response, records it and repeats.
 //!
-//! With a rate, the workers share a schedule. If none was free when a request was due, its latency includes that delay.
+//! With a fixed request rate, the workers share a schedule. A request's latency includes its wait for a free worker.
 //!
 //! Objects are numbered. Worker `i` of `n` owns the numbers congruent to `i` modulo `n`, so workers never overwrite or
 //! delete each other's objects and need no lock.
@@ -46,7 +46,7 @@ pub struct Shared {
     pub bucket: Bucket,
     pub clock: Arc<dyn Clock>,
     pub stats: Mutex<Stats>,
-    /// The requests of this turn that workers have taken.
+    /// The number of requests that the workers have claimed in this measurement turn.
     pub taken: AtomicU64,
     pub stop: CancellationToken,
 }

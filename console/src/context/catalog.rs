@@ -1,4 +1,4 @@
-//! Runs the Iceberg catalog as the user. It reserves the memory for its own responses, so it uses a detached context.
+//! Runs the Iceberg catalog as the user. The catalog reserves memory for responses itself, so it uses a `Detached` context.
 
 use bytes::Bytes;
 use cairn_core::entropy::SystemEntropy;

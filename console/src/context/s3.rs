@@ -131,7 +131,7 @@ impl<'a> S3Request<'a> {
     pub async fn xml(self) -> Result<Element> {
         let body = self.bytes().await?;
         match Element::parse(&body) {
-            // A copy or the completion of an upload can fail after its status was sent.
+            // A copy or CompleteMultipartUpload can fail after its success status was sent. The body then has the error.
             Some(root) if root.name == "Error" => Err(Error::from_response(StatusCode::BAD_GATEWAY, &body)),
             Some(root) => Ok(root),
             None => Err(Error::internal("the response of the gateway is not XML")),

@@ -164,7 +164,7 @@ fn action_button(cx: &Context<'_>, action: &str, url: Url, symbol: &str, label: 
     html! { @if cx.may(action) { (ui::dialog_button(url, "", html! { (icon(symbol)) (label) })) } }
 }
 
-/// If there is no plan, the reason takes its place.
+/// A dialog that shows the plan of an action, or the error if planning failed.
 fn plan_dialog(title: &str, plan: Result<Markup>) -> Result<Reply> {
     Ok(Reply::dialog(title, plan.unwrap_or_else(|error| ui::failure(&error))))
 }

@@ -39,7 +39,7 @@ fn next(visit: &Visit) -> Url {
     visit.optional("next").and_then(Url::parse).unwrap_or_else(|| url!(""))
 }
 
-/// The script requests this as a dialog when a login expires, so that the page and its forms stay as they are.
+/// The login page. When a login expires, the script shows it as a dialog, so that the open page keeps its input.
 async fn page(visit: &Visit) -> Result<Reply> {
     if visit.is_fetch() {
         let body = html! { p { "Your login has expired. What you have entered is still there." } (methods(visit)?) };

@@ -61,7 +61,7 @@ pub static ROUTES: &[Route] = routes![
     POST "upload-abort" => upload::abort,
 ];
 
-/// Whether a route returns the bytes of an object, in whose place no page may be sent.
+/// Whether a route returns the bytes of an object. Such a route must not respond with a console page instead.
 pub fn is_download(route: &str) -> bool {
     route == "download"
 }

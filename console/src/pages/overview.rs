@@ -46,7 +46,7 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
     let status = status?;
     let body = html! {
         (ui::heading("Overview"))
-        // One element for the parts that come and go, so that a refresh keeps the charts.
+        // Wrap the optional parts in one element, so that a refresh keeps the charts when those parts come or go.
         div.stack {
             (recovery_banner(&status))
             (safety::banner(&status))

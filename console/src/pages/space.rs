@@ -1,4 +1,4 @@
-//! What uses the space: a bar for each bucket, folder or user, which leads to the next level.
+//! The space usage page: a bar for each bucket, folder or user, which links to the next level of detail.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::url::{Url, url};
 
 pub static ROUTES: &[Route] = routes![GET "space" => page];
 
-/// Shorter than the timeouts of common proxies.
+/// The time limit for scanning the space usage. It is shorter than the timeouts of common proxies.
 const SCAN_TIME_MAX: Duration = Duration::from_secs(25);
 const ROWS_MAX: usize = 50;
 
@@ -33,7 +33,7 @@ pub fn is_offered(cx: &Context<'_>) -> bool {
     cx.may("cairn:GetSpace") || cx.may(cairn_iam::history::READ_HISTORY)
 }
 
-/// The sizes of the folders below a prefix, if the user may see them and one page of the scan covers them.
+/// The sizes of the folders below a prefix, if the user may see them and one space usage request covers them all.
 pub async fn folder_sizes(cx: &Context<'_>, bucket: &str, prefix: &str) -> Result<Vec<SpaceEntry>> {
     let request =
         SpaceRequest { bucket: Some(bucket.to_owned()), prefix: prefix.to_owned(), ..SpaceRequest::default() };

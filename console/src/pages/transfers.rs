@@ -58,7 +58,7 @@ fn details_button(url: Url, of: &str) -> Markup {
     ui::dialog_button(url, "small", html! { "Details" span.visually-hidden { " of " (of) } })
 }
 
-/// The first of some keys, each with what is wrong with it.
+/// A table of the first few `keys`, each with its problem.
 fn key_table<'a>(label: &str, keys: impl ExactSizeIterator<Item = (&'a str, String)>) -> Markup {
     let count = keys.len();
     let rows = html! { @for (key, problem) in keys.take(KEYS_MAX) { tr { td { (ui::text(key)) } td { (ui::text(&problem)) } } } };

@@ -151,7 +151,7 @@ pub fn rejected(error: &Error, wants_json: bool) -> Response<Body> {
 pub fn finish(visit: &Visit, mut response: Response<Body>) -> Response<Body> {
     visit.write_cookies(response.headers_mut());
     if visit.address.secure {
-        // An HTML object that opens the console in a window gets no handle to it. Browsers ignore this over plain HTTP.
+        // Denies a window handle to a stored HTML object that opens the console. Browsers ignore this over plain HTTP.
         response.headers_mut().insert("cross-origin-opener-policy", HeaderValue::from_static("same-origin"));
     }
     secure(response)

@@ -59,7 +59,7 @@ impl Command {
         self.push(html! { span data-flag=(flag) data-template=(template) {} })
     }
 
-    /// Like [`Self::template`], for an argument that begins with any text.
+    /// Like [`Self::template`], with a literal `prefix`, which may be arbitrary text.
     pub fn prefixed_template(self, flag: &'static str, prefix: &str, template: &str) -> Self {
         let prefix = serde_json::Value::from(prefix).to_string();
         self.push(html! { span data-flag=(flag) data-prefix=(prefix) data-template=(template) {} })
@@ -80,7 +80,7 @@ impl Command {
         self.push(html! { span data-if-set=(name) { " " (words) } })
     }
 
-    /// Like [`Self::template`], for a positional argument that ends with any text.
+    /// Like [`Self::template`], for a positional argument with a literal `suffix`, which may be arbitrary text.
     pub fn suffixed_template(self, template: &str, suffix: &str) -> Self {
         let suffix = serde_json::Value::from(suffix).to_string();
         self.push(html! { span data-flag="" data-suffix=(suffix) data-template=(template) {} })

@@ -7,8 +7,8 @@ use maud::{Markup, Render, html};
 use super::{Command, printable, text};
 use crate::url::Url;
 
-/// A form that changes something. What it applies to belongs in the query of `action`: a hidden field would not keep the control
-/// characters of an object key.
+/// A form that changes something. Name the affected resource in the query of `action`, because a hidden field would not keep the
+/// control characters of an object key.
 #[derive(Debug)]
 #[must_use]
 pub struct Form {

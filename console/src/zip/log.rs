@@ -31,7 +31,7 @@ impl Blocks {
     }
 }
 
-/// What cannot be derived from the key of an entry.
+/// What the central directory needs for an entry and cannot derive from the object key.
 #[derive(Debug, Clone, Copy)]
 pub struct Record {
     pub key_crc: u32,

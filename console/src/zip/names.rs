@@ -28,7 +28,7 @@ struct Folder {
     name: String,
     recent: BTreeSet<u64>,
     runs: Vec<Box<[u64]>>,
-    /// Shared by all names, so that no number is tried twice.
+    /// The counter for the suffixes of colliding names. All names in the folder share it, so no number is tried twice.
     collisions: u64,
 }
 

@@ -111,7 +111,7 @@ pub trait ConditionContext {
     fn get(&self, key: &str) -> ConditionValue;
     /// The number of bytes that [`Self::get`] may have to parse for an `s3:` key. They count against the step budget.
     fn parsed_bytes(&self) -> usize;
-    /// Whether unknown values count in the caller's favor. The request must be authorized again once they are known.
+    /// Whether unknown condition values count in the caller's favor. If so, authorize again once they are known.
     fn is_provisional(&self) -> bool {
         false
     }

@@ -11,11 +11,11 @@ use crate::evaluation::{Denial, Reason, Request};
 use crate::policy::S3_ARN_PREFIX;
 use crate::principal::Principal;
 
-/// Reads the past through aliases, diffs and plans, in addition to the ordinary S3 permission.
+/// Allows reading the past through aliases, diffs and rewind plans. The ordinary S3 permission is also required.
 pub const READ_HISTORY: &str = "cairn:ReadHistory";
-/// Reads the change feed, in addition to `s3:ListBucket`.
+/// Allows reading the change feed. `s3:ListBucket` is also required.
 pub const READ_CHANGES: &str = "cairn:ReadChanges";
-/// Shows the settings, the snapshots, the job and deleted buckets.
+/// Allows viewing the history settings, the snapshots, the rewind or fork job, and deleted buckets.
 pub const GET_HISTORY: &str = "cairn:GetHistory";
 pub const PUT_HISTORY: &str = "cairn:PutHistory";
 pub const CREATE_SNAPSHOT: &str = "cairn:CreateSnapshot";
@@ -23,7 +23,7 @@ pub const DELETE_SNAPSHOT: &str = "cairn:DeleteSnapshot";
 pub const REWIND_BUCKET: &str = "cairn:RewindBucket";
 pub const FORK_BUCKET: &str = "cairn:ForkBucket";
 pub const UNDELETE_BUCKET: &str = "cairn:UndeleteBucket";
-/// Sends an atomic commit, in addition to the S3 permission of each member.
+/// Allows sending an atomic commit. Each change in the commit also requires its own S3 permission.
 pub const COMMIT: &str = "cairn:Commit";
 
 /// A cluster action: weakens guarantees, deletes protected snapshots, and reads removed versions that were locked.
@@ -48,7 +48,7 @@ pub(crate) const BUCKET_ACTIONS: [&str; 10] = [
 
 pub(crate) const CLUSTER_ACTIONS: [&str; 3] = [OVERRIDE_HISTORY, PURGE_HISTORY, SET_DEFAULT_HISTORY];
 
-/// Whether `action`, in any case, is a `cairn:` action whose resource is a bucket and not the cluster.
+/// Whether `action`, ignoring case, is a `cairn:` action whose resource is a bucket and not the cluster.
 pub fn is_bucket_action(action: &str) -> bool {
     BUCKET_ACTIONS.iter().any(|known| known.eq_ignore_ascii_case(action))
 }
@@ -70,7 +70,7 @@ impl Principal {
         self.authorize(&request)
     }
 
-    /// Whether it has [`OVERRIDE_HISTORY`] on the cluster. A statement whose resources are buckets does not grant that.
+    /// Whether the principal has [`OVERRIDE_HISTORY`] on the cluster. A statement on buckets does not grant that.
     pub fn is_history_administrator(&self, context: &dyn ConditionContext) -> bool {
         let request = Request { action: OVERRIDE_HISTORY, resource: "*", account: EntityId::DEFAULT_ACCOUNT, context };
         self.authorize(&request).is_ok()

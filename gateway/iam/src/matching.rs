@@ -103,7 +103,7 @@ pub(crate) fn escaped_match(pattern: &[u8], text: &str, steps: &mut StepBudget) 
     false
 }
 
-/// False only if an [escaped](escape) pattern matches no text that starts with `prefix`.
+/// Whether an [escaped](escape) pattern may match a text that starts with `prefix`. False positives are possible.
 pub(crate) fn may_match_below(pattern: &[u8], prefix: &str) -> bool {
     for (expected, found) in pattern.iter().zip(prefix.bytes()) {
         match expected {

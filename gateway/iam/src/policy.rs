@@ -257,7 +257,7 @@ impl Statement {
     fn may_match_below(&self, request: &Request<'_>, steps: &mut StepBudget) -> bool {
         let Some(Element { values, inverted }) = &self.resources else { return true };
         let is_listed = values.iter().any(|pattern| match pattern.expand(request.context, steps) {
-            // `NotResource` exempts the prefix only if one pattern covers all of it.
+            // `NotResource` exempts the requested prefix only if a single pattern covers every ARN with that prefix.
             Ok(Some(pattern)) if *inverted => {
                 pattern.ends_with(b"*") && escaped_match(&pattern, request.resource, steps)
             }

@@ -80,7 +80,7 @@ impl From<RowError> for LoginError {
     }
 }
 
-/// The content of a cookie or a link. It has no secret key.
+/// The content of a login cookie or a login link. It has no secret key.
 #[derive(Clone, Encode, Decode)]
 struct Ticket {
     #[n(0)]
@@ -103,7 +103,7 @@ enum Purpose {
     CatalogToken = 3,
 }
 
-/// The key for everything that a browser holds on behalf of the cluster.
+/// The encryption key for the values that the cluster hands to browsers, such as cookies and login links.
 pub(crate) struct LoginCipher(Zeroizing<[u8; 32]>);
 
 cairn_core::opaque_debug!(LoginCipher);

@@ -422,7 +422,7 @@ async fn flush(
     results.collect()
 }
 
-/// Stores objects of one profile, and commits them in one proposal after `operations`. Returns the outcomes of both.
+/// Stores objects of one profile, and commits `operations` and then the objects in one proposal. Returns all outcomes.
 pub async fn store(
     stripes: &StripePlacer,
     operations: Vec<Operation>,

@@ -161,7 +161,7 @@ impl MemoryBudget {
         lock(&self.state).free()
     }
 
-    /// Whether three quarters are free. Only a hint, like [`Self::free`].
+    /// Whether three quarters of the budget are free. Only a hint, like [`Self::free`].
     pub fn is_mostly_free(&self) -> bool {
         let usage = &lock(&self.state).usage;
         usage.free >= usage.total / 4 * 3

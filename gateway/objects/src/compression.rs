@@ -68,7 +68,7 @@ fn new_compressor() -> Compressor<'static> {
     compressor
 }
 
-/// Whether any sample shrinks. Takes well under a millisecond.
+/// Whether any sample of `data` shrinks when it is compressed. Takes well under a millisecond.
 fn seems_compressible(data: &[u8]) -> bool {
     if data.len() <= UNSAMPLED_BYTES_MAX {
         return true;
@@ -124,7 +124,7 @@ pub(crate) fn decode_range(frames: &Frames, range: Range<u32>, mut stored: &[u8]
     Ok(buffer.into_bytes())
 }
 
-/// Decodes a whole extent without its row, as a salvage must. zstd's frames delimit themselves.
+/// Decompresses a whole extent for a salvage, which lacks the extent's row. zstd frames mark their own ends.
 pub fn decode_extent(stored: &[u8], logical_length: u64) -> Result<Vec<u8>, InvalidFrame> {
     let capacity = logical_length.min(cairn_core::units::EXTENT_BYTES_MAX) as usize;
     zstd::bulk::decompress(stored, capacity).ok().filter(|data| data.len() as u64 == logical_length).ok_or(InvalidFrame)

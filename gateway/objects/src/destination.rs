@@ -47,8 +47,8 @@ pub trait Reauthorize: Send {
     fn reauthorize<'a>(&'a mut self, plan: &'a mut WritePlan) -> BoxFuture<'a, Result<(), ObjectError>>;
     /// Returns a copy for a commit that may outlive its caller.
     fn to_boxed(&self) -> Box<dyn Reauthorize>;
-    /// Whether the plan comes from rows that may be stale (ADR 0126). Such a write must have at most
-    /// [`BATCHED_BYTES_MAX`](crate::BATCHED_BYTES_MAX), because its body may be stored again.
+    /// Whether the `WritePlan` comes from rows that may be stale (ADR 0126). If so, the body must not exceed
+    /// [`BATCHED_BYTES_MAX`](crate::BATCHED_BYTES_MAX), because it may have to be stored again.
     fn is_plan_provisional(&self) -> bool {
         false
     }
@@ -62,7 +62,7 @@ pub struct WritePlan {
 
 cairn_core::opaque_debug!(WritePlan);
 
-/// Builds the entry from the length of the received body, and its ETag and checksum in their stored form.
+/// Builds a write's metadata from the length of the received body, and its ETag and checksum in their stored form.
 pub type EntryBuilder = Arc<dyn Fn(u64, Etag, Option<Checksum>) -> NewEntry + Send + Sync>;
 
 /// The metadata of a write, known once its body has been received.

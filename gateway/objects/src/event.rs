@@ -58,7 +58,7 @@ impl EventFormat {
         self.record("cairn:Gap", (time, "cairn"), "", r#""key":"""#, position)
     }
 
-    /// The request's address and ids are not recorded, but parsers require their fields.
+    /// Includes fields for the request's address and ids because parsers require them, although Cairn records neither.
     fn record(&self, name: &str, (time, author): (WallTime, &str), rule: &str, object: &str, at: VersionId) -> String {
         let format = format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
         let time = OffsetDateTime::from(time.to_system()).format(format).expect("the year has four digits");

@@ -50,12 +50,12 @@ const BUDGET_SHARES: u64 = 8;
 /// An upload that has begun waits this many times as long for memory, so that overload rejects new uploads first.
 const STARTED_TIMEOUT_FACTOR: u32 = 3;
 
-/// A sender's speed is not checked for this fraction (1/n) of the budget's timeout, which is half a second by default. A waiter
-/// therefore outlasts this many rounds of stalled senders.
+/// A sender's speed is not checked during a grace period of 1/n of the budget's timeout. The period is half a second by default.
+/// A request that waits for memory therefore outlasts n successive stalled senders.
 const GRACE_DIVISOR: u32 = 40;
 
-/// A fast sender fills its socket buffers while it waits, so the grace period of one that has waited shrinks to this fraction
-/// (1/n). A queue of slow senders then advances quickly.
+/// The grace period shrinks to this fraction (1/n) for a sender that has waited for memory, because a fast sender fills its
+/// socket buffers meanwhile. A queue of slow senders then advances quickly.
 const QUEUED_GRACE_DIVISOR: u32 = 10;
 
 /// How often a sender's speed is checked after its grace period.

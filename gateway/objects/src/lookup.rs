@@ -19,7 +19,7 @@ pub struct ObjectVersion {
     pub bucket: BucketId,
     pub key: ObjectKey,
     pub version: VersionId,
-    /// The position of the last write to its row.
+    /// The log position of the last write to the version's row.
     pub revision: VersionId,
     /// The version id for the response. `None` if the bucket was never versioned and the request named no version.
     pub version_id: Option<String>,
@@ -40,12 +40,12 @@ impl ObjectVersion {
         Ok(digests)
     }
 
-    /// The earlier index at which it was looked up, if it comes from the bucket's history.
+    /// The earlier log index at which this version was looked up, if it comes from the bucket's history.
     pub fn at(&self) -> Option<LogIndex> {
         self.view.as_of().filter(|as_of| as_of.bucket == self.bucket).map(|as_of| as_of.index)
     }
 
-    /// The content of a copy that shares all of its data.
+    /// The content for a copy of this version that references all of its data instead of rewriting it.
     pub fn shared(&self) -> NewContent {
         NewContent::Shared {
             bucket: self.bucket,

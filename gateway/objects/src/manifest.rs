@@ -43,7 +43,7 @@ impl PendingManifest {
         Operation::AddPartsPage { manifest: self.id(), page: self.next(), bucket, key, upload, parts }
     }
 
-    /// Returns the operation that appends a page which shares a range of a version, as it is now or was at an index.
+    /// Returns the operation that appends a manifest page which references `range` of a version, now or at log index `at`.
     pub fn next_shared(
         &mut self,
         bucket: BucketId,

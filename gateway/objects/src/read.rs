@@ -1,7 +1,7 @@
 //! The read path: locates the extents of a version, reads them, and decrypts and decompresses them.
 //!
-//! Short reads are buffered. A long read runs in a task that reads ahead of the client (`window`). The memory that it
-//! cannot do without is reserved before the first step.
+//! Short reads are buffered. A long read runs in a task that reads ahead of the client (`window`). The minimum memory for a long
+//! read is reserved before it begins.
 //!
 //! A read always holds a view that references its content, so none of its chunks is garbage-collected (invariant 7). A
 //! view also delays the collection of all later garbage, so a long read regularly moves to a fresh one. It then needs no
@@ -57,7 +57,7 @@ const STEP_BYTES_MAX: u64 = 512 * KIB;
 /// The step size under memory pressure: four blocks of a large stripe.
 const STEP_BYTES_MIN: u64 = 256 * KIB;
 
-/// A long read always holds three steps: one being read, one queued and one being sent.
+/// A long read always holds memory for three steps of data: one being read, one queued and one being sent.
 const STEPS_HELD: u64 = 3;
 
 /// A step takes at most this fraction (1/n) of the free budget, so that no read takes all of it.
@@ -65,16 +65,16 @@ const BUDGET_SHARES: u64 = 16;
 
 const LOCATIONS_MAX: usize = 16;
 
-/// A client that takes nothing for this long, or at most twice as long, loses its read-ahead.
+/// A client that reads nothing for one to two of these intervals loses its read-ahead.
 const STALL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a long read moves to a fresh view.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a read continues after it has last seen its content in a fresh view.
+/// How long a read of deleted content may continue, counted from when a fresh view last had that content.
 const DELETED_READ_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// The same bound while the drives are low on free space.
+/// Replaces `DELETED_READ_MAX` while the drives are low on free space.
 const DELETED_READ_URGENT_MAX: Duration = Duration::from_secs(15);
 
 /// The data of a version. Its chunks are not garbage-collected while the view is held.
@@ -187,7 +187,7 @@ impl ObjectReader {
         Ok(ObjectBody::Streaming(stream))
     }
 
-    /// `first` are the locations from the start of the range.
+    /// `first` has the locations of the first pieces of `range`, which the caller has already looked up.
     async fn read_buffered(
         &self,
         source: &ReadSource,
@@ -230,7 +230,7 @@ impl ObjectReader {
         }
     }
 
-    /// Reads a range whose stripe has failed: from where it has moved, or else from the backup.
+    /// Reads a range whose stripe could not be read: from the data's new location if it has moved, or from the backup.
     async fn read_elsewhere(
         &self,
         source: &ReadSource,
@@ -248,7 +248,7 @@ impl ObjectReader {
         self.decode(source, location, &range, stored).await
     }
 
-    /// Reads the stored bytes that are needed for a range within one location of this view.
+    /// Reads the stored bytes for `range` of the object. `location` must contain that range, and come from `view`.
     async fn read_stored(
         &self,
         view: &View,

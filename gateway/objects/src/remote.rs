@@ -80,7 +80,7 @@ pub type RemoteResult<'a, T> = BoxFuture<'a, Result<T, RemoteError>>;
 
 /// The sources of all migrations. A `BucketId` is that of the destination. The caller bounds each wait.
 pub trait MigrationSource: Debug + Send + Sync {
-    /// `None` if the source has no such key, or a delete marker. Without `needs_tags`, the tags may be missing.
+    /// `None` if the key is absent or has a delete marker at the source. Without `needs_tags`, tags may be missing.
     fn head<'a>(
         &'a self,
         bucket: BucketId,
@@ -100,7 +100,7 @@ pub trait MigrationSource: Debug + Send + Sync {
     /// The current versions and common prefixes, in ascending order. Pages are requested as the stream is read.
     fn list(&self, bucket: BucketId, listing: RemoteListing) -> BoxStream<'_, Result<RemoteEntry, RemoteError>>;
 
-    /// Adds the versions that are not copied yet to a page from `view`. Only a source of files can do that.
+    /// Adds the uncopied versions to a listing page from `view`. Only a migration from files supports this.
     fn extend_versions<'a>(
         &'a self,
         view: &'a View,
@@ -108,7 +108,7 @@ pub trait MigrationSource: Debug + Send + Sync {
         page: VersionPage,
     ) -> RemoteResult<'a, VersionPage>;
 
-    /// Copies a key ahead of the job, if the source has it. The copy continues if the future is dropped.
+    /// Copies a key ahead of the migration job, if the source has it. The copy continues if the future is dropped.
     fn import(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> RemoteResult<'_, ()>;
 
     /// Whether a target is known to replicate its own objects below `prefix`. The method is in this trait because the gateway has

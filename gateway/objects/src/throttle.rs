@@ -1,8 +1,8 @@
 //! Keeps expensive requests from filling the scheduler's queues.
 //!
 //! The step budget bounds one policy evaluation, but thousands of runnable evaluations would still delay every other task, Raft
-//! included, by their sum. A source that has recently made an expensive request therefore passes a gate that lets one request through
-//! at a time, after the other runnable tasks. On a server with spare CPU that costs one yield.
+//! included. Requests from a client address that has recently made an expensive request therefore pass a gate one at a time,
+//! after the other runnable tasks. On a server with spare CPU that costs one yield.
 //!
 //! Listings cost milliseconds as well, but their caller is known. They always pass a second gate, at which accounts take turns.
 
@@ -76,8 +76,8 @@ impl SourceThrottle {
         self.throttle.until[self.cell].store(self.throttle.round.load(Relaxed) + THROTTLED_ROUNDS, Relaxed);
     }
 
-    /// Waits for the turn of a share, and then for the other runnable tasks. The permit is released before the caller continues,
-    /// because the caller may wait for a drive.
+    /// Waits until it is this client's turn to list, and then yields to the other runnable tasks. The permit is released before
+    /// the caller continues, because the caller may wait for a drive.
     pub async fn take_turn(&self, share: Share) {
         let _turn = self.throttle.turns.acquire(share, 1).await;
         tokio::task::yield_now().await;

@@ -61,12 +61,12 @@ fn with_current<T>(read: impl FnOnce(&Transfer) -> T) -> Option<T> {
     RequestScope::with(|scope| scope.transfer.as_deref()?.downcast_ref::<Transfer>().map(read))
 }
 
-/// The share of the current request, or that of the server outside a request.
+/// The client (`Share`) that is charged for the current request. Outside a request, that is the server.
 pub fn share() -> Share {
     with_current(Transfer::share).unwrap_or(Share::SERVER)
 }
 
-/// Records the share of the current request's authenticated caller. Only the first call counts.
+/// Charges the current request to its authenticated caller, `share`. Only the first call counts.
 pub fn set_share(share: Share) {
     with_current(|transfer| _ = transfer.caller.get_or_init(|| share));
 }
@@ -205,7 +205,7 @@ impl Transfer {
         self.source
     }
 
-    /// The share that is charged for the request. It is anonymous until the request is authenticated.
+    /// The client that is charged for the request. It is anonymous until the request is authenticated.
     pub fn share(&self) -> Share {
         self.caller.get().unwrap_or(&Share::ANONYMOUS).at(self.source)
     }

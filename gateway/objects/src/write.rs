@@ -17,7 +17,8 @@
 //! A write takes effect at most once, because an attempt is repeated only if it is known to have created no object or part. An unknown
 //! outcome ends the write: the metadata client has already resent the proposal, and a new one could create a second version.
 //!
-//! The loop ends, because a plan is provisional only until it is first authorized again, and [`Reauthorize`] limits the number of calls.
+//! The commit loop ends, because a write plan is no longer provisional after its first reauthorization, and [`Reauthorize`]
+//! limits the number of calls.
 
 use std::sync::Arc;
 
@@ -56,7 +57,7 @@ enum Body<'a> {
     Existing(NewContent, u64, Etag, Option<Checksum>),
     /// Each attempt stores the bytes again, as its plan specifies. A rejected attempt leaves garbage in a shared stripe.
     Small(SmallBody<'a>),
-    /// Each attempt proposes the same stripes, which are not created if the guard is stale.
+    /// Each attempt proposes the same stripes. An attempt whose authorization guard is stale does not create them.
     Streamed(&'a mut StreamedObject, Etag, Option<Checksum>),
 }
 
@@ -74,7 +75,7 @@ struct SmallBody<'a> {
 fn should_repeat(result: Result<&Outcome, &ObjectError>, is_provisional: bool) -> bool {
     match result {
         Ok(Outcome::Rejected(Rejection::AuthorizationChanged)) => true,
-        // If the plan comes from stale rows, the name may belong to a newer bucket, or the bucket may have another profile.
+        // Retry a write that was planned from stale rows: the bucket may have been recreated, or have another profile.
         Ok(Outcome::Rejected(Rejection::NoSuchBucket)) | Err(ObjectError::Full | ObjectError::TooFewDrives(_)) => {
             is_provisional
         }

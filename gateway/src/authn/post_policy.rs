@@ -131,8 +131,8 @@ impl PostPolicy {
             let sent = if field == "bucket" { Some(bucket) } else { form.field(field) };
             // A field with an empty `starts-with` condition may be omitted.
             let holds = sent.map_or(*prefix && value.is_empty(), |sent| match prefix {
-                // A browser takes the last item of a list, so `image/png,text/html` would be rendered as HTML. An item without
-                // a slash is not a type, but the rest of a parameter such as `codecs=vp8,opus`.
+                // Check every type in a list, because a browser uses the last one: `image/png,text/html` would be rendered as
+                // HTML. An item without a slash is not a type, but the rest of a parameter such as `codecs=vp8,opus`.
                 true if field == "content-type" => {
                     let mut types = sent.split(',').filter(|item| item.contains('/'));
                     sent.starts_with(value) && types.all(|item| item.trim_start().starts_with(value))

@@ -68,7 +68,7 @@ fn validate_method(method: &Method) -> S3Result<()> {
     }
 }
 
-/// Keeps a form from reaching s3s, which would buffer all of it in memory. Its content type may have come from the query.
+/// Rejects a POST form before s3s can buffer all of it in memory. Its `Content-Type` may have come from the query.
 pub fn reject_form(method: &Method, headers: &HeaderMap) -> S3Result<()> {
     if is_form(method, headers) {
         return Err(s3_error!(

@@ -259,7 +259,7 @@ pub fn fill_date_header(headers: &mut HeaderMap) {
 pub fn resolve_unsigned_headers(headers: &mut HeaderMap, pairs: &[Pair<'_>]) -> S3Result<()> {
     let signed = signed_headers(headers).or(parameter(pairs, "X-Amz-SignedHeaders")).unwrap_or_default();
     let signed: BTreeSet<String> = signed.split(';').map(str::to_ascii_lowercase).collect();
-    // The timestamp and the payload hash are part of every signature.
+    // The date and payload hash headers need not be listed as signed, because every signature covers their values.
     let is_unsigned = |name: &str| {
         name.starts_with("x-amz-") && !matches!(name, DATE_HEADER | PAYLOAD_HEADER) && !signed.contains(name)
     };
@@ -276,7 +276,7 @@ pub fn resolve_unsigned_headers(headers: &mut HeaderMap, pairs: &[Pair<'_>]) -> 
     Ok(())
 }
 
-/// Declares an empty list of trailers for unsigned chunks that have none, because s3s requires the header.
+/// Adds an empty trailer header to an unsigned chunked upload that has none, because s3s requires the header.
 pub fn fill_trailer_header(headers: &mut HeaderMap) {
     if headers.get(PAYLOAD_HEADER).is_some_and(|payload| payload == UNSIGNED_CHUNKS) {
         headers.entry(TRAILER_HEADER).or_insert(HeaderValue::from_static(""));

@@ -149,7 +149,7 @@ impl AuthorizedWrite {
         import
     }
 
-    /// Imports keys, so that later decisions see them.
+    /// Imports objects from the source of a migration, so that later authorization decisions see them.
     pub async fn import(&mut self, sources: &Sources, imports: Vec<Import>) -> Result<(), GatewayError> {
         if imports.is_empty() {
             return Ok(());

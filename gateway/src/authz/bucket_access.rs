@@ -93,7 +93,7 @@ impl AccessConfigCache {
 #[derive(Debug)]
 pub struct BucketAccess {
     view: View,
-    /// Today's rows, if `view` shows the past.
+    /// The current rows, if `view` shows the past.
     present: Option<View>,
     id: BucketId,
     versioning: Versioning,
@@ -194,7 +194,7 @@ fn attributes_of(row: &ObjectRow) -> Option<Attributes> {
 }
 
 impl BucketAccess {
-    /// A deleted bucket has no policy and no ACL. The cache may still have its former ones.
+    /// Bypasses the cache: a deleted bucket has no policy and no ACL, but the cache may still have its former ones.
     pub(super) fn of_deleted(view: &View, id: BucketId, row: &BucketRow) -> Result<Self, GatewayError> {
         Ok(Self {
             view: view.clone(),
@@ -206,7 +206,7 @@ impl BucketAccess {
         })
     }
 
-    /// Today's configuration, with the objects of an earlier view.
+    /// Keeps the bucket's current access configuration, but looks up objects in the earlier view `past`.
     pub(super) fn in_past(self, past: View) -> Self {
         Self { view: past, present: Some(self.view), ..self }
     }

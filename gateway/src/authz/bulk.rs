@@ -1,7 +1,7 @@
 //! Applies `Deny` statements to forks and rewinds, which reach many objects without a request for each (ADR 0109).
 //!
-//! Their `cairn:` action takes the place of an `Allow`. They are refused if a `Deny` could apply to any object that they could reach,
-//! whether or not such an object exists.
+//! These jobs need their `cairn:` action instead of an `Allow` for each object. They are refused if a `Deny` could apply to any
+//! object that they could reach, whether or not such an object exists.
 
 use cairn_core::{BucketId, BucketName};
 use cairn_iam::condition_keys::{ConditionContext, ConditionValue, KeyValues};

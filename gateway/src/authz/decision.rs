@@ -58,7 +58,7 @@ pub struct Target {
 struct Past {
     moment: Moment,
     is_deleted: bool,
-    /// The rows at that moment, once the target has been opened.
+    /// The rows at `moment`. `None` until `Target::open` has run.
     view: Option<View>,
 }
 
@@ -118,7 +118,7 @@ impl Target {
         Self { key: Some(key.to_owned()), version: version.map(str::to_owned), upload: None, ..self.clone() }
     }
 
-    /// The migration whose source has the keys that are not here yet. An alias shows only what was here.
+    /// The migration whose source serves the keys that are not copied yet. `None` for an alias, which shows only local data.
     pub fn migration(&self, view: &View) -> Result<Option<MigrationRow>, GatewayError> {
         Ok(migration::read_through(view, (self.bucket, &self.row))?.filter(|_| self.past.is_none()))
     }
@@ -149,7 +149,7 @@ impl Target {
         Ok(self.key.is_some() && query::version(view, self.bucket, &self.key()?, self.version(view)?)?.is_some())
     }
 
-    /// The rate limits of a request for this target, with the source of a copy.
+    /// The rate limits that apply: those of the principal, of this bucket, and of the source bucket of a copy.
     pub(super) fn rate_limits(&self, source: Option<&Self>, principal: &Principal) -> Vec<(LimitScope, RateLimit)> {
         let targets = source.filter(|source| source.bucket != self.bucket).into_iter().chain([self]);
         let of_buckets = targets.filter_map(|it| Some((LimitScope::Bucket(it.bucket), it.row.rate_limit?)));
@@ -372,7 +372,7 @@ impl Decision {
         Ok(inputs)
     }
 
-    /// The rules for a new object that are not in policies. They apply to root too.
+    /// Checks the rules for a new object that do not come from policies. These rules apply to root too.
     fn authorize_new_object(&self, request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
         let headers = request_context.headers;
         if headers.contains_key("x-amz-server-side-encryption-customer-algorithm")
@@ -540,7 +540,7 @@ impl Decision {
         &self.configs
     }
 
-    /// For an alias, the objects of the bucket are those of its moment.
+    /// The view to read from. For an alias, it shows the bucket's objects as they were at the alias's moment.
     pub fn view(&self) -> &View {
         self.target.view(&self.view)
     }

@@ -1,4 +1,4 @@
-//! What a request requires beyond the row of its operation, because of the version that it names or because of its headers.
+//! The permissions that a request needs because of its version id or headers, beyond those in the table of operations.
 
 use cairn_state_machine::rows::replication::Stamp;
 

@@ -44,7 +44,7 @@ pub struct Import {
     bucket: BucketId,
     key: ObjectKey,
     scope: ImportScope,
-    /// Whether the authorization depends on its tags.
+    /// Whether the request's authorization depends on the tags of the object to import.
     reads_tags: bool,
 }
 
@@ -84,7 +84,7 @@ impl Sources {
         .await
     }
 
-    /// Revises the `first` decision, made in `view`, if the request depends on a key that is still at the source.
+    /// Revises the `first` decision, made in `view`, if the request depends on a key that a migration has not copied yet.
     pub(super) async fn decide(
         &self,
         (client, configs): (&cairn_metadata::Client, &Arc<AccessConfigCache>),
@@ -159,7 +159,7 @@ fn missing(
     Ok(scope.map(|scope| Import { bucket, key: key.clone(), scope, reads_tags: false }))
 }
 
-/// The imports for the target of a request and for the source of a copy.
+/// What must be imported from a migration's source for the request's target and, in a copy, for the copied object.
 fn needed(
     configs: &AccessConfigCache,
     view: &View,
@@ -192,8 +192,8 @@ fn copy_source(
     import_if_admitted(configs, view, &source, &[requirements::GET], false, request)
 }
 
-/// The only source of an [`Import`] for a request. Returns the denial if no object at the source would admit the caller: a request
-/// that continued without its import could overwrite that object.
+/// Only this function gives a request an [`Import`]. If the caller would be denied whatever object the migration's source has, it
+/// returns the denial, because a request that continued without its import could overwrite that object.
 ///
 /// A request `is_blind` if its result does not depend on the current object. Its authorization still may.
 fn import_if_admitted(

@@ -115,7 +115,8 @@ impl<'r> RequestContext<'r> {
         self.headers.get_all(name).iter().filter(|value| !value.is_empty()).map(text).collect()
     }
 
-    /// Whether an `s3:` key has its value only after the source of a copy has been imported, or only for each member of a group.
+    /// Whether an `s3:` condition key is unknown until a copy's source has been imported, or until each object of a rename or an
+    /// atomic commit is authorized.
     fn depends_on_import(&self, name: &str) -> bool {
         self.provisional
             && matches!(self.operation, "CopyObject" | "UploadPartCopy" | "RenameObject" | "Commit")
@@ -141,7 +142,7 @@ impl<'r> RequestContext<'r> {
             ("authtype", SignaturePlace::Header, _) => "REST-HEADER".to_owned(),
             ("authtype", SignaturePlace::Query, _) => "REST-QUERY-STRING".to_owned(),
             ("authtype", SignaturePlace::Form, _) => "POST".to_owned(),
-            // As on AWS, the age applies only to URLs and forms, which are signed before they are used.
+            // As on AWS, `s3:signatureAge` exists only for presigned URLs and POST forms, which are signed in advance.
             (_, SignaturePlace::Header, _) => return ConditionValue::Absent,
             (_, _, Some(signed_at)) if signed_at.as_millis() <= latest => {
                 self.now.as_millis().saturating_sub(signed_at.as_millis()).to_string()
@@ -238,7 +239,7 @@ impl ConditionContext for RequestContext<'_> {
             }
             ("s3", "tlsversion") => self.peer.and_then(|peer| peer.tls_version).map(str::to_owned).into(),
             ("s3", known @ ("authtype" | "signatureage" | "signatureversion")) => self.signature(known),
-            // The signature of a URL does not cover the body, whatever header its holder adds.
+            // A presigned URL's signature does not cover the body, so ignore any payload hash header that the client adds.
             ("s3", "x-amz-content-sha256") if self.is_presigned() => Some(UNSIGNED.to_owned()).into(),
             ("s3", "versionid") => ConditionValue::from(self.version.clone()),
             ("s3", known) if self.depends_on_import(known) => ConditionValue::Unknown,

@@ -139,7 +139,7 @@ pub struct BodyMonitor {
     /// Set if the body is parsed as a whole.
     document: OnceLock<DocumentLimits>,
     is_upload: AtomicBool,
-    /// How much had been received when s3s last passed on data of an upload. Unset if s3s does not decode the body.
+    /// The value of `received` when s3s last yielded decoded upload data. Unset if s3s does not decode the body.
     decoded_at: OnceLock<AtomicU64>,
     /// The frames that have arrived since `decoded_at`.
     undecoded_frames: AtomicU64,
@@ -189,7 +189,7 @@ impl BodyMonitor {
         self.is_upload.load(Ordering::Relaxed) && self.document.get().is_none()
     }
 
-    /// Records that s3s starts to decode an upload, or has passed on a piece of it.
+    /// Records that s3s has started to decode an upload's body, or has yielded a decoded piece of that body.
     pub fn record_decoded(&self) {
         self.decoded_at.get_or_init(AtomicU64::default).store(self.received_bytes(), Ordering::Relaxed);
         self.undecoded_frames.store(0, Ordering::Relaxed);

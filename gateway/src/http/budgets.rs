@@ -6,10 +6,10 @@ use cairn_objects::transfer::UNRESERVED_BYTES;
 
 #[derive(Debug)]
 pub struct Budgets {
-    /// For what a request keeps while it uses the other budgets: large policies of its caller, a large signed chunk, or the form
-    /// and the internal responses of a page of the console, or the directory of a ZIP archive.
+    /// For memory that a request keeps while it uses the other budgets: its caller's large policies, a large signed chunk, a
+    /// console page's form and internal responses, or a ZIP archive's directory.
     pub request: MemoryBudget,
-    /// For the metadata of Iceberg tables. It is held while subrequests use the following budgets.
+    /// For the metadata of Iceberg tables. The catalog holds this memory while its S3 subrequests use the budgets below.
     pub tables: MemoryBudget,
     /// For object data in response bodies.
     pub read: MemoryBudget,

@@ -124,7 +124,7 @@ impl RequestMetrics {
         if let Some(traffic) = self.traffic.get().filter(|_| is_s3) {
             traffic.count(&completed);
         }
-        // Reading first keeps the cores from contending for the flag.
+        // Store the flag only if it is not set yet, so that the cores do not contend for it.
         if is_s3 && completed.status < 300 && !self.client_activity.load(Ordering::Relaxed) {
             self.client_activity.store(true, Ordering::Relaxed);
         }

@@ -23,7 +23,7 @@ pub struct LoggedBucket {
     pub config: BucketLogging,
 }
 
-/// The result for one key of a request that has several.
+/// The result for one key of a multi-key request, such as DeleteObjects.
 #[derive(Debug)]
 pub struct KeyResult {
     /// As server access logs name it.
@@ -49,9 +49,9 @@ pub struct Notes {
     /// The bucket and key that were authorized. For a POST form or a website they differ from the path.
     pub target: Option<(String, Option<String>)>,
     pub logged: Option<Arc<LoggedBucket>>,
-    /// The log index that the alias in the path stands for.
+    /// If the path names an alias (a bucket at a past moment), the log index of that moment.
     pub alias_index: Option<LogIndex>,
-    /// The sources of copies with their keys, if their buckets are logged. Only a commit has several.
+    /// The bucket and key of each copy source whose bucket has access logging. Only an atomic commit has several.
     pub logged_sources: BTreeMap<(BucketId, String), Arc<LoggedBucket>>,
     /// Whether the request was allowed only because of an ACL. Known only if the bucket is logged.
     pub acl_required: bool,
@@ -59,7 +59,7 @@ pub struct Notes {
     pub key_results: Vec<KeyResult>,
     /// The reason of the first denial. DeleteObjects can have one for each key.
     pub denial: Option<String>,
-    /// The action and the resource of that denial, if policies have decided it.
+    /// The action and the resource of the first denial, if that denial came from policy evaluation.
     pub denied: Option<(String, String)>,
     pub denials: usize,
     /// The body of an error response, saved before it is stripped from a response to HEAD.
@@ -114,7 +114,7 @@ pub fn target(bucket: &str, key: Option<&str>, logged: Option<Arc<LoggedBucket>>
     });
 }
 
-/// Forgets what a provisional decision has noted.
+/// Clears the notes that a provisional authorization decision has written.
 pub fn forget_decision() {
     note(|notes| {
         (notes.is_resolved, notes.target, notes.logged) = (false, None, None);

@@ -37,7 +37,7 @@ const KEY_LIST: BodyKind = BodyKind::Document(DocumentLimits {
 });
 
 const PART_LIST: BodyKind = BodyKind::Document(DocumentLimits {
-    // 10,000 parts, each a number, a tag and a checksum, with the elements around them and room for spaces.
+    // 10,000 parts, each with a number, an ETag and a checksum, plus the XML markup and white space.
     bytes_max: 3 * MIB,
     // s3s needs 280 bytes per part, in a `Vec` that doubles as it grows. The shortest part element has seven bytes.
     memory_per_byte: 2 * 280 / 7,

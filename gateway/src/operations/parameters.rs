@@ -57,11 +57,11 @@ const UNIMPLEMENTED_SUBRESOURCES: &[&str] = &[
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Signature,
-    /// It stands for the header of the same name.
+    /// The query parameter is treated as the header of the same name.
     Header,
     /// The parameter is dropped: it names a header that does not apply to this request, or is numeric and has an empty value.
     Discarded,
-    /// It stays in the query. Validation decides whether the operation supports, ignores or refuses it.
+    /// The parameter stays in the query. Validation decides whether the operation supports, ignores or refuses it.
     Parameter,
 }
 

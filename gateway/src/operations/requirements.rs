@@ -77,7 +77,7 @@ pub const PUT_LEGAL_HOLD: Requirement = object("s3:PutObjectLegalHold", Owner);
 /// Required to delete an object under governance retention, or to shorten that retention.
 pub const BYPASS_GOVERNANCE: Requirement = object("s3:BypassGovernanceRetention", Owner);
 
-/// Required in addition for a write or delete with the stamp of release 0.2.0.
+/// Also required for a write or delete with a replication stamp, which a source on release 0.2.0 sends.
 pub const REPLICATE_OBJECT: Requirement = object("s3:ReplicateObject", Owner);
 pub const REPLICATE_DELETE: Requirement = object("s3:ReplicateDelete", Owner);
 

@@ -7,7 +7,7 @@ use super::requirements::RequiredGrant::{Bucket, Owner};
 use super::requirements::bucket;
 use super::spec::{CONFIGURATION, PAYER, POLICY, XML, requires};
 
-/// What a migration does with a setting of its source.
+/// What a migration does with a setting of the source bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnMigration {
     /// The setting is copied. If it cannot be read, the migration does not start, because versions or locks would be lost.
@@ -27,7 +27,7 @@ macro_rules! settings {
         }
 
         impl BucketSetting {
-            /// In an order in which they can be set on a new bucket.
+            /// All settings, in an order in which they can be applied to a new bucket.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
             /// The query parameter that selects it.
@@ -180,7 +180,7 @@ table! {
         fn get_bucket_policy(GetBucketPolicyInput) -> GetBucketPolicyOutput;
         |_, Read(decision), _| ok(bucket::policy::get(&decision)?)
     }
-    // The header has no effect: as on AWS, the root of the bucket's account can always replace the policy.
+    // The confirmation header is ignored: as on AWS, the root of the bucket's account can always replace the policy.
     PutBucketPolicy: requires(bucket("s3:PutBucketPolicy", Owner))
         .setting(Policy)
         .headers(&["x-amz-confirm-remove-self-bucket-access"])

@@ -9,7 +9,7 @@ use crate::http::body::xml::{check_configuration, check_xml};
 
 #[derive(Debug, Clone, Copy)]
 pub struct OperationSpec {
-    /// Its name in s3s, in metrics and in traces.
+    /// The operation's name in s3s, in metrics and in traces.
     pub name: &'static str,
     pub requirement: Requirement,
     pub route: Route,
@@ -98,10 +98,10 @@ pub(super) const POLICY: BodyKind = BodyKind::Document(SHORT_DOCUMENT);
 pub(super) const CONFIGURATION: BodyKind =
     BodyKind::Document(DocumentLimits { check: check_configuration, ..SHORT_DOCUMENT });
 
-/// XML whose values are left to the handler. Tags, for example, have their own error for control characters.
+/// An XML body whose values the handler validates. Tags, for example, have their own error for control characters.
 pub(super) const XML: BodyKind = BodyKind::Document(DocumentLimits { check: check_xml, ..SHORT_DOCUMENT });
 
-/// Begins a row that accepts no parameter, header, condition, body or alias. The table fills in its name.
+/// Begins a spec that accepts no parameter, header, condition, body or alias. `table!` fills in the name.
 pub(super) const fn requires(requirement: Requirement) -> OperationSpec {
     OperationSpec {
         name: "",

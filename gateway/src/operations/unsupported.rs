@@ -1,7 +1,7 @@
 //! The operations on bucket settings that are not implemented, such as analytics and inventory.
 //!
-//! No bucket can have these settings, so the responses are those that S3 gives for an unconfigured bucket. A PUT has a row only
-//! if it can disable the feature.
+//! No bucket can have these settings, so the responses are those that S3 gives for an unconfigured bucket. A PUT operation is
+//! listed here only if it can be used to disable the feature.
 
 use super::requirements::RequiredGrant::Owner;
 use super::requirements::bucket;

@@ -1,6 +1,6 @@
-//! Aliases: bucket names that stand for a bucket at a moment, and can only be read.
+//! Aliases: read-only bucket names that stand for a bucket as it was at a given moment.
 //!
-//! No bucket name ends with `-s3alias`. A moment contains no `--`, so the last one in an alias ends the bucket's name.
+//! No real bucket name ends with `-s3alias`. A moment contains no `--`, so the last `--` in an alias ends the bucket's name.
 
 use core::fmt;
 use core::str::FromStr;

@@ -79,7 +79,7 @@ pub struct Backlog {
 pub struct Buffers {
     pub lines: FairQueue<Line>,
     pub backlogs: BTreeMap<BucketId, Backlog>,
-    /// The buckets that are not due, the oldest first.
+    /// The buckets whose log lines are not yet due for delivery, the oldest first.
     open: BTreeSet<(Instant, BucketId)>,
     /// The buckets that are due for delivery early, because their lines need more than one log object.
     full: Vec<BucketId>,
@@ -88,8 +88,9 @@ pub struct Buffers {
     pub dropped: u64,
 }
 
-/// A line is charged to the owner of the log, so that a caller cannot hide a request by flooding other logs. Within that account,
-/// each other account counts as one user, so that a caller who floods this log displaces only its own lines.
+/// A line's memory is charged to the account that owns the log, so that a caller cannot hide a request by flooding other logs.
+/// Each foreign account counts as one user of the owning account, so that a caller who floods this log displaces only its own
+/// lines.
 fn charged_share(owner: EntityId, caller: Share) -> Share {
     match caller.account {
         ShareAccount::Id(account) if account == owner.0 => caller,
@@ -139,7 +140,7 @@ impl Buffers {
         was_idle || !self.full.is_empty() || was_under_pressure != self.is_under_pressure()
     }
 
-    /// Makes a bucket due if its lines need more than one log object.
+    /// Makes a bucket due for delivery early if its lines need more than one log object.
     fn check_full(&mut self, id: BucketId) {
         let backlog = &self.backlogs[&id];
         let [first, last] = [backlog.lines.first(), backlog.lines.last()].map(|ticket| self.lines.get(*ticket?));
@@ -156,13 +157,13 @@ impl Buffers {
         }
     }
 
-    /// When the oldest open bucket is due.
+    /// When the next bucket in `open` becomes due for delivery.
     fn next_due(&self, interval: Duration) -> Option<Instant> {
         let interval = if self.is_under_pressure() { interval.min(EARLY_INTERVAL) } else { interval };
         self.open.first().map(|(opened, _)| *opened + interval)
     }
 
-    /// The buckets that have become due since the last call.
+    /// The buckets whose lines have become due for delivery since the last call.
     pub fn take_due(&mut self, interval: Duration, now: Instant) -> Vec<BucketId> {
         let mut due = std::mem::take(&mut self.full);
         while self.next_due(interval).is_some_and(|time| time <= now) {
@@ -264,7 +265,7 @@ impl BucketLogs {
         let account = self.buffers.lock().backlogs[&id].account;
         let _permit = self.deliveries.acquire(Share::of_account(account.0), 1).await;
         let Some(batch) = self.buffers.lock().take(id) else { return };
-        // The bucket's remaining lines may be due.
+        // Wake the delivery loop, because the lines that did not fit into this batch may be due too.
         self.changed.notify_one();
         let bucket = Arc::clone(&batch.bucket);
         let lines = batch.lines;

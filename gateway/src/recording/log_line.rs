@@ -42,7 +42,7 @@ struct Access<'a> {
     error_code: Option<&'a str>,
 }
 
-/// Produces the lines of a request: one for its bucket, one for each key if it has several, and one for each source of a copy.
+/// Produces a request's access log lines: one for the bucket, one per key of a multi-key request, and one per copy source.
 pub fn for_each(
     record: &RequestRecord,
     details: &LogDetails,

@@ -1,4 +1,4 @@
-//! The requests that have not ended yet. Registering one copies only reference counts.
+//! The registry of running requests. Registering a request only increments reference counts, and copies no data.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -41,7 +41,7 @@ const BODY_LIMITS: DocumentLimits = DocumentLimits::new(ADMIN_BODY_BYTES_MAX, 16
 pub enum AdminPermission {
     /// This `cairn:` action. The gateway checks it before and after it reads the body.
     Cluster(&'static str),
-    /// Actions on the identities or the bucket that the request names. The gateway only authenticates the caller.
+    /// The handler checks the actions on the identities or the bucket that the request names. The gateway only authenticates.
     Identity,
 }
 
@@ -52,8 +52,8 @@ pub trait AdminApi: Send + Sync + 'static {
     /// endpoint.
     fn permission(&self, method: &Method, path: &str) -> AdminPermission;
 
-    /// Serves one request that has this permission. Its extensions contain the [`Caller`]. Below [`MINIO_ADMIN_PREFIX`] they also
-    /// contain the caller's [`SecretKey`](crate::SecretKey), with which bodies are encrypted.
+    /// Serves a request that has passed the check for [`Self::permission`]. Its extensions contain the [`Caller`]. Below
+    /// [`MINIO_ADMIN_PREFIX`] they also contain the caller's [`SecretKey`](crate::SecretKey), with which bodies are encrypted.
     async fn call(&self, request: Request<Bytes>) -> Response<Bytes>;
 
     /// The response to a request below `/minio/` that is for an unsupported service of MinIO. The caller is not authenticated.

@@ -38,14 +38,14 @@ use crate::request::service::Service;
 
 const PREFIX: &str = "/_iceberg";
 
-/// The services for which Iceberg's clients sign. S3, IAM and STS accept neither.
+/// The SigV4 service names that Iceberg clients sign with. S3, IAM and STS accept neither.
 const SERVICES: [&str; 2] = ["s3tables", "execute-api"];
 
 pub struct CatalogRoute {
     pub logins: Logins,
     pub directory: Arc<Directory>,
     pub entropy: Arc<dyn Entropy>,
-    /// The endpoint for vended keys. By default it is the host of the request.
+    /// The S3 endpoint that clients receive with vended credentials. By default it is the host of the request.
     pub s3_url: Option<String>,
 }
 

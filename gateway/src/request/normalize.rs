@@ -110,7 +110,8 @@ pub fn normalize_copy_source(headers: &HeaderMap) -> Option<HeaderValue> {
     sent.contains('+').then(|| HeaderValue::try_from(sent.replace('+', "%20")).ok())?
 }
 
-/// A copy source that s3s accepts, in place of one with a long alias. Only authorization resolves the bucket of a source.
+/// Replaces an alias that is too long for s3s in the copy source. That is safe, because only authorization resolves the source
+/// bucket.
 fn shorten_copy_source(headers: &HeaderMap) -> Option<HeaderValue> {
     alias::split_long_copy_source(headers.get(&COPY_SOURCE)?.to_str().ok()?)?.1.try_into().ok()
 }

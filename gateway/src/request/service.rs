@@ -443,7 +443,7 @@ impl Service {
         self.ready().await
     }
 
-    /// The gateway is ready if it is not shutting down, its log does not hang, and a linearizable metadata read succeeds.
+    /// The gateway is ready if it is not shutting down, no Raft log write hangs, and a linearizable metadata read succeeds.
     pub async fn ready(&self) -> Result<(), String> {
         if self.shutdown.is_draining() {
             return Err("shutting down".to_owned());

@@ -30,7 +30,7 @@ pub struct Subresources {
     pub context: Arc<Context>,
 }
 
-/// The operation, if the request is for one of these subresources. With any other method, validation rejects the parameter.
+/// The operation, if the request is for a Cairn or MinIO subresource. A wrong method gives `None`, and validation rejects it.
 pub fn operation(method: &Method, uri: &Uri) -> Option<&'static OperationSpec> {
     let route = match *method {
         Method::GET => Route::Get,
@@ -43,7 +43,7 @@ pub fn operation(method: &Method, uri: &Uri) -> Option<&'static OperationSpec> {
     extensions::SPECS.iter().find(|spec| spec.route == route && spec.subresource.is_some_and(is_sent))
 }
 
-/// Generates `dispatch` from the rows of the table.
+/// Generates `dispatch` from the rows of the table of operations.
 macro_rules! implement {
     ($($name:ident {
         |$route:pat_param, $authorization:pat_param, $request:pat_param, $body:pat_param| $handler:expr

@@ -9,7 +9,7 @@ use crate::http::peer::Peer;
 /// Where browsers find the console.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConsoleAddress {
-    /// On this port of the host that they use for S3.
+    /// The console is on this port of the host that browsers use for S3.
     Port(u16),
     Url(String),
 }

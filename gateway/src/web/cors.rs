@@ -36,7 +36,7 @@ pub struct CorsRequest {
 }
 
 impl CorsRequest {
-    /// Returns `None` if the request has no origin or no bucket. It leaves out the headers, which only a preflight needs.
+    /// Returns `None` if the request has no origin or no bucket. The field `headers` stays empty: only a preflight needs it.
     pub fn from_request(web: &WebContext, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<Self> {
         let text = |name| headers.get(name).and_then(|value| HeaderValue::to_str(value).ok());
         let origin = text(ORIGIN).filter(|origin| !origin.is_empty())?.to_owned();

@@ -1,4 +1,5 @@
-//! The operations on a warehouse. Each reads what it depends on, and then sends one atomic commit that requires it unchanged.
+//! The operations on a warehouse. Each reads the objects that it depends on, and then sends one atomic commit that fails if they
+//! have changed.
 
 mod commit;
 mod entries;

@@ -15,7 +15,7 @@ pub const PREFIX: &str = ".iceberg/";
 pub(crate) const CATALOG_PREFIX: &str = ".iceberg/catalog/";
 pub(crate) const FILES_PREFIX: &str = ".iceberg/files/";
 
-/// With these limits, the key of an entry fits in S3's 1,024 bytes.
+/// With these limits, the object key of a catalog entry fits in S3's 1,024 bytes.
 const LEVELS_MAX: usize = 5;
 const LEVEL_BYTES_MAX: usize = 128;
 const NAME_BYTES_MAX: usize = 255;

@@ -39,7 +39,7 @@ impl Entry {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnerRecord {
-    /// The key of an entry, [`Self::PURGING`] or [`Self::RESTORING`].
+    /// The key of the catalog entry that owns the directory, or else [`Self::PURGING`] or [`Self::RESTORING`].
     pub owner: String,
 }
 
@@ -96,7 +96,7 @@ impl Store<'_> {
         Ok(decode(&key, self.get(&key, RECORD_BYTES_MAX).await?))
     }
 
-    /// Reads an entry without checking that it owns its directory.
+    /// Reads a catalog entry without checking that its directory's owner record points back to it.
     pub async fn unverified_entry(&self, key: &str) -> Result<Stored<Entry>> {
         Ok(decode(key, self.get(key, RECORD_BYTES_MAX).await?))
     }

@@ -49,7 +49,7 @@ pub struct PlannedNamespace {
     pub effect: Effect,
 }
 
-/// A name whose earlier state is not restored, because it was already damaged.
+/// A table or view that is not restored, because it was already damaged at the restore point.
 #[derive(Debug, Clone, Serialize)]
 pub struct Skipped {
     pub identifier: Identifier,

@@ -96,7 +96,7 @@ impl Store<'_> {
         self.transport.send(request).await.map_err(|error| Error::Unavailable(error.to_string()))
     }
 
-    /// Only after [`Error::Unavailable`] can a failed request have taken effect.
+    /// Maps an error response to an [`Error`]. A failed request may have taken effect only if that is [`Error::Unavailable`].
     fn check(&self, key: &str, response: Response<Bytes>) -> Result<Response<Bytes>> {
         let status = response.status();
         if status.is_success() {
@@ -161,7 +161,7 @@ impl Store<'_> {
         self.check(key, self.send(S3Request { headers, body, ..self.request(Method::PUT, key) }).await?).map(drop)
     }
 
-    /// Deletes files that nothing refers to. A failure only leaves an orphan, which engines can remove.
+    /// Deletes files that nothing refers to. A failure only leaves an orphan file, which query engines can remove.
     pub async fn discard(&self, keys: &[String]) {
         for key in keys {
             let response = self.send(self.request(Method::DELETE, key)).await;
@@ -184,7 +184,7 @@ impl Store<'_> {
         result.filter(|it| it.name == "CopyObjectResult").map(drop).ok_or_else(|| malformed("result of a copy"))
     }
 
-    /// One page. It may be short although more follow.
+    /// Lists one page of keys. The page may have fewer than `keys_max` even if more pages follow.
     pub async fn list(&self, prefix: &str, depth: Depth, token: Option<&str>, keys_max: usize) -> Result<Listing> {
         let mut query =
             format!("list-type=2&encoding-type=url&max-keys={keys_max}&prefix={}", encode_query_value(prefix));

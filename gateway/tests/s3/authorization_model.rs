@@ -77,7 +77,8 @@ impl Run {
         self.find_change(request, |world| world.allows(request) == opposite)
     }
 
-    /// Often the decision is reversed just before the request. Allowed requests are preferred, because they are harder to find.
+    /// Picks a request, and often first makes a change that reverses whether it is allowed. Prefers allowed requests, which are
+    /// harder to find.
     async fn prepared_request(&mut self, operation: &'static str, findings: &mut Findings) -> Option<Request> {
         let wanted = Truth::from(!self.generator.one_in(3));
         let initial = if self.generator.one_in(2) { wanted } else { !wanted };
@@ -256,7 +257,7 @@ fn decisions_equal_those_of_the_reference() {
 fn no_request_is_served_that_the_reference_denies_throughout() {
     let findings = explore("concurrent", 2, async |run, findings| {
         for _ in 0..ROUNDS / 2 {
-            // This creates the uploads and sessions for the races.
+            // The sequential round creates the multipart uploads and sessions that the concurrent round uses.
             let mut sequential = Findings::default();
             run.sequential_round(&mut sequential).await;
             findings.failures.append(&mut sequential.failures);

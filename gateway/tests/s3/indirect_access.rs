@@ -158,7 +158,7 @@ async fn condition_that_names_an_etag_needs_read_permission() {
     }
 }
 
-/// An empty source that records which keys are imported.
+/// An empty migration source that records which keys are imported.
 #[derive(Debug, Default)]
 struct ImportLog(Mutex<Vec<String>>);
 

@@ -39,7 +39,7 @@ fn user(server: &Server) -> HttpClient {
 
 /// Starts a gateway with root's bucket `honest` and the user's bucket `open`, which anonymous clients may read and write.
 async fn start(config: GatewayConfig) -> Server {
-    // Both ends of hundreds of connections are in this process, and the soft limit is often 1,024.
+    // Raise the limit on open files, often 1,024: both ends of hundreds of connections are in this process.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let server = Server::with_config(6, config).await;

@@ -29,7 +29,7 @@ use crate::support::Server;
 
 const BUDGET_BYTES: u64 = 256 * MIB;
 
-/// What every long read holds: three steps.
+/// The memory that every long read reserves: three read steps of 512 KiB.
 const BASE_BYTES: u64 = 3 * 512 * KIB;
 
 /// One object in 4+2 on six drives.
@@ -174,7 +174,7 @@ async fn slow_and_stalled_clients_lose_their_read_ahead() {
                 sleep(Duration::from_millis(100)).await;
             }
         }
-        // The steps that await a stalled client keep the buffer of their request.
+        // Data that waits for a stalled client keeps the whole buffer of the drive read that fetched it.
         let kept = if is_stalled { 4 * MIB } else { 512 * KIB };
         assert!(fixture.budget.reserved() <= BASE_BYTES + kept, "stalled: {is_stalled}");
         download.finish().await;

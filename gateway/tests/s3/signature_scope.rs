@@ -1,4 +1,4 @@
-//! A signature is valid in one API.
+//! A signature is valid only in the API for which it was made.
 
 use cairn_core::BucketName;
 use cairn_state_machine::operation::HistoryChange;

@@ -1,4 +1,4 @@
-//! The Iceberg catalog as an entrance to the gateway (ADR 0133).
+//! Tests of requests that reach the gateway through the Iceberg catalog (ADR 0133).
 
 mod commits;
 pub mod documents;
@@ -62,7 +62,7 @@ async fn metadata(http: &HttpClient, name: &str) -> Value {
     parse(get(http, &format!("{TABLES}/{name}")).await)["metadata"].take()
 }
 
-/// Writes the file of a new snapshot, and returns its commit.
+/// Writes the manifest list of a new table snapshot, and returns the commit request that adds the snapshot.
 async fn prepare_append(http: &HttpClient, name: &str, snapshot: u64) -> Value {
     let metadata = metadata(http, name).await;
     http.put(&documents::manifest_list(&metadata, snapshot), "rows").await.ok();

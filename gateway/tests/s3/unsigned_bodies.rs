@@ -32,7 +32,7 @@ async fn anonymous_chunks_are_decoded_and_their_trailer_is_verified() {
     put().header("x-amz-content-sha256", UNSIGNED_CHUNKS).body(chunks("y/Q5Jg==")).send().await.ok();
     server.http.delete("/bucket/k").await.ok();
 
-    // As boto3 sends it: without a length or a payload header. Here each byte is a frame.
+    // Send the body as boto3 does, without a length or a payload hash header. Each byte is an HTTP frame of its own.
     let frame = |byte| Ok::<_, std::io::Error>(http_body::Frame::data(Bytes::from(vec![byte])));
     let body = StreamBody::new(futures::stream::iter(chunks("y/Q5Jg==").into_iter().map(frame)));
     let client = Client::builder(TokioExecutor::new()).build_http();
@@ -55,7 +55,7 @@ async fn anonymous_payload_hash_is_verified() {
             .send()
     };
     put(&hash(b"else")).await.assert_error(400, "XAmzContentSHA256Mismatch");
-    // The framing and the signatures of such chunks must not be stored as content.
+    // Signed chunks in an anonymous request are refused, so that their framing is not stored as content.
     put("STREAMING-AWS4-HMAC-SHA256-PAYLOAD").await.assert_error(400, "InvalidRequest");
     put("no hash").await.assert_error(400, "XAmzContentSHA256Mismatch");
     server.http.get("/bucket/k").await.assert_error(404, "NoSuchKey");

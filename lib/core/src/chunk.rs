@@ -377,7 +377,7 @@ impl ChunkSlice {
         Ok(self.blocks)
     }
 
-    /// Copies only the blocks that span parts.
+    /// Verifies every block. Only a block that spans several buffers is copied.
     fn verify_blocks(&self) -> Result<(), CorruptBlock> {
         let (mut at, block_bytes) = (self.offset, self.header.block_bytes as usize);
         let mut verify_next = |bytes: &[u8]| {

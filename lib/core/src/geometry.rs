@@ -8,8 +8,8 @@
 //!           group     a a a a a a  b b b b b  b   a  b   global
 //! ```
 //!
-//! A group repairs one loss of its own, and each global parity chunk repairs one more anywhere. The codec's tests compare
-//! this rule with the rank of the generator matrix, for every geometry that [`Geometry::lrc`] accepts.
+//! A local group can repair one lost chunk of that group, and each global parity chunk repairs one more anywhere. The codec's
+//! tests compare this rule with the rank of the generator matrix, for every geometry that [`Geometry::lrc`] accepts.
 
 use core::cmp::Reverse;
 use core::fmt;
@@ -170,9 +170,9 @@ impl Geometry {
 
     /// Chooses the chunks to read in order to compute those at `wanted`, or `None` if `available` does not suffice.
     ///
-    /// If each wanted chunk is the only one that its local group lacks, these are the other members of those groups.
-    /// Otherwise they are the first k independent chunks of `available`, which lists distinct positions, none of them
-    /// wanted, in order of preference.
+    /// If each wanted chunk is the only one that its local group lacks, the result is the other members of those groups.
+    /// Otherwise it is the first k independent chunks of `available`. That list has distinct positions, none of them wanted, in
+    /// order of preference.
     pub fn sources(self, wanted: &[u8], available: &[u8]) -> Option<Vec<u8>> {
         let members = |set: &[u8], group| set.iter().filter(|&&at| self.group_of(at) == Some(group)).count();
         let is_complete = |set: &[u8], group| members(set, group) * self.local_groups() == self.k();
@@ -204,9 +204,9 @@ impl Geometry {
         }
     }
 
-    /// Reduces k to fit the available drives. The tolerance is never reduced (invariant 9): if not even one data chunk
-    /// fits, returns `None` and the write must be rejected. Local groups shrink; if they would become too small, the
-    /// result is a Reed-Solomon code of the same tolerance. Its k is smaller still, so that repair widens it later.
+    /// Reduces k to fit the available drives. The tolerance is never reduced (invariant 9): if not even one data chunk fits,
+    /// returns `None` and the write must be rejected. Local groups shrink; if they would become too small, the result is a
+    /// Reed-Solomon code of the same tolerance, with a smaller k than the narrowest LRC, so that repair widens the stripe later.
     pub const fn fit(self, available_drives: usize) -> Option<Self> {
         if available_drives >= self.positions() {
             return Some(self);

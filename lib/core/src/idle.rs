@@ -18,14 +18,14 @@ use crate::lock::Mutex;
 /// For this long after a wake-up, polls are not delayed, so that a loop that was busy does not miss the wake-up.
 const WAKE_DURATION: Duration = Duration::from_secs(1);
 
-/// The most that a poll is delayed.
+/// The longest that a polling loop is delayed while the server has no work.
 const TICK_SECONDS: u64 = 10;
 
 /// The time without activity after which the server is idle. It covers the backup of a change, and the session renewals that
 /// follow.
 const IDLE_AFTER: Duration = Duration::from_secs(30);
 
-/// Longer than a tick, so that each loop runs once while the disks are spinning.
+/// Longer than [`TICK_SECONDS`], so that each polling loop runs once after a log entry, while the disks still spin.
 const DORMANT_AFTER: Duration = Duration::from_secs(15);
 
 /// Clones share state. The default is for a cluster node: it is never idle and delays nothing.
@@ -57,7 +57,7 @@ impl IdleTracker {
         self.0.is_some()
     }
 
-    /// Ends the delay of all polls. This alone causes no I/O on a disk.
+    /// Wakes all polling loops that are being delayed. This alone causes no disk I/O.
     pub fn wake(&self) {
         self.wake_and(|_| {});
     }
@@ -72,7 +72,7 @@ impl IdleTracker {
         });
     }
 
-    /// Resumes the session renewals, and so keeps the time in the log current.
+    /// Ends the idle state, so that session renewals resume and keep the time in the operation log current.
     pub fn record_activity(&self) {
         self.wake_and(|last| last.activity = last.wake);
     }

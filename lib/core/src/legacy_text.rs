@@ -1,8 +1,8 @@
-//! The messages that release 0.2.0 uses as types. This is the only module that derives anything from a message of Cairn.
+//! The messages whose wording release 0.2.0 parses in place of typed fields. No other module parses Cairn's own messages.
 //!
-//! Each of these texts now has a typed field beside it, and is read only if that is absent. It is written for a node of
-//! 0.2.0, or into a row of state machine version 11. The phrases here are part of those formats. They are deliberately not
-//! shared with any error type, so that its message can be reworded. See `docs/formats/README.md`.
+//! Each of these texts now has a typed field beside it, and is parsed only if the field is absent. The texts are still written
+//! for nodes of 0.2.0, and into rows of state machine version 11, so the phrases here are part of those formats. No error type
+//! uses them, so that error messages can be reworded. See `docs/formats/README.md`.
 
 use crate::fault::{Fault, FaultKind};
 
@@ -65,7 +65,7 @@ pub fn write_drive_fault(fault: &Fault) -> String {
     misleading.fold(write_drive_problem(fault), |text, phrase| text.replace(phrase, &phrase.replace(' ', "\u{a0}")))
 }
 
-/// Reads from the reason of a backup's failure whether another copy of the cluster has taken the location.
+/// Whether a backup's failure message says that another copy of the cluster has written to the backup location.
 pub fn is_displaced(reason: &str) -> bool {
     reason.starts_with(DISPLACED)
 }
@@ -78,7 +78,7 @@ pub fn is_conflict(reason: &str) -> bool {
     reason.ends_with(CONFLICT)
 }
 
-/// Reads from the source of a recovery whether it is a drill.
+/// Whether the `source` text of a recovery says that the recovery is a drill.
 pub fn is_drill(source: &str) -> bool {
     source.starts_with(DRILL)
 }

@@ -23,13 +23,13 @@ pub struct RequestScope {
     pub id: Option<RequestId>,
     pub authors: Authors,
     pub traces: Traces,
-    /// The `Transfer` of `cairn-objects`: the share, the memory and the timeouts.
+    /// The `Transfer` of `cairn-objects`: the client that is charged, the request's memory and its timeouts.
     pub transfer: Attachment,
     /// What the gateway notes for the record of the request.
     pub notes: Attachment,
 }
 
-/// A part whose type is defined in a higher crate. Only the module of that type reads it.
+/// A field of [`RequestScope`] whose type is defined in a higher crate. Only the module of that type reads it.
 pub type Attachment = Option<Arc<dyn Any + Send + Sync>>;
 
 /// The access keys that the operation log records for the proposals in a scope.

@@ -1,4 +1,4 @@
-//! The key by which every pool of a node is divided between its clients.
+//! [`Share`] identifies a client, so that each resource pool of a node can be divided between the clients.
 //!
 //! ```text
 //! account -> user, role or identity provider -> source address
@@ -26,7 +26,7 @@ pub enum ShareAccount {
     Id(u64),
 }
 
-/// The client that is charged for the use of a pool.
+/// The client that is charged for the use of a resource pool, such as a memory budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Share {
     pub account: ShareAccount,

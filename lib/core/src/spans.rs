@@ -1,6 +1,6 @@
 //! Times the steps of a sampled request, for its OpenTelemetry trace (ADR 0072).
 //!
-//! The logs are part of the [`RequestScope`]. Work for several requests runs with their merged [`Traces`]. Outside a sampled
+//! The span logs are part of the [`RequestScope`]. Work for several requests runs with their merged [`Traces`]. Outside a sampled
 //! request, a span costs one task-local lookup: it reads no clock and allocates nothing.
 
 use core::fmt::Display;
@@ -14,7 +14,7 @@ use crate::ids::DriveId;
 use crate::lock::{Mutex, MutexGuard};
 use crate::request::RequestScope;
 
-/// The most spans in one log. Further ones are only counted.
+/// The most spans in one request's [`SpanLog`]. Further spans are only counted.
 pub const SPANS_MAX: usize = 512;
 
 /// The limit for chunk spans is lower, so that the commit of a large object still fits in the log.
@@ -54,12 +54,12 @@ pub enum Ending {
     Cancelled,
 }
 
-/// Times are relative to the creation of the log.
+/// One timed step of a request. Times are relative to the creation of the [`SpanLog`].
 #[derive(Debug, Clone)]
 pub struct Span {
     pub step: Step,
     pub start: Duration,
-    /// `None` while the step runs. An abandoned write to a slow drive outlives its request.
+    /// `None` while the step runs, which can be past the end of the request, as for an abandoned write to a slow drive.
     pub end: Option<(Duration, Ending)>,
 }
 
@@ -116,7 +116,7 @@ impl SpanLog {
     }
 }
 
-/// The logs of the sampled requests on whose behalf a task works. Usually there is none.
+/// The span logs of the sampled requests on whose behalf a task works. Usually empty.
 #[derive(Debug, Clone, Default)]
 pub struct Traces(Vec<Arc<SpanLog>>);
 

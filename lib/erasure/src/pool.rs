@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// Work up to this size runs inline: it takes about ten microseconds, as long as a round trip to another thread.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 
-/// Jobs up to this size have slots of their own, so that a batch of small objects does not wait for the extents of large ones.
+/// Jobs up to this size have their own slots, so that a batch of small objects does not queue behind large objects.
 const SHORT_BYTES_MAX: usize = 1024 * 1024;
 
 /// Limits the number of concurrent coding jobs. Clones share the limit.

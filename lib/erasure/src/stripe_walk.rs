@@ -13,7 +13,7 @@ const PAGE_CHUNKS: usize = 1024;
 
 const DRIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The location of a position that no drive has. Reads treat it as unavailable.
+/// The placeholder drive for a chunk that was found on no drive. Reads treat it as unavailable.
 const NO_DRIVE: DriveId = DriveId(0);
 
 /// The chunks of one stripe that the drives list. A position can appear several times, with different write ids.
@@ -23,7 +23,7 @@ pub struct FoundStripe {
     pub chunks: Vec<(DriveId, ChunkStat)>,
 }
 
-/// Visits the stripes that have a chunk on any drive, in the order of their ids, with one page per drive in memory.
+/// Visits the stripes that have a chunk on any drive, in id order. Keeps one page of each drive's chunk listing in memory.
 #[derive(Debug, Default)]
 pub struct StripeWalk {
     after: Option<StripeId>,
@@ -65,7 +65,8 @@ impl StripeWalk {
 }
 
 impl FoundStripe {
-    /// Reads the stripe's shape from the chunk headers. Returns `None` if too few to decode it have a readable header.
+    /// Reads the stripe's shape from the chunk headers. Returns `None` if the chunks with readable headers cannot decode the
+    /// stripe.
     pub async fn placement(&self, drives: &Drives) -> Option<StripePlacement> {
         let header = async |(drive, chunk): (DriveId, ChunkStat)| {
             within_timeout(drive, drives.get(drive)?.header(chunk.name)).await

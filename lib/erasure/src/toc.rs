@@ -65,7 +65,7 @@ pub struct TocEntry {
     pub origin: Option<Origin>,
 }
 
-/// What a salvage must know about the write that created an extent. Rewrites preserve it.
+/// The facts about an extent's original write that are needed to salvage objects without the metadata. Rewrites keep them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Origin {
     /// Whether the object or part ends with this extent.

@@ -115,11 +115,11 @@ impl Instance {
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     pub status: JobStatus,
-    /// When the current step began or last checked its gate. `None` between steps.
+    /// When the current step began, or last checked whether the job may run. `None` between steps.
     pub heartbeat: Option<Instant>,
     blocked_since: Option<Instant>,
     last_blocked: Option<Instant>,
-    /// The first failure of the latest series.
+    /// When the latest series of failures began.
     failing_since: Option<Instant>,
     last_failure: Option<Instant>,
 }

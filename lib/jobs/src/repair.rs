@@ -85,7 +85,7 @@ pub struct RepairJob {
 pub struct ThrottleStatus {
     /// The limit set by an operator.
     pub bytes_per_second_max: Option<u64>,
-    /// Whether background work keeps to its share of the disks while there are clients.
+    /// Whether background work limits its use of the disks while clients are active.
     pub automatic: bool,
     /// Whether it does so now.
     #[serde(default)]

@@ -110,7 +110,7 @@ impl Runner {
 struct Driver<J: Job> {
     cx: Context,
     create: Box<dyn Fn() -> J + Send>,
-    /// `None` until it is loaded under the lease.
+    /// `None` until this node holds the job's lease and has loaded the stored cursor.
     cursor: Option<J::Cursor>,
 }
 
@@ -151,7 +151,7 @@ impl<J: Job> Driver<J> {
         }
     }
 
-    /// Takes a step, or drops the job if its gate is closed.
+    /// Runs one step of the job, or drops the job if it may not run on this node now.
     async fn step(&mut self, job: &mut Option<J>) -> Result<Step, JobError> {
         let cx = &self.cx;
         let gate = cx.instance.gate()?;

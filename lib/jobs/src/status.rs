@@ -41,7 +41,7 @@ impl JobState {
 pub struct JobStatus {
     pub name: String,
     pub state: JobState,
-    /// Why it is blocked, paused, failing or stuck.
+    /// Why the job is blocked, paused, failing or stuck.
     pub reason: Option<String>,
     /// The job has been failing for 15 minutes, has spent an hour in one step without progress, or has been blocked for a day.
     pub stuck: bool,

@@ -28,7 +28,7 @@ pub trait JobStore: std::fmt::Debug + Send + Sync {
     /// Whether the job may run. A slightly stale result is harmless, because the state machine validates every change.
     fn gate(&self, job: &JobSpec) -> Result<Gate, JobError>;
 
-    /// Paces the polling of a closed gate.
+    /// The idle tracker that paces how often a job that may not run calls [`Self::gate`] again.
     fn idle(&self) -> IdleTracker {
         IdleTracker::default()
     }

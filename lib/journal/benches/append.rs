@@ -271,7 +271,7 @@ fn ratios(_: &mut Criterion) {
     compare_throughput(grouped, &mut raw);
 }
 
-/// `grouped` appends records of a size, from a number of writers, for a number of rounds.
+/// The arguments of `grouped` are the record size, the number of writers and the number of rounds.
 fn compare_throughput(grouped: impl Fn(usize, usize, usize), raw: &mut RawFile) {
     let mebibyte = Bytes::from(vec![42; MIB]);
     for (how, write_fn) in [("plainly", BUFFERED), ("with direct I/O", DIRECT)] {

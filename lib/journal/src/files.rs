@@ -42,7 +42,7 @@ pub fn fault_kind(error: &io::Error) -> FaultKind {
     }
 }
 
-/// The cause of an I/O error on a drive whose paths no longer name its files.
+/// The cause of an I/O error on a detached drive: one whose paths no longer lead to the files that it opened.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Detached(pub Arc<str>);

@@ -33,7 +33,7 @@ pub(crate) use load::LoadedIndex;
 
 pub(crate) const FILE_NAME: &str = "segments.index";
 
-/// The target of a compaction in progress.
+/// The new index file that a compaction in progress writes.
 pub(crate) const NEW_FILE_NAME: &str = "segments.index.new";
 
 /// The size of the reads and writes at startup.
@@ -76,20 +76,21 @@ struct Contents {
 
 #[derive(Debug, Clone, Copy)]
 struct SegmentFrames {
-    /// The segment's frames before this offset were replaced.
+    /// The segment's frames before this offset in the index file are obsolete, because a newer summary replaced them.
     start: u64,
     bytes: u64,
 }
 
 #[derive(Debug)]
 enum Change {
-    /// Exactly the records at these offsets were deleted. The list takes less memory than the owner's index did for them.
+    /// Exactly the records at these offsets were deleted. The list is smaller than the entries that the journal's owner freed in
+    /// its index.
     Deletes { offsets: Vec<u32>, tick: u64 },
     /// The changes are not known. The segment stays listed until it is removed, or is read at a later start.
     Unknown,
 }
 
-/// A copy of the live frames in progress.
+/// A compaction in progress, which copies the live frames to a new file.
 #[derive(Debug)]
 struct Compaction {
     target: FrameFile,
@@ -122,7 +123,7 @@ impl IndexFile {
         index
     }
 
-    /// Queues a summary during startup, which [`Self::finish_start`] writes at the latest.
+    /// Queues a segment's summary during startup. The queue is written when it is large, or by [`Self::finish_start`].
     pub fn queue_summary(&mut self, summary: Frame) {
         self.queued_bytes += summary.stored_bytes();
         self.queued.push(summary);
@@ -176,7 +177,7 @@ impl IndexFile {
         });
     }
 
-    /// The segments that must be synced and [settled](Self::settle) before this one can be listed as changed.
+    /// If the list of changed segments has no room for `ordinal`, the segments to sync and [settle](Self::settle) first.
     pub fn to_settle_before(&self, ordinal: u32) -> Vec<u32> {
         let is_full = |contents: &Contents| {
             contents.needs_listing(ordinal) && contents.changed.len() >= self.options.changed_segments_max
@@ -236,7 +237,7 @@ impl IndexFile {
         }
     }
 
-    /// Keeps a changed segment listed, because its state is not known.
+    /// Marks a segment's changes as unknown, so that it stays in the list of changed segments.
     pub fn keep_listed(&mut self, ordinal: u32) {
         if let Some(change) = self.contents.as_mut().and_then(|contents| contents.changed.get_mut(&ordinal)) {
             *change = Change::Unknown;
@@ -322,7 +323,7 @@ impl Contents {
         self.summarized.contains_key(&ordinal) && !self.changed.contains_key(&ordinal)
     }
 
-    /// Returns the size of the segment's frames.
+    /// Stops tracking a segment, and returns the size of its frames, which are now garbage.
     fn forget(&mut self, ordinal: u32) -> u64 {
         self.changed.remove(&ordinal);
         let bytes = self.summarized.remove(&ordinal).map_or(0, |frames| frames.bytes);
@@ -397,7 +398,7 @@ impl Contents {
     }
 }
 
-/// A directory of that name is left alone. It cannot be loaded, so it is harmless.
+/// If `name` is a directory, it is left alone: it cannot be loaded as an index file, so it is harmless.
 fn remove_if_exists(segments: &Segments, name: &str) -> io::Result<()> {
     match segments.files.remove(&segments.dir.join(name)) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => Ok(()),

@@ -146,10 +146,11 @@ impl Reader {
         self.split(&segment.key, location, expected, &buffer.into_bytes())
     }
 
-    /// The records that a start would find in a segment, according to the device. It verifies the footer or, if there is none yet, all
-    /// headers. Blocks.
+    /// Reads from the device which records of a segment a restart would find. Verifies the footer or, if there is none yet, all
+    /// record headers. Blocks.
     ///
-    /// Fails with [`JournalError::Damaged`] if the start would report damage, and with [`JournalError::Gone`] or [`JournalError::Io`].
+    /// Fails with [`JournalError::Damaged`] if a restart would report damage. May also fail with [`JournalError::Gone`] or
+    /// [`JournalError::Io`].
     pub fn list_on_device(&self, segment: u32) -> Result<Vec<RecordInfo>, JournalError> {
         crate::recovery::verify::list_on_device(&self.segments, segment)
     }

@@ -77,7 +77,7 @@ pub(crate) struct Segments {
     pub files: Arc<dyn FileSystem>,
     pub dir: PathBuf,
     table: RwLock<BTreeMap<u32, Arc<Segment>>>,
-    /// The sum over the table. It is kept current, because every response to a write reports it.
+    /// The total usage of all segments in `table`. It is kept current, because every response to a write reports it.
     totals: Mutex<Usage>,
     open: Mutex<OpenFiles>,
 }

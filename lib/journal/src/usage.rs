@@ -30,6 +30,6 @@ pub struct SparseSegment {
     pub ordinal: u32,
     pub length: u64,
     pub live_bytes: u64,
-    /// The most that a rewrite can free.
+    /// The most space that rewriting the segment can free.
     pub dead_bytes: u64,
 }

@@ -72,7 +72,7 @@ pub(crate) struct ActiveSegment {
     pub entries_bytes: usize,
     /// Whether the last group is a clean shutdown marker.
     pub clean: bool,
-    /// Whether `entries` may differ from the file, for example after a failed punch. The segment then gets no summary.
+    /// Whether `entries` may differ from the file, for example after a failed punch. If so, the index file omits the segment.
     pub in_doubt: bool,
 }
 
@@ -143,7 +143,7 @@ pub(crate) struct Writer {
     punched: BTreeSet<u32>,
     /// Removed segments whose removal has not yet been made durable by a sync of the directory.
     removed: Vec<u32>,
-    /// Files that the start could not identify because of read errors.
+    /// Segment files that recovery could not identify because of read errors.
     pub unreadable: BTreeSet<u32>,
     batch_finder: BatchFinder,
     index: Option<IndexFile>,

@@ -65,8 +65,8 @@ pub struct Disk {
     pub rotational: bool,
 }
 
-/// Identifies the running kernel, within which disk names and device numbers are unique. The fallback cannot tell
-/// machines apart and gives all the same id, so that two nodes never count one disk twice.
+/// Identifies the running kernel, within which disk names and device numbers are unique. The portable fallback gives every
+/// machine the same id, so that two nodes never count one disk twice.
 pub fn kernel_id() -> Option<String> {
     if crate::is_portable() {
         return Some("unknown".to_owned());
@@ -85,7 +85,7 @@ pub fn is_media_error(error: &io::Error) -> bool {
     }
 }
 
-/// Blocks, possibly for long if the disk hangs. The fallback finds neither the mount nor any disk.
+/// Blocks, possibly for long if the disk hangs. The portable fallback finds neither the mount nor any disk.
 pub fn locate_directory(directory: &Path) -> DeviceLocation {
     let mut location = DeviceLocation::default();
     let found = match fs::canonicalize(directory) {

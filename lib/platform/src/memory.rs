@@ -29,13 +29,13 @@ fn lowest_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         kib.parse::<u64>().ok()?.checked_mul(1024)
     });
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
-    // An unlimited group has `max` in version 2, and a huge number in version 1.
+    // A cgroup without a limit has `max` in cgroup v2, and a huge number in v1.
     let limits = groups.lines().flat_map(limit_files).filter_map(|file| read(&file)?.trim().parse::<u64>().ok());
     limits.chain(ram).min()
 }
 
-/// The files that can limit the group in a line of `/proc/self/cgroup`. The limits of its ancestors apply too, and a
-/// container may see its own group as the root.
+/// The files that may hold a memory limit for the cgroup in one line of `/proc/self/cgroup`. The limits of the cgroup's ancestors
+/// apply too, and a container may see its own cgroup as the root.
 fn limit_files(line: &str) -> Vec<PathBuf> {
     let (root, names, group): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
         [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"], group),

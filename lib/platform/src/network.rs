@@ -17,7 +17,7 @@ pub fn is_dual_stack() -> bool {
     matches!(socket.only_v6(), Ok(false)) && socket.bind(&any.into()).is_ok()
 }
 
-/// Sets `TCP_NOTSENT_LOWAT`. With the fallback, only the socket's send buffer limits the unsent data.
+/// Sets `TCP_NOTSENT_LOWAT`. With the portable fallback, only the socket's send buffer limits the unsent data.
 pub fn limit_unsent_bytes(stream: &impl AsFd, bytes: u32) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if !crate::is_portable() {
@@ -26,7 +26,7 @@ pub fn limit_unsent_bytes(stream: &impl AsFd, bytes: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// The address of a Unix socket that has no file. The fallback fails with `Unsupported`.
+/// The address of a Unix socket that has no file. The portable fallback fails with `Unsupported`.
 pub fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     if !crate::is_portable() {

@@ -21,7 +21,7 @@ pub fn reopen_direct(file: &File) -> io::Result<Option<File>> {
     Ok(None)
 }
 
-/// Fills the buffer from the page cache. Returns false on a miss, which the fallback always does.
+/// Fills the buffer from the page cache. Returns false on a miss. The portable fallback always returns false.
 pub fn read_exact_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
     #[cfg(target_os = "linux")]
     if !crate::is_portable() {

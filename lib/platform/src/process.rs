@@ -9,7 +9,7 @@ use std::{fs, io};
 use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, setrlimit, test_kill_process};
 
-/// `OPEN_MAX` of macOS. Its hard limit is "unlimited", but it may refuse or ignore a soft limit above this one.
+/// `OPEN_MAX` of macOS. There the hard limit is "unlimited", but a soft limit above this value may be refused or ignored.
 const PORTABLE_OPEN_FILES: u64 = 10_240;
 
 /// Raises the soft limit on open files, which is often 1,024 on Linux and 256 on macOS.
@@ -70,7 +70,7 @@ impl Process {
     }
 }
 
-/// The processes that this one may inspect, and whose program's name contains `text`. The fallback finds none.
+/// The processes that this process may inspect and whose program name contains `text`. The portable fallback finds none.
 pub fn with_name_containing(text: &str) -> Vec<Process> {
     if crate::is_portable() {
         return Vec::new();
@@ -99,7 +99,7 @@ pub struct Usage {
     pub open_files: Option<u64>,
 }
 
-/// The resources that this process uses. The fallback does not know them.
+/// The resources that this process uses. The portable fallback returns `None`.
 pub fn usage() -> Option<Usage> {
     if crate::is_portable() {
         return None;

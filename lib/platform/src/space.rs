@@ -125,7 +125,8 @@ pub fn allocation(file: impl AsFd) -> io::Result<Allocation> {
     Ok(Allocation::Unknown)
 }
 
-/// Makes btrfs overwrite an empty file in place, so that its preallocated space can be used repeatedly. Does nothing elsewhere.
+/// Makes btrfs overwrite this file in place, so that its preallocated space can be reused. The file must be empty. No-op
+/// elsewhere.
 pub fn disable_copy_on_write(file: impl AsFd) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if allocation(&file)? == Allocation::CopyOnWrite {

@@ -92,7 +92,7 @@ pub struct S3Client {
     transport: Option<Arc<dyn S3Transport>>,
     clock: Arc<dyn Clock>,
     pub(crate) bandwidth: Bandwidth,
-    /// The shortest recent exchange, and when it began.
+    /// The shortest recent response time, and when that request began.
     fastest: Arc<Mutex<Option<(Duration, Instant)>>>,
 }
 

@@ -156,12 +156,13 @@ impl RemoteBucket {
     }
 }
 
-/// Some servers list the versions and the delete markers of a page as two groups. Others keep the true order, which is more reliable
-/// than the times: those may be equal, or come from a clock that was set back. A page with two runs can come from either kind.
+/// Fetches a page of versions in their true order. Some servers list versions and delete markers as two groups. Others keep the
+/// true order, which is more reliable than timestamps: those may be equal, or come from a clock that was set back. A page with
+/// all entries of one type before those of the other can come from either kind of server.
 ///
-/// A page boundary shows the order at any server, so such a page is first requested again with the length of its first run. Only
-/// a server that groups then sends both kinds, and only its groups are merged by time. If a version and a delete marker have the
-/// same time, the page is shortened again, so that it ends with the first entry of that time.
+/// Every server ends a page according to the true order, so such a page is requested again, limited to the length of its first
+/// group. Only a server that groups then still sends both types, and only then are the groups merged by time. If a version and a
+/// delete marker have the same time, the page is shortened again, to end with the first entry of that time.
 async fn ordered_page<F: Future<Output = Result<VersionPage, S3Error>>>(
     mut max_keys: Option<usize>,
     mut request: impl FnMut(Option<usize>) -> F,

@@ -15,7 +15,7 @@ const RANGES_AHEAD: usize = 2;
 
 pub struct Download {
     pub head: ObjectHead,
-    /// Exactly the requested bytes that the object has, or an error.
+    /// Yields exactly the bytes of the requested range that lie within the object, or an error.
     pub body: BoxStream<'static, Result<Bytes, S3Error>>,
 }
 

@@ -31,7 +31,7 @@ pub struct Request {
     pub(crate) body: Bytes,
     /// The number of object bytes that the response should have.
     pub(crate) download: u64,
-    /// Whether a refusal may be specific to one key.
+    /// Whether the request names an object, so that a refusal may concern only that key.
     pub(crate) names_object: bool,
     pub(crate) signs_body: bool,
     pub(crate) timeout: Option<Duration>,

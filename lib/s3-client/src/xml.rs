@@ -47,7 +47,7 @@ const NUMBERS_AND_BOOLEANS: [&str; 14] = [
     "RestrictPublicBuckets",
 ];
 
-/// Elements that are objects even if they have no children.
+/// Elements that become JSON objects even if they have no children.
 const OBJECTS: [&str; 3] = ["Filter", "And", "SimplePrefix"];
 
 /// A tree is dropped recursively, so a deep one would overflow the stack.

@@ -1,4 +1,4 @@
-//! The job that pages through buckets. Accounts take turns page by page, and so do the buckets of each, less often.
+//! The job that scans buckets one page at a time. It switches accounts after each page, and an account's buckets less often.
 //!
 //! A bucket that fails or is blocked keeps its position and waits for the next interval, while the others go on. A periodic walk is
 //! skipped while the bucket is unchanged and the last walk has found nothing that is due yet.
@@ -19,11 +19,11 @@ use tokio::time::Instant;
 
 use crate::round_robin::RoundRobin;
 
-/// After this many pages, the account's next bucket has its turn.
+/// After this many pages of one bucket, the walk switches to the same account's next bucket.
 const PAGES_PER_TURN: u64 = 16;
 
 pub trait BucketVisitor: Send + 'static {
-    /// The default is the beginning of a bucket. Any amount of time can pass between two pages.
+    /// Where the walk continues in a bucket; the default is the beginning. Any amount of time can pass between two pages.
     type Position: Default + Clone + Encode<()> + for<'b> Decode<'b, ()> + Send + 'static;
 
     /// The buckets to walk. Called once in each interval.
@@ -50,7 +50,7 @@ pub struct Due {
     /// Identifies the settings that the walk applies. When it changes, the walk starts again at once.
     #[n(0)]
     pub settings: u64,
-    /// A finished walk can be repeated when this changes. It is repeated in each interval if this is `None`.
+    /// A finished walk can be repeated when the period number changes. With `None`, the walk is repeated in each interval.
     #[n(1)]
     pub period: Option<u64>,
 }
@@ -61,7 +61,7 @@ pub enum Visited<P> {
     Page {
         examined: Volume,
         next: Option<P>,
-        /// The first [`Due::period`] in which this page has work if the bucket does not change. 0 if that is unknown.
+        /// The first [`Due::period`] in which a visited entry will need work, if the bucket does not change. 0 if unknown.
         first_due: u64,
     },
     Blocked(&'static str),

@@ -49,7 +49,7 @@ impl<T: Ord> RoundRobin<T> {
         self.queues.entry(account).or_default().push_back(task);
     }
 
-    /// The task continues in the account's next turn.
+    /// Queues the task ahead of the account's other tasks, so that it continues when the account is next served.
     pub fn push_front(&mut self, account: Account, task: T) {
         self.queues.entry(account).or_default().push_front(task);
     }

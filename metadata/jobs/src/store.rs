@@ -1,4 +1,4 @@
-//! The gates and cursors of jobs, from this member's rows.
+//! Decides from this member's rows whether each job may run, and loads and saves the jobs' cursors.
 
 use std::sync::Arc;
 

@@ -25,7 +25,7 @@ pub enum CompactionWork {
 }
 
 impl LsmStore {
-    /// Plans the next step, if one is due. Purges come first, unless levels are piling up. No I/O.
+    /// Plans the next step, if one is due. Tombstone purges go before merges, unless levels are piling up. No I/O.
     pub fn plan_compaction(&self, policy: &CompactionPolicy) -> Option<CompactionPlan> {
         let tree = self.shared.tree();
         let sizes: Vec<LevelSize> = tree.levels.iter().map(|level| LevelSize::of(level)).collect();

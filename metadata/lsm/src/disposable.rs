@@ -28,7 +28,7 @@ pub struct CacheStatus {
     pub directories: CacheDirectories,
     /// The number of current runs, including the manifest.
     pub runs: usize,
-    /// How many of them have a disposable copy.
+    /// How many of the current runs have a disposable copy in a cache directory.
     pub cached_runs: usize,
 }
 
@@ -57,7 +57,7 @@ impl LsmStore {
     /// would write more. Blocks. Calls must not overlap.
     pub fn refill_cache(&self) -> bool {
         let (shared, tree) = (&self.shared, self.shared.tree());
-        // Taken before the directories are listed, so that a copy that is written meanwhile is not considered missing.
+        // Collect the known copies before listing the directories, so that a copy written meanwhile does not count as missing.
         let cached: Vec<_> = tree.runs().filter_map(|run| Some((run, run.disposable_copy()?))).collect();
         let mut directories = shared.cache_directories.lock().clone();
         let mut found = BTreeSet::new();
@@ -105,7 +105,7 @@ fn record_problems(shared: &Shared, found: CacheDirectories) {
     }
 }
 
-/// Tries the directories that have no problem, beginning with one that the run's id selects, and records their failures.
+/// Writes a copy of the run to one healthy cache directory, trying first the one that the run's id selects. Records failures.
 fn write_to_any(shared: &Shared, directories: &mut CacheDirectories, run: &Run) -> bool {
     let mut usable: Vec<_> = directories.iter_mut().filter(|(_, problem)| problem.is_none()).collect();
     let first = run.name().id.0.checked_rem(usable.len() as u64).unwrap_or(0);

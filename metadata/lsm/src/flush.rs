@@ -4,8 +4,8 @@
 //! active --(swapped for an empty one)--> frozen --(written, synced, read back)--> level
 //! ```
 //!
-//! The writer is blocked only during the swap. If a flush fails, the frozen memtable stays readable and the next flush
-//! writes it.
+//! The writer is blocked only while the memtable is swapped for an empty one. If a flush fails, the frozen memtable stays
+//! readable and the next flush writes it.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,8 @@
 //! Converts between trees and run sets, which describe any number of runs within the size limit of a checkpoint.
 //!
-//! A manifest is itself a run, with one row for each other run. So it is replicated, verified, repaired and transferred
-//! like any other. It is rewritten only when the changes since no longer fit into the run set.
+//! A manifest is itself a run, with one row for each other run. So it is replicated, verified, repaired and transferred like any
+//! other. The run set lists the changes since the manifest was written, and the manifest is rewritten only when they no longer
+//! fit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -111,7 +112,7 @@ pub(crate) fn read(
     Ok((manifest, resolve(set, entries)?))
 }
 
-/// Applies a set's changes to the entries of its manifest, and validates the result.
+/// Applies a run set's `changed` and `removed` lists to the entries of its manifest, and validates the result.
 fn resolve(set: &RunSet, mut entries: BTreeMap<RunId, RunEntry>) -> Result<Vec<RunEntry>, InvalidRunSet> {
     for id in &set.removed {
         entries.remove(id).ok_or_else(|| malformed("a removed run is not in the manifest"))?;
@@ -134,7 +135,7 @@ fn resolve(set: &RunSet, mut entries: BTreeMap<RunId, RunEntry>) -> Result<Vec<R
     Ok(entries)
 }
 
-/// Opens the tree of a set. Fails if a run has no copy in any directory.
+/// Opens the LSM tree that a run set describes. Fails if a run has no copy in any directory.
 pub(crate) fn open(context: &Arc<RunContext>, set: &RunSet, directories: &[PathBuf]) -> Result<Tree, LsmError> {
     let (manifest, entries) = read(context, set, directories)?;
     let listings = if entries.len() > RUNS_VERIFIED_AT_OPEN { list(context, directories) } else { Vec::new() };
@@ -161,7 +162,7 @@ pub(crate) fn open(context: &Arc<RunContext>, set: &RunSet, directories: &[PathB
     Ok(Tree { levels, manifest: manifest.map(Arc::new), set: set.clone() })
 }
 
-/// The runs in each directory. One that cannot be listed has no copies, which repair then restores elsewhere.
+/// The runs in each directory. A directory that cannot be listed counts as empty, and repair restores its copies elsewhere.
 fn list<'a>(context: &RunContext, directories: &'a [PathBuf]) -> Vec<(&'a PathBuf, BTreeSet<RunId>)> {
     let list = |directory: &'a PathBuf| match context.files.list(directory) {
         Ok(names) => Some((directory, names.iter().filter_map(|entry| RunId::from_file_name(&entry.name)).collect())),

@@ -21,7 +21,7 @@ use crate::run_writer::RunWriter;
 use crate::store::Shared;
 use crate::tree::{Tree, may_contain};
 
-/// A step also ends after this many runs' worth of rows, in case it drops most of what it reads.
+/// A merge step also ends after reading this many runs' worth of rows, which bounds a step that drops most of them.
 const INPUT_RUNS_MAX: u64 = 4;
 
 /// A run that is smaller than this fraction of a full one is rewritten even if it overlaps nothing, to combine it with its
@@ -42,7 +42,7 @@ pub(crate) fn step(
     let Some(start) = firsts.map(|part| &part.first).min() else { return Ok(Vec::new()) };
     let upper_last = upper.iter().filter_map(|level| level.runs.last()).map(|part| &part.last).max();
 
-    // Only the beginning of a run can be trimmed, so the target is read from the first row of a run.
+    // Start reading the target level at the first row of a run, because a run can be trimmed only at its beginning.
     let mut runs = target.runs[..target.position(start)].to_vec();
     let from = runs.last().map_or_else(Vec::new, |part| successor(&part.last));
     let cursor = |level: &Arc<Level>| LevelCursor::seek_in(level.clone(), &from, CacheMode::Uncached);

@@ -21,10 +21,10 @@ use crate::run_writer::RunWriter;
 use crate::store::Shared;
 use crate::tree::Tree;
 
-/// The number of ranges whose cost is tracked. The cheapest is forgotten first.
+/// The most key ranges for which skipped tombstones are counted. The range with the fewest is forgotten first.
 const SCANNED_RANGES_MAX: usize = 16;
 
-/// A range is worth purging without a scan if one in this many entries of the runs that it overlaps is a tombstone.
+/// A range is purged even if no scan has reported it, if one in this many entries of the runs that it overlaps is a tombstone.
 const ENTRIES_PER_TOMBSTONE_MAX: u64 = 4;
 
 /// The keys in `[first, last]`.
@@ -58,7 +58,7 @@ impl Purge {
 #[derive(Debug, Default)]
 pub(crate) struct Purges {
     current: Option<Purge>,
-    /// Each with the number of tombstones skipped, summed over all scans.
+    /// The key ranges in which scans have skipped tombstones, each with the total number skipped.
     scanned: Vec<(KeyRange, u64)>,
 }
 
@@ -90,7 +90,7 @@ impl Purges {
     }
 }
 
-/// The range of a run that is mostly tombstones, if purging it rewrites only a few entries for each of them.
+/// The key range of a run that is mostly tombstones, if purging it rewrites only a few entries per tombstone.
 pub(crate) fn dense_range(tree: &Tree, tombstones_min: u64) -> Option<KeyRange> {
     // Skip trimmed runs, whose counts include rows that are gone.
     let is_mostly_tombstones = |part: &&LevelRun| {

@@ -24,7 +24,7 @@ const REPLACEMENT_FILE: &str = "replacement";
 #[derive(Debug, Default)]
 pub struct RemovedRuns {
     pub removed: usize,
-    /// Files of replaced runs that a view or a pin still refers to. A later call removes them.
+    /// Files of replaced runs that a view or a pin still refers to. A later `remove_obsolete_runs` removes them.
     pub deferred: usize,
     /// Paths that could not be listed or removed. They only use space until the next attempt.
     pub failed: Vec<(PathBuf, io::Error)>,
@@ -124,8 +124,8 @@ impl LsmStore {
         listings.flatten().any(|entry| RunId::from_file_name(&entry.name).is_some())
     }
 
-    /// Removes from `former` directories the runs that are not in use, and those that [`Self::repair_run`] has moved to
-    /// `copies` of the current `directories`. The caller must hold the pin of the latest durable checkpoint. Blocks.
+    /// Removes from the `former` directories the runs that are not in use, and those that [`Self::repair_run`] has moved and that
+    /// have at least `copies` copies in `directories`. The caller must hold the pin of the latest durable checkpoint. Blocks.
     pub fn vacate(&self, former: &[PathBuf], copies: usize, directories: &[PathBuf]) {
         let _maintenance = self.shared.maintenance.lock();
         let files = self.shared.options.files.as_ref();

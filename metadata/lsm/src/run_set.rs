@@ -145,7 +145,7 @@ impl Merge {
     }
 }
 
-/// The runs that contain the rows at an index.
+/// The runs that together contain all rows as of one log index.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
 pub struct RunSet {
     /// Log replay starts after this index.
@@ -153,7 +153,7 @@ pub struct RunSet {
     pub(crate) index: LogIndex,
     #[n(1)]
     pub(crate) manifest: Option<RunRef>,
-    /// Runs that the manifest lacks, or has in another place.
+    /// Runs that were added, or whose place in the tree has changed, since the manifest was written.
     #[n(2)]
     pub(crate) changed: Vec<RunEntry>,
     /// Runs of the manifest that are no longer part of the set.
@@ -188,7 +188,7 @@ impl RunSet {
         self.index
     }
 
-    /// The run that is needed to list the others.
+    /// The manifest: the run whose rows list the other runs.
     pub fn manifest(&self) -> Option<&RunRef> {
         self.manifest.as_ref()
     }

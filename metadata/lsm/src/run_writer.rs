@@ -91,7 +91,7 @@ impl<'a> RunWriter<'a> {
         read_back.step(u64::MAX)?;
         let (name, copies) = read_back.into_parts();
         let run = Run::verified(&self.shared.context, name, copies);
-        // The run is now in use, which protects its files from here on.
+        // The run is now registered as in use, which keeps its files from being removed, so it need not stay pending.
         drop(pending);
         disposable::write_through(self.shared, &run);
         Ok(Some(LevelRun { run, first, last, trimmed: false }))

@@ -17,7 +17,7 @@ pub struct LsmSizes {
     pub index_cache_bytes: usize,
     /// The number of run files that stay open between reads.
     pub open_files: usize,
-    /// A run set that would be longer than this moves its runs to a manifest.
+    /// If an encoded run set would be longer than this, its list of runs is written to a manifest instead.
     pub run_set_bytes: usize,
 }
 
@@ -35,8 +35,8 @@ impl Default for LsmSizes {
 }
 
 impl LsmSizes {
-    /// The default sizes, divided. The number of runs stays the same for `1 / divisor` of the rows, and so do the limits
-    /// that count runs. Blocks keep their size, which follows from the devices.
+    /// The default sizes divided by `divisor`. A tree with `1 / divisor` of the rows then has the same number of runs, so the
+    /// limits that count runs are unchanged. So is the block size, which depends on the devices.
     pub fn divided_by(divisor: u32) -> Self {
         let full = Self::default();
         Self {

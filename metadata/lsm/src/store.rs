@@ -31,7 +31,7 @@ pub struct LsmOptions {
     pub sizes: LsmSizes,
 }
 
-/// The state visible to readers. One lock covers both fields, so a view's sources always contain its index.
+/// The state visible to readers. One lock covers both fields, so `sources` always has all changes up to the log index `index`.
 #[derive(Debug)]
 pub(crate) struct Published {
     pub index: LogIndex,
@@ -60,8 +60,8 @@ pub struct LsmStats {
 
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
-    /// Set while an index is being applied. If a panic leaves it set, the memtable holds part of an index, which
-    /// publishing a later index would expose.
+    /// Set while a log entry is being applied. If a panic leaves it set, the memtable holds only some of that entry's rows, and
+    /// publishing a later log index would expose them.
     partly_applied: bool,
 }
 
@@ -143,7 +143,7 @@ pub struct LsmStore {
 }
 
 impl LsmStore {
-    /// Opens the runs of a checkpoint with an empty memtable. The caller then replays the log after the set's index.
+    /// Opens the runs of a checkpoint with an empty memtable. The caller then replays the log after `set.index()`.
     pub fn open(options: LsmOptions, set: &RunSet, directories: &[PathBuf]) -> Result<Self, LsmError> {
         options.sizes.validate();
         let context = Arc::new(RunContext::new(options.files.clone(), &options.sizes));

@@ -40,7 +40,7 @@ const SYNC_BYTES: u64 = 8 << 20;
 /// that index.
 const MARKER_PREFIX: &str = "incoming-";
 
-/// Ends the name of a run that is not verified yet.
+/// The file name suffix of an incoming run that is not verified yet.
 const PARTIAL_SUFFIX: &str = ".part";
 
 /// A contiguous part of a run's file.
@@ -76,8 +76,8 @@ impl LsmStore {
         Ok(Some(RunPiece { bytes: bytes.freeze(), next }))
     }
 
-    /// Returns the store's receiver, which resumes the protection of a transfer that a restart has interrupted. Call it
-    /// once, before [`Self::remove_obsolete_runs`]. Blocks.
+    /// Returns the store's receiver. If a restart interrupted a snapshot transfer, the receiver again protects its files from
+    /// removal. Call this once, before [`Self::remove_obsolete_runs`]. Blocks.
     pub fn receiver(&self, directories: &[PathBuf]) -> RunReceiver {
         let receiver = RunReceiver { shared: self.shared.clone(), runs: Mutex::default(), index: Mutex::default() };
         let paths = receiver.list_files(directories);
@@ -137,19 +137,19 @@ fn marker_index(name: &str) -> Option<LogIndex> {
 #[derive(Debug)]
 pub struct RunReceiver {
     shared: Arc<Shared>,
-    /// The protected runs, with the description of those that are known to be intact.
+    /// The runs that are protected from removal. The value is `Some` once the run is known to be intact.
     runs: Mutex<BTreeMap<RunId, Option<RunRef>>>,
     index: Mutex<Option<LogIndex>>,
 }
 
 impl RunReceiver {
-    /// The index of the set for which files are protected. Once the store has reached it, call [`Self::release`].
+    /// The log index of the run set that is being received. Once the store has reached that index, call [`Self::release`].
     pub fn expected_index(&self) -> Option<LogIndex> {
         *self.index.lock()
     }
 
-    /// Prepares to receive a set into `targets`, protects its manifest, and removes the partial files of earlier attempts
-    /// from `directories`. No [`IncomingRun`] may exist. Blocks.
+    /// Prepares to receive a run set into `targets`, protects its manifest from removal, and removes the partial files of earlier
+    /// attempts from `directories`. No [`IncomingRun`] may exist. Blocks.
     pub fn expect(&self, set: &RunSet, targets: &[PathBuf], directories: &[PathBuf]) -> Result<(), LsmError> {
         let files = self.shared.options.files.as_ref();
         *self.index.lock() = Some(set.index());
@@ -166,7 +166,7 @@ impl RunReceiver {
         Ok(())
     }
 
-    /// Ends the protection of all files. Blocks.
+    /// Stops protecting the received files from removal. Blocks.
     pub fn release(&self, directories: &[PathBuf]) {
         *self.index.lock() = None;
         self.retain(&BTreeSet::new());
@@ -199,7 +199,7 @@ impl RunReceiver {
         paths
     }
 
-    /// Removes partial files, and the markers of other sets than the expected one.
+    /// Removes partly received files, and the marker files of all transfers but the current one.
     fn remove_leftovers(&self, directories: &[PathBuf]) {
         let expected = self.expected_index();
         let is_leftover = |name: &str| {
@@ -215,7 +215,7 @@ impl RunReceiver {
         }
     }
 
-    /// Lists all runs of a set, protects them and releases any others. The set's manifest must have been received. Blocks.
+    /// Lists all runs of `set`, and protects exactly those from removal. The set's manifest must have been received. Blocks.
     pub fn list(&self, set: &RunSet, directories: &[PathBuf]) -> Result<Vec<RunRef>, LsmError> {
         let (_, entries) = manifest::read(&self.shared.context, set, directories)?;
         let names: Vec<_> = set.manifest.into_iter().chain(entries.iter().map(|entry| entry.run)).collect();

@@ -1,4 +1,4 @@
-//! The tree: all levels at one index. It is replaced as a whole, never modified.
+//! The LSM tree: all levels as of one log index. It is replaced as a whole, never modified.
 
 use std::sync::Arc;
 

@@ -18,7 +18,7 @@ use crate::run::reader::CacheMode;
 use crate::tracked_memtable::TrackedMemtable;
 use crate::tree::Tree;
 
-/// A scan reports this many consecutive tombstones, which is about a block, so that their range can be purged.
+/// A scan that skips at least this many consecutive tombstones (about a block) reports their range for purging.
 const REPORTED_TOMBSTONES_MIN: u64 = 64;
 
 /// An immutable memtable and the last index that it contains.

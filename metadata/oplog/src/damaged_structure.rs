@@ -1,5 +1,5 @@
-//! Reads a log whose groups are intact although the structure around them is damaged on too many drives: an epoch record, or a header or
-//! footer of the journal.
+//! Reads a log whose groups of entries are intact, although an epoch record, or a header or footer of the journal, is damaged on
+//! too many drives.
 //!
 //! Nothing proves that the damaged blocks held no later group. Such a log is therefore opened only for an operator who accepts a
 //! loss, and only to be copied into a new generation. It is never written.

@@ -99,7 +99,7 @@ pub struct EpochRecord {
     /// The quorums of earlier epochs that must also sync this record before any group is written in this epoch.
     #[n(6)]
     pub prior_quorums: Vec<Quorum>,
-    /// Whether an operator or the witness overrode a quorum because drives were missing. A forced epoch may conflict with another.
+    /// Whether missing drives made an operator or the witness file override a quorum. A forced epoch may conflict with another.
     #[n(7)]
     pub forced: bool,
 }

@@ -53,7 +53,7 @@ pub(crate) struct Shared {
     options: Options,
     entropy: Arc<dyn Entropy>,
     writer_mode: WriterMode,
-    /// `None` without a witness, or if the log is read-only.
+    /// Writes the witness file. `None` if there is no witness file, or if the log is read-only.
     pub recorder: Option<Arc<Recorder>>,
     /// Wakes the re-replication task.
     under_replicated: Arc<Notify>,
@@ -330,7 +330,8 @@ impl OpLog {
         std::mem::take(&mut self.shared.pipeline().damaged_copies)
     }
 
-    /// Whether any copy was found damaged since the start. There may then be damage that the scrub has not reached.
+    /// Whether any copy of a group was found damaged since startup. If so, there may be more damage that the scrub has not
+    /// reached.
     pub fn has_seen_damage(&self) -> bool {
         self.shared.pipeline().counters.damaged > 0
     }
@@ -389,7 +390,7 @@ impl OpLog {
         crate::reconfigure::reconfigure(&self.shared, change).await
     }
 
-    /// Records a new epoch in the witness, or repeats the last record in case it was not stored. Waits a bounded time.
+    /// Records a new epoch in the witness file, or writes the last record again in case it was not stored. Waits a bounded time.
     pub async fn refresh_witness(&self) {
         if let Some(recorder) = &self.shared.recorder {
             recorder.update(&self.shared, Update::Refresh).await;

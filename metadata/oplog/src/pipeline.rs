@@ -92,7 +92,8 @@ pub(crate) struct Effects {
 pub(crate) struct GroupLocations {
     pub epoch: EpochId,
     pub locations: Vec<(usize, RecordLocation)>,
-    /// Copies that could not be read, at most one for each drive. They do not count, but are tried last: the error may be transient.
+    /// Copies that could not be read, at most one per drive. They do not count as replicas, but reads try them last: the error
+    /// may be transient.
     pub damaged: Vec<(usize, RecordLocation)>,
 }
 

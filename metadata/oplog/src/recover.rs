@@ -41,7 +41,8 @@ pub struct RecoveryDirectives {
     pub declared_lost: BTreeSet<DriveId>,
     /// The operator accepts the loss of groups that were only on the `declared_lost` drives.
     pub accept_loss: bool,
-    /// Limits `accept_loss`: damage in the middle of the log is still rejected, because all later groups would be discarded.
+    /// Limits `accept_loss`: damage in the middle of the log is still rejected, because accepting it would discard all later
+    /// groups.
     pub keep_after_damage: bool,
     /// The last epochs of divergent histories that the operator discards. Requires `accept_loss`.
     pub abandoned: BTreeSet<EpochId>,

@@ -20,7 +20,7 @@ pub struct StartReport {
     pub epoch: EpochRecord,
     /// Whether the log was opened without a write quorum.
     pub read_only: bool,
-    /// Whether the witness has confirmed that no epoch was forced on the missing drives.
+    /// Whether the witness file has confirmed that no epoch was forced on the missing drives.
     pub is_witnessed: bool,
     /// Whether the witness's record is [`LogState::Torn`], and therefore cannot confirm the log.
     pub is_torn: bool,

@@ -29,11 +29,11 @@ pub enum RecoveryRejection {
          not cause this; a disk has lost data, or was replaced by an older copy"
     )]
     Shortened { last: GroupNumber },
-    /// The witness shows that the log has continued without the available drives.
+    /// The witness file shows that the log has continued on other drives, so the available drives are out of date.
     #[error("these drives are stale: the operation log has continued without them, on {}", DriveList(current))]
     Stale {
         current: Vec<DriveId>,
-        /// The unavailable members of the stale drives' own drive set.
+        /// The drives that are unavailable, out of the drive set that the stale drives record.
         missing: Vec<DriveId>,
     },
     /// Acknowledged groups may exist only on the missing drives.

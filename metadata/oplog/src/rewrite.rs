@@ -56,7 +56,7 @@ async fn step(shared: &Arc<Shared>, drive: usize, handle: &JournalHandle) -> Sha
             segments.rewrite = Some(Rewrite::Below(first_new));
         }
         Some(Rewrite::Below(first_new)) => {
-            // One segment at a time bounds the space that is needed.
+            // Replace one segment at a time, to bound the extra space that the rewrite needs.
             let oldest = handle.reader().segments().into_iter().find(|segment| *segment < first_new);
             let end = oldest.map_or(first_new, |oldest| oldest + 1);
             let mut effects = Effects::default();

@@ -1,7 +1,7 @@
 //! Verifies every copy of the retained groups, and has damaged ones re-replicated. A start checks only the heads of older groups, and a
 //! read stops at the first intact copy, so nothing else finds such damage before the other copies are lost.
 //!
-//! It also verifies what a start needs besides the groups, and has a drive rewritten if that is damaged.
+//! The scrub also verifies each segment's record list and the epoch records. If they are damaged, it has the drive rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -62,7 +62,7 @@ pub(crate) async fn run(log: Weak<Shared>, found_damage: Arc<Notify>) {
     }
 }
 
-/// The copies that a pass has verified on one drive.
+/// The group copies that a scrub pass has verified on one drive.
 #[derive(Default)]
 struct Counts {
     intact: usize,
@@ -160,7 +160,7 @@ fn epochs_on_device(reader: &Reader, segment: u32) -> Result<Vec<EpochId>, Journ
     Ok(epochs)
 }
 
-/// Bypasses the page cache, if the filesystem allows that. Blocks.
+/// Reads a record with blocking I/O, and bypasses the page cache if the filesystem allows that.
 fn read_on_device(reader: &Reader, location: RecordLocation, name: &RecordName) -> Result<Record, JournalError> {
     match reader.read_record_direct(location, name) {
         Err(JournalError::Io { source, .. }) if source.kind() == io::ErrorKind::Unsupported => {

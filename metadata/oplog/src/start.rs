@@ -210,7 +210,8 @@ impl Recovery {
         let mut record = witness.read(identity)?;
         if self.logs.iter().any(|log| log.was_torn && record.must_record_torn_end(log.drive.id)) {
             record.state = LogState::Torn;
-            // If this write fails, the start continues: a write quorum needs no witness, and no epoch is forced while votes fail.
+            // The start may continue if this write fails: drives with a write quorum need no witness, and drives without one
+            // cannot force an epoch while the witness cannot be written.
             if let Err(error) = witness.vote(&record) {
                 tracing::warn!(%error, "cannot record in the witness that the end of the operation log was damaged");
             }

@@ -7,8 +7,9 @@
 //! epoch E on A and B  -> vote: E on A -> force epoch F on A -> record: F on A
 //! ```
 //!
-//! From the vote on, B is refused without A, wherever the process crashes. Any other epoch is synced on a write quorum of its
-//! predecessor, so B would find it by itself. Recording such an epoch only proves that the witness is up to date.
+//! From the vote on, a start on B without A is refused, wherever the process crashes. An epoch that is not forced needs no vote:
+//! it is synced on a write quorum of its predecessor, so B would find it. Recording it only proves that the witness is up to
+//! date.
 
 pub(crate) mod recorder;
 
@@ -33,7 +34,7 @@ pub trait Witness: Debug + Send + Sync {
     fn read(&self, log: &LogIdentity) -> Option<WitnessRecord>;
     /// Replaces the record. Must succeed only if the previous record can no longer be read, even after a crash.
     fn vote(&self, record: &WitnessRecord) -> io::Result<()>;
-    /// Replaces the record if that is possible.
+    /// Tries to replace the record. Unlike `vote`, it reports no failure.
     fn record(&self, record: &WitnessRecord);
 }
 
@@ -41,7 +42,7 @@ pub trait Witness: Debug + Send + Sync {
 pub struct WitnessRecord {
     pub log: LogIdentity,
     pub epoch: EpochId,
-    /// The members of the epoch's drive set that may continue it.
+    /// The members of the epoch's drive set on which the log may continue.
     pub drives: BTreeSet<DriveId>,
     /// The epoch's write quorum.
     pub copies: u8,

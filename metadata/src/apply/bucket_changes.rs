@@ -18,7 +18,7 @@ const SHARED_TABLES: [Table; 2] = [Table::Clock, Table::Profile];
 
 #[derive(Debug)]
 pub struct BucketChanges {
-    /// Any bucket may have changed up to this index.
+    /// Changes up to this index are not tracked, so any bucket may have had one.
     floor: LogIndex,
     later: BTreeMap<BucketId, LogIndex>,
 }

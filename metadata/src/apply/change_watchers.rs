@@ -13,7 +13,7 @@ use cairn_state_machine::{Row, Table};
 pub(crate) struct ChangeWatchers(Mutex<BTreeMap<BucketId, Sender<()>>>);
 
 impl ChangeWatchers {
-    /// Also forgets the buckets that are no longer watched, so the number of readers bounds the map.
+    /// Call it only once newly opened views include `effects`.
     pub(crate) fn subscribe(&self, bucket: BucketId) -> Receiver<()> {
         let mut senders = self.0.lock();
         senders.retain(|_, sender| sender.has_receivers());
@@ -33,7 +33,7 @@ impl ChangeWatchers {
         buckets.iter().filter_map(|bucket| senders.get(bucket)).for_each(|sender| sender.replace(()));
     }
 
-    /// For a snapshot, whose changes are not known.
+    /// Wakes all readers after a Raft snapshot is installed, because it is unknown which buckets changed.
     pub(crate) fn notify_all(&self) {
         self.0.lock().values().for_each(|sender| sender.replace(()));
     }

@@ -22,7 +22,7 @@ use crate::leader::clock::Timestamps;
 /// Each round of prefetching evaluates the entry again. An overwrite needs about eight rounds if nothing is cached.
 const PREFETCH_ROUNDS_MAX: usize = 16;
 
-/// How much of the following entries is prefetched with an entry: a few thousand operations.
+/// Bounds the size of the later entries whose rows are prefetched along with an entry: a few thousand operations.
 const FOLLOWING_BYTES_MAX: usize = 256 << 10;
 
 const STALLED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,8 +55,8 @@ impl Evaluator {
         catch_unwind(AssertUnwindSafe(attempt)).ok()?
     }
 
-    /// Evaluates the next entry. If that needs a device, the `committed` entries after it are prefetched as well, unless they
-    /// already were: `prefetched` is the last such entry.
+    /// Evaluates the next entry. If that needs a disk read, it also prefetches the rows of the later `committed` entries.
+    /// `prefetched` is the last entry whose rows have already been prefetched.
     pub(crate) async fn evaluate(
         &self,
         index: LogIndex,

@@ -1,7 +1,7 @@
 //! Keeps metadata that is older than the previous release out of a running cluster (ADR 0140).
 //!
-//! A start is refused if the rows of the latest checkpoint, or the entries that follow it, are that old. Such entries before the
-//! checkpoint are purged instead, because a leader would send them to a new member.
+//! A start is refused if the rows of the latest checkpoint, or the entries that follow it, are outdated. Outdated entries before
+//! the checkpoint are purged instead, because a leader would send them to a new member.
 
 use std::ops::RangeInclusive;
 

@@ -28,7 +28,7 @@ const CONCURRENT_READS: usize = 32;
 /// The most reads for one entry: enough to delete 4,096 objects with their stripes. Further rows are read one at a time.
 const READS_MAX: usize = 32_768;
 
-/// Larger values are left to the block cache and the page cache, which bounds the kept rows at 32 MiB.
+/// Larger prefetched values stay only in the block cache and the page cache, so [`EntryRows`] holds at most 32 MiB.
 const KEPT_VALUE_BYTES_MAX: usize = 1024;
 
 /// A read that could not be served from memory.
@@ -70,7 +70,7 @@ impl Miss {
 #[derive(Debug)]
 pub(crate) struct EntryRows {
     rows: RowsAt,
-    /// Kept because other readers may evict their blocks before the next round.
+    /// The prefetched rows. They are kept here because their cached blocks may be evicted before the entry is evaluated again.
     fetched: BTreeMap<Bytes, Option<Bytes>>,
     missed: RefCell<BTreeSet<Miss>>,
     attempted: BTreeSet<Miss>,
@@ -90,7 +90,7 @@ impl EntryRows {
         self.rows.0.clone().with_class(ReadClass::Essential)
     }
 
-    /// Reads what was missed since the last call. Returns false if there was nothing new.
+    /// Reads from disk the rows that missed the caches since the last call. Returns false if there was no new miss.
     pub(crate) async fn fetch_missed(&mut self, blocking: BlockingMode) -> bool {
         let misses: Arc<[Miss]> = self.missed.take().into_iter().collect();
         let count = CONCURRENT_READS.min(misses.len());

@@ -31,8 +31,8 @@ const LOW_SPACE_GARBAGE_AGE_MAX: Duration = Duration::from_secs(10);
 /// While a drive is low on space, flush whenever the log has grown by this much on disk, so that it can be purged.
 const LOW_SPACE_LOG_BYTES: u64 = 4 << 20;
 
-/// From this many tombstones on, the memtable is flushed as if it held garbage. Until then the deleted rows keep their space
-/// in the runs and every scan reads them, so an idle node must not wait for the memtable to fill.
+/// This many tombstones trigger a timed flush, as a garbage row does. Until the flush, the deleted rows keep their space in the
+/// runs and every scan reads them, so an idle node must not wait for the memtable to fill.
 const TOMBSTONES_MAX: u64 = 256;
 
 /// The number of elections that a member can miss, and still compare its history with a snapshot.

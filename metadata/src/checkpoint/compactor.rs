@@ -151,8 +151,8 @@ impl Compactor {
         if !store.blocking(move || rows.compact(&work, &directories)).await? {
             return Ok(());
         }
-        // While the lock is held no flush is between writing its runs and logging its checkpoint, so the latest
-        // checkpoint is at the index of the current set.
+        // While the lock is held, no flush is between writing its runs and logging its checkpoint, so the latest checkpoint has
+        // the same log index as the current set of runs.
         let guard = store.lock_checkpoint().await?;
         let newest = store.latest_checkpoint.get().expect("runs imply a checkpoint");
         store.write_checkpoint(&guard, &newest.applied, newest.purge_points.clone()).await

@@ -1,6 +1,6 @@
 //! Refills the disposable copies of the runs, and empties the directories that runs have been moved away from.
 //!
-//! This is a task of its own, so that a slow or failing device in either role holds up neither flushes nor compactions.
+//! This is a separate task, so that a slow or failing cache device or former drive holds up neither flushes nor compactions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(crate) async fn run(store: Arc<RunStore>) {
     }
 }
 
-/// Returns whether more copies can be written at once.
+/// Returns whether more disposable copies can be written immediately.
 async fn step(store: &RunStore) -> Result<bool, CheckpointError> {
     if store.has_former_runs().await {
         let _guard = store.lock_checkpoint().await?;

@@ -21,7 +21,7 @@ use crate::device_reads::DeviceReads;
 use crate::error::NodeFailure;
 use crate::raft::Raft;
 
-/// Pause after scrubbing the runs that reads reported. On a sole voter, reads report a corrupt run again and again.
+/// Pause after scrubbing the runs that reads found corrupt. On a sole voter, reads report the same run again and again.
 const REPORTED_INTERVAL: Duration = Duration::from_secs(60);
 
 const STEP_BYTES: u64 = 1 << 20;

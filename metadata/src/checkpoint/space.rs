@@ -73,7 +73,7 @@ pub struct Demand {
     pub is_standalone: bool,
 }
 
-/// The result of one round of measuring.
+/// The reserve size and the full drives, as derived from one measurement of the drives' space.
 #[derive(Debug, Default, PartialEq)]
 pub struct Plan {
     /// The target size of each reserve. `None` before the first round, which leaves the sizes unchanged.

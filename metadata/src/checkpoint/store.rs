@@ -35,7 +35,7 @@ pub(crate) struct RunStore {
     /// Held from the start of a flush or an installation until the log has acknowledged its checkpoint, and while a
     /// compaction logs its checkpoint. Never hold it while waiting for Raft, which may be waiting for this lock.
     pub(crate) checkpoint_lock: AsyncMutex<()>,
-    /// Held during a compaction step or an installation. Acquired before `checkpoint_lock`.
+    /// Held during a compaction step or the installation of a snapshot. Acquired before `checkpoint_lock`.
     pub(crate) compaction_lock: AsyncMutex<()>,
     /// Wakes the compactor after a flush.
     pub(crate) flushed: Notify,

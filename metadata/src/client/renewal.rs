@@ -79,7 +79,7 @@ pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, shutdown: Cancel
     end(&node, &session).await;
 }
 
-/// Whether the wall clock disagrees with the log. Only entries record and correct that, so the server must not be idle.
+/// Whether the wall clock disagrees with the log's time. If so, the server must not idle: only a new entry corrects the time.
 fn has_clock_stepped(node: &Node) -> bool {
     let wall = node.clock.wall().0;
     wall.saturating_add(SLACK_MS) < node.applied.times().date.0

@@ -31,14 +31,14 @@ pub struct View {
 struct Inner {
     rows: RowsAt,
     row_cache: Arc<RowCache>,
-    /// `None` if the view does not protect chunks.
+    /// `None` if the view does not hold back the garbage collection of chunks.
     registration: Option<Registration>,
     rows_read: Option<Arc<AtomicU64>>,
 }
 
 impl View {
-    /// Opens a view at the applied index and registers it with a session. Both happen under a lock of its views, so the
-    /// session cannot publish a watermark above a view that is being opened.
+    /// Opens a view at the applied index and registers it with a session. Both happen under the lock of the session's view
+    /// tracker, so the session cannot publish a read watermark above a view that is being opened.
     pub(crate) fn open(node: &Node, session: &Arc<Session>) -> Self {
         let class = match session.kind() {
             SessionKind::Gateway => ReadClass::Client,

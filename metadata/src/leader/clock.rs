@@ -41,7 +41,7 @@ pub struct Timestamps {
     pub confirmed: WallTime,
 }
 
-/// The rows that corrections depend on. A log without them cannot record corrections yet.
+/// The rows needed to correct the log's dates. Until they exist, no correction can be recorded.
 #[derive(Debug)]
 pub(crate) struct ClockRows {
     pub(crate) clock: ClockRow,
@@ -59,9 +59,9 @@ pub(crate) struct LeaderClock {
     /// What the time would be without the clock steps that may not be logged yet. It is kept across terms, so that a new leader
     /// can tell a step from downtime.
     unstepped: RunningTime,
-    /// While the date is held: the first reading since the clocks last stepped.
+    /// While the log's date is kept from advancing: the first clock reading since the clocks last stepped.
     held_at: Option<(WallTime, RunningTime)>,
-    /// The date before the first unconfirmed step of a sole clock that this process has seen.
+    /// The log's date before the first unconfirmed step of a sole voter's clock that this process has seen.
     sole_step: Option<WallTime>,
 }
 

@@ -45,7 +45,7 @@ pub struct ProbeResponse {
     /// Its latest state hash sample. `None` if it has not reached a sample point since startup.
     #[n(2)]
     pub hash_sample: Option<HashSample>,
-    /// How far its wall clock has stepped forward since it started.
+    /// How far the member's wall clock has stepped forward since the member started.
     #[n(3)]
     pub stepped_ms: u64,
 }

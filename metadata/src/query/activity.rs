@@ -1,4 +1,5 @@
-//! When the keys below a prefix changed, at the resolution of a time slider. The cost does not grow with the number of changes.
+//! Finds the approximate times at which keys below a prefix changed, for a time slider. The cost does not grow with the number of
+//! changes.
 
 use cairn_core::{BucketId, LogIndex, WallTime};
 use cairn_state_machine::rows::change::end_of;
@@ -20,11 +21,11 @@ const INTERVAL_ROWS_MIN: usize = 64;
 pub struct Activity {
     /// The first change in each interval that has one, in the order of the log.
     pub times: Vec<WallTime>,
-    /// Whether the changes of other keys were too many to search an interval completely.
+    /// Whether the search of some interval was cut short, because it had too many changes outside the prefix.
     pub is_partial: bool,
 }
 
-/// `present` is the index of the rows. A bucket without history has no activity.
+/// `present` is the log index that `rows` reflect. A bucket without history has no activity.
 pub fn activity<S: RowSource + ?Sized>(
     rows: &S,
     present: LogIndex,

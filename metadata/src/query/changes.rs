@@ -1,4 +1,4 @@
-//! Reads the change feed of a bucket. The cursor is checked in the same rows that are scanned, so no change is missed.
+//! Reads the change feed of a bucket. The cursor is validated in the same view that is then scanned, so no change is missed.
 
 use cairn_core::{BucketId, LogIndex, VersionId};
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
@@ -44,7 +44,7 @@ pub enum ChangesError {
     Rows(#[from] RowError),
 }
 
-/// `present` is the index of the rows.
+/// `present` is the log index that `rows` reflect.
 pub fn changes<S: RowSource + ?Sized>(
     (rows, present): (&S, LogIndex),
     request: &ChangesRequest<'_>,

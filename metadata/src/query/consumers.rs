@@ -90,7 +90,7 @@ pub fn pending<S: RowSource + ?Sized>(
 pub struct Lag {
     /// The changes after the cursor, counted up to the caller's limit.
     pub changes: u64,
-    /// The time of the first of them.
+    /// The time of the first change after the cursor.
     pub oldest: Option<WallTime>,
     /// Whether earlier changes were trimmed, and the consumer has yet to report that.
     pub in_gap: bool,
@@ -121,7 +121,7 @@ pub struct Rollback {
     before: LogIndex,
     /// The generation that the last recovery began, and when.
     pub recovery: Option<(LogIndex, WallTime)>,
-    /// The index to which that recovery returned.
+    /// The log index that the last recovery restored.
     recovered: Option<LogIndex>,
 }
 
@@ -162,14 +162,14 @@ impl Rollback {
     }
 }
 
-/// Whether no comparison has started since a rollback, so that the consumer's row says nothing about its replica.
+/// Whether the last comparison with the replica began before a metadata rollback. The replica's state is then unknown.
 pub fn predates_rollback<S: RowSource + ?Sized>(rows: &S, consumer: &ConsumerRow) -> Result<bool, RowError> {
     let Some(pass) = &consumer.comparison else { return Ok(false) };
     Ok(Rollback::last(rows)?.is_some_and(|rollback| rollback.is_after(pass.id)))
 }
 
-/// Whether no comparison has started since a rollback, since a correction of the time that may have extended locks, or since the target
-/// was replaced, which may have given it another bucket.
+/// Whether the replica must be compared again because, since the last comparison began, the metadata was rolled back, a time
+/// correction may have extended Object Locks, or the target was replaced and may now name another bucket.
 pub fn needs_comparison<S: RowSource + ?Sized>(
     rows: &S,
     (bucket, target): (BucketId, &str),
@@ -182,7 +182,7 @@ pub fn needs_comparison<S: RowSource + ?Sized>(
     Ok(has_corrected_locks || is_replaced || predates_rollback(rows, consumer)?)
 }
 
-/// With several targets, the greatest status counts.
+/// With several targets, a version has the worst of their statuses, which is the last in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReplicationStatus {
     Completed,

@@ -29,7 +29,7 @@ pub struct DeletedEntry {
     pub deleted: Option<WallTime>,
 }
 
-/// Returns up to `limit` entries by key, and the `after` of the next page. A short or empty page can have a successor.
+/// Returns up to `limit` entries by key, and the `after` of the next page. More pages can follow a short or empty one.
 ///
 /// `rows` must be a view of the present, whose index is in `present`.
 pub fn deleted_objects<S: RowSource + ?Sized>(

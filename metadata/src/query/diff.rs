@@ -1,7 +1,7 @@
 //! The keys whose current objects differ between two readable indexes.
 //!
-//! While the change rows between them exist, the cost is that of the changes. For a snapshot that is older than those, all keys
-//! under the prefix are compared.
+//! While the change rows between the two indexes exist, only the changed keys are compared. For a bucket snapshot that is older
+//! than the change rows, all keys under the prefix are compared.
 
 use core::fmt;
 use core::str::FromStr;
@@ -33,7 +33,7 @@ pub struct DiffRequest<'a> {
     pub limit: usize,
 }
 
-/// If the change rows expire between two pages, the diff starts over by key, and repeats entries.
+/// Where a page of a diff starts. If the change rows expire between pages, the diff restarts by key, and repeats entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiffStart {
     Change(VersionId),

@@ -51,7 +51,7 @@ impl FromStr for Moment {
             "[year][month][day]t[hour][minute][second][optional [[subsecond digits:3]]]z"
         );
         let time = PrimitiveDateTime::parse(text, format).map_err(|_| InvalidMoment)?.assume_utc();
-        // A time before 1970 has expired like any other early one.
+        // Clamp a time before 1970 to 0, so that it is reported as expired rather than invalid.
         Ok(Self::Time(WallTime(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))))
     }
 }
@@ -77,7 +77,7 @@ impl fmt::Display for Moment {
 pub enum MomentError {
     #[error("history is not enabled for the bucket")]
     NoHistory,
-    /// The oldest readable time moves on with the clock; the index stays until history expires further.
+    /// Carries the oldest readable moment. `time` advances with the clock; `index` changes only when more history expires.
     #[error("the moment is before the bucket's history; the oldest readable one is {} ({})", Moment::Time(*time), Moment::Index(*index))]
     Expired { index: LogIndex, time: WallTime },
     #[error("the moment is in the future; it is now {} ({})", Moment::Time(*time), Moment::Index(*index))]
@@ -111,8 +111,8 @@ fn migration_advice(bucket: &str, end: Option<LogIndex>) -> String {
 
 /// The index of a moment, if it is complete and readable in these rows. `present` is their index and `now` the wall clock.
 ///
-/// A time yields the index of the last change up to then. For the last few milliseconds, a write that is being committed can
-/// still raise it.
+/// A time resolves to the index of the last change up to then. For a time within the last few milliseconds, a later call can
+/// return a higher index, because a write may still be committing.
 pub fn resolve_moment<S: RowSource + ?Sized>(
     (rows, present): (&S, LogIndex),
     bucket: BucketId,

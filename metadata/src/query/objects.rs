@@ -43,7 +43,7 @@ pub fn version<S: RowSource + ?Sized>(
 
 /// Translates the version id in a request, given the `id_prefix` of the bucket's row. `None` if the id is malformed.
 ///
-/// In a bucket with foreign ids, only the id that a version shows selects it. An unknown id selects a version that never exists.
+/// A version that has a foreign id is selected only by that id. In such a bucket, an unknown id selects a nonexistent version.
 pub fn resolve_version<S: RowSource + ?Sized>(
     rows: &S,
     (bucket, id_prefix): (BucketId, Option<IdPrefix>),

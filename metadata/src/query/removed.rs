@@ -8,8 +8,8 @@ use cairn_state_machine::{Cursor, Row, RowError, RowSource};
 
 /// The last row of a removed version, given an `earlier` one. History keeps it as long as any other row of the version.
 ///
-/// The number of seeks is logarithmic, because a client decides how many past rows a key has. The result can be `None` during a purge,
-/// and for a version that became the newest again if the rows between have expired.
+/// A client can give a key any number of past rows, so the search uses a logarithmic number of seeks. The result can be `None`
+/// during a purge, and for a version that became the newest again if the rows between have expired.
 pub fn last_row<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,

@@ -8,7 +8,7 @@ use cairn_state_machine::rows::history::{PastId, PastRow, bucket_prefix};
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
 
-/// In the direction in which versions usually move.
+/// The tables that hold versions, in the order in which a version usually moves through them.
 pub const VERSION_TABLES: [Table; 3] = [Table::Object, Table::OlderVersion, Table::Past];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -62,7 +62,7 @@ impl VersionEntry {
     }
 }
 
-/// Lists all versions, including delete markers. In a view of the past, a short page can have a successor.
+/// Lists all versions, including delete markers. In a view of the past, more pages can follow a short one.
 pub fn list_versions<S: RowSource + ?Sized>(rows: &S, request: &VersionRequest<'_>) -> Result<VersionPage, RowError> {
     let mut page = VersionPage::default();
     if request.limit == 0 {
@@ -137,7 +137,7 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
         self.older.seek(prefix_end(&rows_under(Table::OlderVersion, self.bucket, prefix)).as_deref());
     }
 
-    /// The next row, with the version in its key if it is an older one.
+    /// The next row of either version table. The `VersionId` is set only for a noncurrent version.
     fn next(&mut self) -> Result<Option<(ObjectKey, ObjectRow, Option<VersionId>)>, RowError> {
         let newest = self.newest.peek()?.map(|(key, _)| ObjectRow::parse_key(key)).transpose()?;
         let older = self.older.peek()?.map(|(key, _)| OlderVersionRow::parse_key(key)).transpose()?;

@@ -43,7 +43,7 @@ impl CommitGuard {
         self.bounds().committed.max(applied)
     }
 
-    /// Checks positions from the log of the leader of `term`.
+    /// Stops this member if one of these positions from the log of the leader of `term` conflicts with a committed entry.
     pub(super) fn check_leader(&self, term: u64, log: impl IntoIterator<Item = Position>) -> Result<(), NodeFailure> {
         let Some(committed) = self.committed() else { return Ok(()) };
         // Skip the check for a deposed leader: it may lack committed entries, and Raft rejects its message anyway.
@@ -60,7 +60,7 @@ impl CommitGuard {
         }
     }
 
-    /// Whether the log has an older entry in place of this one from the leader of `term`.
+    /// Whether this member's log has an entry of an earlier term at the index of `position`, which the leader of `term` sent.
     pub(super) fn has_older_entry(&self, term: u64, position: Position) -> bool {
         let bounds = *self.bounds();
         term >= bounds.term && bounds.last.is_some_and(|last| position.index <= last.index && position.term > last.term)

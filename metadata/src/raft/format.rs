@@ -284,7 +284,7 @@ pub struct AppliedState {
     /// The index of the last entry that a backup needs.
     #[n(6)]
     pub last_change: Option<u64>,
-    /// The first entry of each of the latest terms, oldest first. It identifies a history whose log is purged.
+    /// The first entry of each of the latest terms, oldest first, so that histories can be compared after the log is purged.
     #[n(10)]
     pub term_starts: Option<Vec<Position>>,
 }

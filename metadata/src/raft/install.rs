@@ -70,7 +70,7 @@ pub enum SnapshotOfferResponse {
     /// The snapshot is installed, or the member's rows were already newer. Carries the member's vote.
     #[n(1)]
     Installed(#[n(0)] StoredVote),
-    /// The attempt failed. Another offer resumes the transfer.
+    /// The attempt failed. The transfer resumes when the leader offers the snapshot again.
     #[n(2)]
     Failed(#[n(0)] String),
 }

@@ -148,8 +148,8 @@ impl Raft {
         self.commit_change(change, retain).await
     }
 
-    /// Leaves a joint configuration that no running change will leave, and returns whether there was one. openraft writes the
-    /// second entry of a change only from the call that wrote the first, and until then a quorum needs both majorities.
+    /// Completes a membership change that was interrupted in its joint configuration, and returns whether there was one. openraft
+    /// writes a change's second entry only from the call that wrote the first, and until then a quorum needs both majorities.
     pub(crate) async fn finish_joint_change(&self, is_alive: impl Fn(NodeId) -> bool) -> Result<bool, ChangeFailure> {
         let stored = self.raft.metrics().borrow_watched().membership_config.clone();
         let [old, new] = &stored.membership().get_joint_config()[..] else { return Ok(false) };

@@ -56,7 +56,7 @@ const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// member to restart.
 const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A leader that is low on space offers a checkpoint only this long, and then its latest one, which frees replaced runs.
+/// After this long, a leader that is low on space switches a snapshot offer to its latest checkpoint, to free replaced runs.
 const LOW_SPACE_OFFER_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
@@ -103,7 +103,7 @@ pub(super) struct MemberClient {
     stalled_requests: u32,
 }
 
-/// Removes a member from the outgoing transfers when its offer ends.
+/// Removes a member from the outgoing transfers when the snapshot offer to that member ends.
 struct Outgoing<'a>(&'a MemberClient);
 
 impl Drop for Outgoing<'_> {

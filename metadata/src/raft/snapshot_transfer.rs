@@ -73,7 +73,7 @@ impl Transfers {
         self.incoming.lock().clone().filter(|transfer| transfer.state.lock().outcome.is_none())
     }
 
-    /// Reports on the transfer of an offer, or starts it in place of any other.
+    /// Reports the progress or outcome of a known snapshot offer. A new offer starts a transfer, which replaces the current one.
     fn respond(&self, new: Transfer) -> SnapshotOfferResponse {
         let mut incoming = self.incoming.lock();
         match incoming.clone() {
@@ -243,7 +243,7 @@ impl SnapshotReceiver {
         Ok(missing)
     }
 
-    /// Runs a call that protects files. The lock excludes a cleanup that has already decided to delete them.
+    /// Runs a call that protects run files from deletion. The lock waits out a cleanup that has already decided to delete them.
     async fn protect<T: Send + 'static>(
         &self,
         call: impl FnOnce(&RunReceiver) -> Result<T, LsmError> + Send + 'static,

@@ -1,4 +1,4 @@
-//! Finds the entry at which a restore to a time ends. A date is corrected by later entries, so this reads the log to its end.
+//! Finds the last entry of a point-in-time restore. Later entries can correct an entry's date, so the log is read to its end.
 
 use cairn_core::{LogIndex, WallTime};
 use cairn_state_machine::rows::backup::LogPoint;

@@ -183,7 +183,7 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
     execute(rows, context, operation)
 }
 
-/// Applies an operation whatever the role of the site.
+/// Applies an operation without checking whether this site is a primary, a standby or fenced.
 #[expect(clippy::too_many_lines, reason = "one short match arm per operation")]
 fn execute(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &Operation) -> Result<Outcome, Stop> {
     if rows.require::<ClusterRow>(&())?.full.is_some() {

@@ -6,7 +6,7 @@
 //! | A statistic, a time, a count of the audit | `accumulate`, `saturating_add` | stays at the maximum |
 //! | A `usize`: a length or position in memory | `+`, `*`, `sum::<usize>()` | not possible |
 //!
-//! Clippy refuses the operators for all other types. The tidy test refuses what it misses: subtraction, `sum` and `product`.
+//! Clippy rejects arithmetic operators on all other types. The tidy test catches what Clippy misses: `-`, `sum` and `product`.
 
 use crate::outcome::Rejection;
 

@@ -56,7 +56,7 @@ impl<A: KeyPart, B: KeyPart, C: Key> Key for (A, B, C) {
     }
 }
 
-/// Implements both traits for types that convert to and from a byte array with the two named functions.
+/// Implements [`Key`] and [`KeyPart`] for types that convert to and from a byte array with the two named functions.
 macro_rules! fixed_size_key {
     ($to_bytes:ident, $from_bytes:ident: $($type:ty),+) => {$(
         impl Key for $type {
@@ -86,7 +86,7 @@ macro_rules! fixed_size_key {
 fixed_size_key!(to_be_bytes, from_be_bytes: u8, u16, u32, u64);
 fixed_size_key!(to_bytes, from_bytes: BucketId, DriveId, NodeId, SessionId, WriteId);
 
-/// Implements both traits for a struct whose fields have a fixed size. They are encoded in the order of this list.
+/// Implements [`Key`] and [`KeyPart`] for a struct whose fields have a fixed size. They are encoded in the listed order.
 macro_rules! struct_key {
     ($type:ident: $($field:tt),+) => {
         impl $crate::key::Key for $type {
@@ -119,7 +119,7 @@ struct_key!(StripeId: 0);
 struct_key!(ExtentId: write, ordinal);
 struct_key!(VersionId: index, ordinal);
 
-/// Implements both traits for text. `$validate` converts a `String` to an `Option` of the type.
+/// Implements [`Key`] and [`KeyPart`] for text. `$validate` converts a `String` to an `Option` of the type.
 macro_rules! text_key {
     ($type:ty, $validate:expr) => {
         impl Key for $type {

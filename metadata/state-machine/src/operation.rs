@@ -656,7 +656,7 @@ pub enum Operation {
     /// Corrects the dates of earlier entries. The leader adds it to an entry itself, and never repeats it.
     #[n(170)]
     CorrectTime(#[n(0)] TimeChange),
-    /// Rejected with `PreconditionFailed` unless the marker has the token in the last field.
+    /// Compare-and-set: rejected with `PreconditionFailed` unless the stored marker's token equals the last argument.
     #[n(230)]
     PutReplicaMarker(#[n(0)] BucketId, #[n(1)] StoredMarker, #[n(2)] Option<MarkerToken>),
     /// Pauses or resumes the background job with this name.

@@ -43,8 +43,8 @@ static PLACEHOLDER_VALUE: LazyLock<Bytes> = LazyLock::new(|| {
     .encode()
 });
 
-/// Whether a cursor returned this row for a key or version that was absent at the index. A placeholder is a delete marker. It lets
-/// a listing count what it steps over, and so bound its work.
+/// Whether this row is a delete marker that a cursor returns in place of a key or version that was absent at the past index.
+/// Placeholders let a listing count what it skips, and so bound its work.
 pub fn is_placeholder(row: &ObjectRow) -> bool {
     row.version == PLACEHOLDER
 }
@@ -104,7 +104,7 @@ impl<'a, S: RowSource + ?Sized> PastRows<'a, S> {
         self.find_past(&prefix, &mut Cursor::new(self.0, Table::Past, &prefix))
     }
 
-    /// Finds the visible one of the past rows under `prefix`.
+    /// Among the past rows under `prefix`, finds the one that was valid at the index being read.
     fn find_past(&self, prefix: &[u8], past: &mut Cursor<'_, S>) -> Result<Option<Visible>, RowError> {
         past.seek(Some(&visible_from(prefix, self.1.index)));
         let Some((key, value)) = past.peek()?.filter(|(key, _)| key.starts_with(prefix)) else { return Ok(None) };
@@ -129,7 +129,8 @@ impl<S: RowSource + ?Sized> RowSource for PastRows<'_, S> {
         if self.covers(key) { Ok(self.find(key)?.map(|(value, _)| value)) } else { self.0.get(key) }
     }
 
-    /// Shows the past only if `from` is within the bucket, and then ends with the bucket. Omits placeholders.
+    /// If `from` is in the bucket's version tables, scans their past, up to the bucket's end and without placeholders. Otherwise
+    /// scans the present rows.
     fn scan(
         &self,
         from: &[u8],

@@ -273,7 +273,7 @@ pub trait Row: Sized {
         Ok(page)
     }
 
-    /// The lower bound of the keys after this one, or of all keys.
+    /// The smallest encoded key after `key`, or the start of the table if `key` is `None`.
     fn successor(key: Option<&Self::Key>) -> Vec<u8> {
         key.map_or_else(|| vec![Self::TABLE as u8], |key| [&Self::lookup_key(key)[..], &[0]].concat())
     }

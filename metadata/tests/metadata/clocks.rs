@@ -192,7 +192,7 @@ impl Site<'_> {
         is_locked
     }
 
-    /// Checks that the periods of a recent write last their week, and then end.
+    /// Checks that the retention and the history of a recent write last a week, and then end.
     async fn assert_lasts_a_week(&mut self, written: Written) {
         self.pass(WEEK - DAY / 12).await;
         assert!(self.is_kept(written).await, "ended early");

@@ -1,4 +1,5 @@
-//! Rows that are not in memory: their reads leave the runtime, overlap and are bounded, and entries are prefetched.
+//! Tests of uncached rows: their reads run off the async runtime, overlap and are bounded, and the rows of entries are
+//! prefetched.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, mpsc};
@@ -136,7 +137,7 @@ fn single_worker_serves_requests_while_bounded_reads_wait() {
     spawn_read(client.read_stale(), 0);
     assert!(matches!(next(), (0, Ok(()))), "a cached row needs no slot");
 
-    // The bound applies neither to repair, nor to background jobs, nor to the applier.
+    // The limit on concurrent device reads does not apply to repair, background jobs or the applier.
     spawn_read(repair.read_stale(), 1600);
     spawn_read(client.read_stale().for_background_job(), 2000);
     let writer = client.clone();

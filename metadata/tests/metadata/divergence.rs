@@ -60,7 +60,7 @@ fn follower_refuses_reads_until_a_majority_decides() {
     });
 }
 
-/// Even without comparisons, the positions in the leader's messages must suffice.
+/// With hash comparisons disabled, the log positions in the leader's messages must still reveal the divergence.
 #[test]
 fn rolled_back_majority_replaces_no_entry() {
     // The new history is shorter, longer, or only available as a snapshot.

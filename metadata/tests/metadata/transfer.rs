@@ -216,7 +216,7 @@ fn leader_keeps_the_offered_runs_until_the_transfer_stalls() {
         assert!(replaced.iter().all(is_served));
         wait_for_exact_files(cluster, 0).await;
         assert!(!replaced.iter().any(is_served));
-        // The member deletes what it has received of the old offer.
+        // The member deletes what it has received of the previously offered snapshot.
         cluster.start(machine).await.unwrap();
         assert_catches_up(cluster, machine, 4).await;
         wait_for_exact_files(cluster, machine).await;

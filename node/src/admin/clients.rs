@@ -1,4 +1,4 @@
-//! `GET usage/clients`: each node follows its trace buffer for a moment, and sums the requests of each group.
+//! `GET usage/clients`: each node briefly samples its request traces, and sums them by the requested grouping.
 
 use core::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -29,13 +29,13 @@ use crate::peers::rpc::CLIENTS;
 const READ_INTERVAL: Duration = Duration::from_millis(50);
 const NODE_TIMEOUT: Duration = Duration::from_secs(SAMPLE_SECONDS + 3);
 
-/// Clients choose the names of buckets, so the least busy groups are dropped when there are this many.
+/// Clients can name any number of buckets, so the least busy groups of requests are dropped when there are this many.
 const GROUPS_MAX: usize = 10_000;
 
-/// The groups and the running requests that a node returns.
+/// The most groups, and the most running requests, that a node returns.
 const ROWS_MAX: usize = 100;
 
-/// The most samples at a time for operators, and separately for all other callers.
+/// The most concurrent `GET usage/clients` samples. Operators and all other callers each have this limit.
 pub(super) const SAMPLES_MAX: usize = 8;
 
 /// Whose requests a caller may see.

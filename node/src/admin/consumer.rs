@@ -1,4 +1,4 @@
-//! Handlers that report consumers and their failures, and that leave requests for their workers in their rows.
+//! Handlers that report consumers and their failures. A request for a consumer's worker is stored in the consumer's row.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ const PAGE_CHANGES_MAX: u64 = 10 * LAG_CHANGES_MAX;
 
 type Deps = (Client, Arc<dyn Clock>);
 
-/// The name in the row is compared, because a consumer can outlive its bucket.
+/// Filters by the bucket name that the consumer's row stores, because a consumer can outlive its bucket.
 fn select(view: &View, bucket: Option<&str>, target: Option<&str>) -> Result<Vec<(ConsumerId, ConsumerRow)>> {
     let mut found = query::consumers(view, None)?;
     found.retain(|((_, name), row)| {
@@ -120,8 +120,7 @@ fn require_finalized(view: &View) -> Result<()> {
     Ok(())
 }
 
-/// Starts a deep verification of every replica, which changes nothing there. A pass that repairs is left alone, whether it is running
-/// or is due after a rollback.
+/// Starts a deep, report-only comparison of every replica. Skips a replica whose repairing comparison is running or due.
 pub(super) async fn verify_all(client: &Client) -> Result<()> {
     let view = client.read().await?;
     let mut operations = Vec::new();

@@ -44,10 +44,10 @@ const LEFTOVER_REASON: &str =
 
 const ASSUMED_REASON: &str = "a client has written or deleted it here, and the source's object is assumed to be older";
 
-/// How long a plan counts the source's objects.
+/// How long the planning of a migration may spend counting the source's objects.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a plan waits for the quota, which it can do without.
+/// How long the planning of a migration waits for the source bucket's quota before it continues without it.
 const QUOTA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a handler waits for everything else that it needs from the source.

@@ -41,7 +41,7 @@ struct Route {
 }
 
 enum Input {
-    /// The gateway authorizes the action of this endpoint.
+    /// The gateway requires the same permission as for this endpoint of Cairn's admin API.
     Like(&'static endpoints::Route),
     /// The handler authorizes.
     Plain,

@@ -223,7 +223,7 @@ fn object_key(row_key: &[u8]) -> Result<ObjectKey, RowError> {
     })
 }
 
-/// The writer of a row, and what the row counts.
+/// The user who wrote a row, and the space usage that the row accounts for.
 fn measure(
     view: &View,
     table: Table,

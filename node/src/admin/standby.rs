@@ -52,7 +52,7 @@ pub(super) fn check_role(view: &View, caller: &Caller) -> Result<()> {
 async fn site_key(standby: &Standby, caller: &Caller) -> Result<(Credentials, PairingResult)> {
     require(caller.principal.is_root(), "pairing gives another site access to everything, and needs a root key")?;
     let view = standby.deps.client.read().await?;
-    // Pairing again must not be a way to shorten received history.
+    // Require the site key, so that other keys cannot shorten the history received from another site by pairing again.
     if HistoryRow::all(&view)?.iter().any(|(_, history)| history.keeps_received()) {
         require_site_key(caller, "pair a site that keeps received history")?;
     }

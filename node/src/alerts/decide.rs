@@ -54,7 +54,7 @@ pub enum Event {
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Sent {
     sequence: u64,
-    /// Tells this receiver from an earlier one with the same name.
+    /// Distinguishes this receiver from an earlier one with the same name.
     receiver: u64,
     problems: BTreeSet<Problem>,
     last_ms: u64,

@@ -46,7 +46,7 @@ const TIMELINE_MAX: LogIndex = LogIndex(3 << 46);
 /// Below the timeout of the client.
 const METADATA_CHECK_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// For one node's check of a directory.
+/// How long one node may take to check the backup directory.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 const RPC_TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -106,7 +106,7 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
     })
 }
 
-/// A valid request for a location, which may be the present one.
+/// A validated request to enable the external backup, at a new location or at the current one.
 struct Change {
     /// The view in which the request was validated, and the backup's row in it.
     view: View,
@@ -185,7 +185,7 @@ impl Change {
         Ok(catalog)
     }
 
-    /// Returns the nodes that could not check the label, because they are down.
+    /// Initializes the backup's label file, unless read-only. Returns the nodes that are down and so could not check that file.
     async fn label_location(&self, service: &BackupService) -> Result<Vec<String>> {
         let Self { location, repository, .. } = self;
         let tested = if self.read_only {
@@ -254,9 +254,9 @@ impl Change {
     }
 }
 
-/// Whether a location that lacks this pack must be refused. Without `needs_all`, data that the drives have is uploaded again.
-/// A pack that is already known to be lost does not count at the present location, but most of it may still be readable
-/// there, so it must be copied to a new one.
+/// Whether a backup location that lacks this pack must be refused. Without `needs_all`, only packs with remote data are required,
+/// because the rest can be uploaded again. A pack that is known to be lost is not required at the current location, but must be
+/// copied to a new one, because most of it may still be readable.
 fn is_required(pack: &PackRow, needs_all: bool, is_same_place: bool) -> bool {
     (needs_all || pack.remote_bytes > 0) && !(pack.is_lost && is_same_place)
 }
@@ -314,7 +314,7 @@ fn require_complete_check(remaining_bytes: Result<u64, BackupError>) -> Result<(
     }
 }
 
-/// Makes this cluster the writer of the location. Returns the new timeline, or `None` if it already was the writer.
+/// Makes this cluster the writer of the external backup. Returns the new timeline, or `None` if it already was the writer.
 pub async fn take_over(service: &BackupService) -> Result<Option<LogIndex>> {
     require_no_recovery(service).await?;
     let (repository, opened) = service.open(BackupTarget::External).await?;
@@ -379,7 +379,7 @@ async fn within_timeout<T>(dir: &Path, check: impl Future<Output = Result<T, Sto
     tokio::time::timeout(CHECK_TIMEOUT, check).await.map_err(timed_out)?.map_err(conflict)
 }
 
-/// Each label has a random salt, so two nodes find the same hash only if they share the directory.
+/// Hashes the backup's label file. It has a random salt, so two nodes get the same hash only if they share the directory.
 async fn label_hash(access: &BackupAccess, dir: &Path) -> Result<String> {
     let store = DirectoryStore::new(access.context.clone(), dir.to_owned());
     let label = async {

@@ -62,7 +62,7 @@ impl BackupService {
         Ok(self.drives_may_lack_data().await?.then_some("it may have the only copy of some data: wait until `cairn status` shows that the drives have it all, and see `cairn unreadable`"))
     }
 
-    /// Only a finished scan shows that the drives have everything, so this waits for one.
+    /// Waits for a reconciliation scan to finish, because only that shows that the drives have all data. True after a timeout.
     pub async fn drives_may_lack_data(&self) -> Result<bool> {
         let deadline = Instant::now() + SCAN_TIMEOUT;
         loop {

@@ -24,7 +24,7 @@ use crate::api_error::{Result, conflict, invalid, not_found};
 pub type Verifications = Mutex<BTreeMap<BackupTarget, VerificationRun>>;
 
 pub struct VerificationRun {
-    /// The settings under which the backup was opened.
+    /// The log index of the settings with which the backup was opened.
     configured: LogIndex,
     sample: u64,
     state: OnDemand<BackupVerification>,

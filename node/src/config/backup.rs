@@ -1,4 +1,4 @@
-//! The settings of a node for the metadata backups. Where they are written is a setting of the cluster.
+//! A node's settings for the metadata backups. The destination of a backup is a cluster-wide setting instead.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The checksum of the JSON files in the state directory (`docs/formats/README.md`).
 //!
-//! It is a last line of tabs and spaces, which JSON parsers skip. A field would not do: release 0.2.0 refuses unknown fields in
-//! `cluster.json`, and `drive-paths.json` is an array.
+//! The checksum is encoded as a last line of tabs and spaces, which JSON parsers skip. It cannot be a field: release 0.2.0
+//! refuses unknown fields in `cluster.json`, and `drive-paths.json` is an array.
 //!
 //! A file without that line is accepted, because 0.2.0 wrote none. A flipped bit cannot hide the line: it either leaves one of the two
 //! leading tabs in the trailing whitespace, or puts a character after the document that the parser refuses.

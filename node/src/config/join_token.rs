@@ -26,7 +26,7 @@ const PREFIX_V2: &str = "cairn-join-2-";
 
 const PREFIX: &str = "cairn-join-";
 
-/// A recorded handshake allows an offline search for the secret, so a password is not enough.
+/// The secret must be longer than a typical password, because a recorded handshake allows an offline brute-force search.
 const PHRASE_CHARACTERS_MIN: usize = 32;
 
 const CHECKSUM_BYTES: usize = 4;

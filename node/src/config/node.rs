@@ -256,7 +256,7 @@ pub struct InvalidMemory;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MetadataDriveSettings {
     pub dirs: Vec<PathBuf>,
-    /// Keeps the durable copies on the data drives, however many metadata drives there are.
+    /// Keeps the log and the durable copies of the runs on the data drives, however many metadata drives there are.
     pub cache_only: bool,
 }
 
@@ -278,7 +278,7 @@ pub enum Incomplete {
 pub struct StorageOnlyCreator;
 
 impl NodeConfig {
-    /// Validates what the types do not. The error is a key and a reason.
+    /// Checks the constraints that the types cannot express. The error is the setting's key and a reason.
     #[expect(clippy::too_many_lines, reason = "a table of all rules")]
     pub fn validate(&self) -> Result<(), (&'static str, String)> {
         fn has_duplicate<T: Ord>(items: &[T]) -> bool {

@@ -23,7 +23,7 @@ pub struct OtlpConfig {
     pub ca: Option<PathBuf>,
 }
 
-/// A key and a reason. The reason never quotes the value, which may contain a credential.
+/// The key of the invalid setting, and a reason. The reason never quotes the value, which may contain a credential.
 type Invalid = (&'static str, &'static str);
 
 impl OtlpConfig {

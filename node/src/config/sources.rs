@@ -74,7 +74,7 @@ impl Settings {
 }
 
 impl<S: Scope> Settings<S> {
-    /// Drops the settings that come from the environment, except those of the log. Returns the names of their variables.
+    /// Drops the settings that come from the environment, except `log.*`. Returns the variable names of the dropped settings.
     pub fn ignore_environment(&mut self) -> Vec<String> {
         let is_ignored = |key: &String, given: &mut Given| {
             !key.starts_with("log.") && settings::find(key).is_some_and(|setting| setting.variable() == given.origin)
@@ -82,7 +82,7 @@ impl<S: Scope> Settings<S> {
         self.values.extract_if(.., is_ignored).map(|(_, given)| given.origin).collect()
     }
 
-    /// Whether the state directory may be the user's own: there is no `--state`, no `--peers` and no configuration file.
+    /// Whether the per-user state directory may be used: there is no `--state`, no `--peers` and no configuration file.
     pub fn allows_user_state(&self) -> bool {
         self.file.is_none() && !self.values.contains_key("state") && !self.values.contains_key("peers")
     }
@@ -130,7 +130,7 @@ impl<S: Scope> Settings<S> {
     }
 }
 
-/// Refuses drives that are really something else. They would otherwise be created and formatted.
+/// Refuses drive arguments that look like mistakes, such as a URL or a boolean. They would otherwise be created and formatted.
 fn check_drive_arguments(values: &Values) -> Result<(), ConfigError> {
     let texts =
         |key: &str| values.get(key).and_then(|it| it.value.as_array()).into_iter().flatten().filter_map(Value::as_str);
@@ -404,7 +404,7 @@ mod tests {
         }
     }
 
-    /// `NodeConfig` rejects unknown keys, so this finds a row that has no field.
+    /// `NodeConfig` rejects unknown keys, so this test finds a row of the settings table that has no field.
     #[test]
     fn every_setting_has_a_field() {
         let dir = tempfile::tempdir().unwrap();

@@ -214,7 +214,8 @@ pub struct KeyMove {
 }
 
 impl KeyMove {
-    /// Copies the files, unless the state directory has keys. The cluster file comes last, so an interrupted copy is repeated.
+    /// Copies the key files from a taken-over drive to the state directory, unless that has keys. The cluster file comes last, so
+    /// an interrupted copy is repeated.
     pub fn begin(config: &NodeConfig) -> Result<Option<Self>, TakeoverError> {
         let from = config.taken_over.iter().map(|dir| state_in(dir)).find(|state| state.join(CLUSTER_FILE).exists());
         let Some(from) = from.filter(|from| !is_same_file(&from.join(CLUSTER_FILE), &config.state.join(CLUSTER_FILE)))
@@ -228,7 +229,7 @@ impl KeyMove {
         Ok(Some(moved))
     }
 
-    /// Its regular files, with the cluster file last.
+    /// The files to move out of `from`, with the cluster file last.
     fn files(&self) -> io::Result<Vec<PathBuf>> {
         let mut files: Vec<PathBuf> =
             self.from.read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
@@ -251,7 +252,8 @@ impl KeyMove {
         Ok(())
     }
 
-    /// Removes the files that have a copy. Call it once the drives are locked. Returns whether the keys have left the drive.
+    /// Removes the originals of the copied files. Call it once the drives are locked. Returns whether the keys have left the
+    /// drive.
     pub fn finish(self) -> Result<bool, TakeoverError> {
         let remove = || {
             // Use a probe file to detect that `from` and `to` are one directory. Device numbers can differ between two mounts.

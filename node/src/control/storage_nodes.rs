@@ -53,7 +53,7 @@ impl RemoteRegistry {
         Self { current: AtomicUsize::new(pool.node().0 as usize), pool, members }
     }
 
-    /// After success, the node is registered and no member id of it is valid, so its log is no longer needed.
+    /// After success, the node is registered and is not a Raft member, so its operation log is no longer needed.
     pub async fn register(&self, request: &RegistrationRequest) -> Result<(), RegistryError> {
         self.call(REGISTER_STORAGE, encode(request), ATTEMPTS_MAX).await
     }
@@ -126,7 +126,8 @@ impl StorageNodeService {
         registration::register_node(&self.client, request).await
     }
 
-    /// Succeeds only if a linearizable read shows no member of the node. Otherwise it takes a step towards that.
+    /// Removes the node's Raft learners, and returns an error so that the node retries. Succeeds only once a linearizable read
+    /// shows that the node has no member left.
     ///
     /// A voter is left to the voter reconciler, which counts a storage-only node as dead and so promotes a replacement first.
     async fn remove_members(&self, node: NodeId) -> Result<(), RegistryError> {

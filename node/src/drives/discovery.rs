@@ -68,7 +68,7 @@ pub struct Discovery {
 pub struct SkippedDir {
     pub path: PathBuf,
     pub reason: Fault,
-    /// Whether it returned an I/O error or is damaged, in which case it may hold any of the drives.
+    /// Whether the directory returned an I/O error or is damaged. If so, it is unknown which of the node's drives it holds.
     pub io_error: bool,
 }
 

@@ -36,7 +36,7 @@ fn newest(records: &[MemberRecord]) -> MemberRecord {
     }
 }
 
-/// Determines the node's generation, and puts all its drives into it. Required before the log is opened.
+/// Determines the node's generation, and sets all its drives to that generation. Required before the log is opened.
 pub fn enter(locked: &LockedDrives) -> anyhow::Result<MemberRecord> {
     let (mut readable, mut records) = (Vec::new(), Vec::new());
     on_working_drives(locked.dirs(), |dir| {

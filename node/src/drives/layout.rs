@@ -6,7 +6,8 @@
 //! at least r                  r copies on metadata drives
 //! ```
 //!
-//! The log moves first, and the runs follow its drive set. So a start finds the layout in the log, and needs no other record.
+//! When the layout changes, the log moves first, and the runs follow to the log's drives. A start therefore derives the layout
+//! from the log's drive set, and needs no other record.
 
 use std::path::PathBuf;
 use std::sync::Arc;

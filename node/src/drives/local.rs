@@ -92,7 +92,7 @@ type FailureTimes = Arc<Mutex<BTreeMap<DriveId, Instant>>>;
 #[derive(Debug)]
 struct OpenDrive {
     drive: Arc<Drive>,
-    /// What the drive sets hold: the drive itself or, if it was replaced and could resume, a placeholder.
+    /// This drive's entry in each `Drives` set: the drive itself, or a placeholder if it was replaced and could resume.
     published: Arc<dyn ChunkStore>,
     scrub: Option<Scrub>,
     added: bool,
@@ -203,7 +203,7 @@ impl LocalDrives {
         self.record_disks(dir, FsCapabilities::assumed(&**dir.files(), dir.path()), env);
     }
 
-    /// Finds the disks of a drive that has just been opened: later, the disk may hang. A simulated drive has none.
+    /// Records a drive's physical disks right after it is opened, because a disk may hang later. Simulated drives have none.
     fn record_disks(&self, dir: &DriveDir, filesystem: FsCapabilities, env: &Environment) {
         if env.writer_mode == WriterMode::Thread {
             let location = device::locate(dir.identity().drive, dir.path());
@@ -220,7 +220,7 @@ impl LocalDrives {
         }
     }
 
-    /// Needs no I/O. `metadata` is this node's member, if it has one.
+    /// Needs no I/O. `metadata` is this node's Raft member, if it has one.
     pub fn report(&self, metadata: Option<&MetadataNode>) -> StorageReport {
         let fault = |store: &dyn ChunkStore| Some((store.drive(), store.writable().err()?));
         let mut faults: BTreeMap<_, _> = self.failed.iter().filter_map(|drive| fault(&**drive)).collect();
@@ -301,7 +301,7 @@ impl LocalDrives {
         set
     }
 
-    /// Like [`Self::stores`], for a set that was needed before the drives were open.
+    /// Like [`Self::stores`], but adds the drives to a `set` that had to be created before they were open.
     pub fn fill(&self, set: &Arc<Drives>) {
         let failed = self.failed.iter().map(|drive| drive.clone() as Arc<dyn ChunkStore>);
         self.entries
@@ -368,7 +368,7 @@ impl LocalDrives {
         self.opened().iter().find(is_obstacle).map_or(Ok(()), |obstacle| Err(ClearError::Unsafe(label(obstacle.dir()))))
     }
 
-    /// Completes when a write error has left no drive that accepts chunks, so that only opening them again lets writes continue.
+    /// Completes when write errors have left no drive that accepts chunks. Writes then need the drives to be reopened.
     pub async fn last_drive_failed(&self) {
         loop {
             self.idle().sleep(MONITOR_INTERVAL).await;
@@ -427,7 +427,7 @@ impl LocalDrives {
         join_all(checks).await.into_iter().flatten().collect()
     }
 
-    /// Runs the checks that the monitors of an idle server have delayed.
+    /// Checks each drive's files now, if the drive monitors have delayed their checks because the server was idle.
     pub async fn check_if_delayed(&self) {
         let idle = self.idle();
         let is_delayed = idle.delays_polls();
@@ -457,7 +457,7 @@ impl LocalDrives {
         remembered::record(self.state_dir.as_deref(), self.node, open, change).await
     }
 
-    /// Lets later starts skip the path of a drive that is no longer needed, unless another drive has taken it.
+    /// Lets later starts skip the path of a drive that is no longer needed, unless another drive now uses the path.
     pub async fn retire_path(&self, drive: DriveId, path: &str) {
         let is_taken = self.opened().iter().any(|open| open.drive() != drive && label(open.dir()) == path);
         if !is_taken && let Err(error) = self.remember(Change::Retire(path.into())).await {
@@ -551,7 +551,7 @@ async fn close_drive(drive: Arc<Drive>, scrub: Option<Scrub>) -> Result<(), Chun
     tokio::time::timeout(CLOSE_TIMEOUT, closing).await.unwrap_or_else(timed_out)
 }
 
-/// The options for one of this many drives.
+/// The options for each drive of a node that has `drives` drives.
 pub fn drive_options(env: &Environment, drives: usize) -> DriveOptions {
     let index = env
         .index_cache_mib

@@ -239,7 +239,8 @@ impl LockedDrives {
         Ok(Self { moved, ..Self::new(dirs, unusable, secret, u16::try_from(paths.len()).unwrap_or(u16::MAX)) })
     }
 
-    /// Also opens the metadata drives, and formats them if the node is new. Required before the log is opened, even if there are none.
+    /// Opens the metadata drives, and formats them if the node is new. Call it before opening the log, even on a node without
+    /// metadata drives.
     pub fn with_metadata_drives(self, env: &Environment, settings: &MetadataDriveSettings) -> Result<Self, LockError> {
         match MetadataDrives::open(env, settings, &self.dirs) {
             Ok(metadata) => Ok(Self { metadata: Arc::new(metadata), ..self }),
@@ -309,7 +310,7 @@ impl LockedDrives {
         self.dirs[0].generation()
     }
 
-    /// The directories of both classes that are configured but not in use.
+    /// The directories of the data drives and metadata drives that are configured but not in use.
     pub fn missing(&self) -> Vec<PathBuf> {
         let metadata = self.metadata.describe().into_iter().filter(|drive| drive.id.is_none());
         self.unusable.iter().map(|dir| dir.path.clone()).chain(metadata.map(|drive| drive.path.into())).collect()

@@ -37,7 +37,7 @@ use crate::faults::FaultRecord;
 /// The interval between reconciliations. It can be long, because a lost drive does not block the log meanwhile.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A drive that takes longer to check or to mark is considered to hang.
+/// A drive is considered hung if checking it, or writing its marker file, takes longer than this.
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The problem of a metadata drive that was absent when its node received a new member id.
@@ -57,10 +57,10 @@ pub enum ReconcileError {
 /// What one reconciliation leaves for the next, and for the status.
 #[derive(Debug, Default)]
 struct ReconcileState {
-    /// The data drives whose marker was set last, and its value.
+    /// The data drives that `mark` last updated, and whether it recorded that the metadata is on metadata drives.
     marked: Option<(BTreeSet<DriveId>, bool)>,
     metadata_drives_needed: Option<usize>,
-    /// The metadata drives that are too small for durable copies, and the size that they would need.
+    /// The metadata drives that are too small for durable copies of the metadata, and the size that each would need.
     too_small: BTreeMap<DriveId, u64>,
 }
 
@@ -199,7 +199,7 @@ impl LogDrives {
         self.metadata_drives.insert(dir);
     }
 
-    /// Gives up the drive that was at this path, so that its copies are not expected on a new one there.
+    /// Retires the metadata drive that was at `path`, so that its copies are not expected on a new drive there.
     pub async fn retire_metadata_drive(&self, path: &Path) {
         let old = self.metadata_drives.usable().into_iter().chain(self.metadata_drives.failed());
         let old: BTreeSet<DriveId> = old.filter(|dir| dir.path() == path).map(|dir| dir.identity().drive).collect();
@@ -229,7 +229,7 @@ impl LogDrives {
         result
     }
 
-    /// Records a new epoch, and replaces a witness that has disappeared.
+    /// Records the log's epoch in the witness file if the epoch is new, and recreates the file if it has disappeared.
     async fn refresh_witness(&self) {
         if let Some(witness) = &self.witness {
             witness.enable();
@@ -251,7 +251,7 @@ impl LogDrives {
         let Plan { mut leaving, staying, copies } = {
             let view = self.client.read_stale();
             let mut drives = drive_states(&view)?;
-            // The log leaves a dropped drive at once, without the grace period that its chunks get.
+            // Treat a dropped drive as removed, so that the log leaves it at once. Only its chunks get a grace period.
             drives
                 .iter_mut()
                 .filter(|(drive, _)| self.dropped.contains(drive))
@@ -308,7 +308,7 @@ impl LogDrives {
         Ok(())
     }
 
-    /// Gives up the metadata drives that have disappeared or hang. Returns whether the others hold durable copies of runs.
+    /// Marks metadata drives that are gone or hung as failed. Returns whether the others hold durable copies of runs.
     async fn check_metadata_drives(&self, class: DriveClass) -> bool {
         let mut holds_runs = false;
         for dir in self.metadata_drives.usable() {
@@ -370,7 +370,7 @@ impl LogDrives {
         }
     }
 
-    /// Makes the status available before the first reconciliation, which a read-only node never runs.
+    /// Publishes where the metadata is stored without waiting for a reconciliation, which a read-only node never runs.
     pub fn publish_initial_location(&self) {
         self.publish(&ReconcileState::default());
     }
@@ -481,7 +481,7 @@ impl LogDrives {
         Ok(true)
     }
 
-    /// Charges the damaged copies that were found in the log and the runs to their drives.
+    /// Adds the damaged copies that were found in the log and the runs to the error counts of their drives.
     fn count_damage(&self, faults: &FaultRecord) {
         self.log
             .take_damaged_copies()

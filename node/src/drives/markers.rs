@@ -33,7 +33,7 @@ mod tests {
     fn unreadable_marker_is_present() {
         let dir = tempfile::tempdir().unwrap();
         assert!(!is_present(&RealFs, dir.path(), "marker"));
-        // Not even root can open a socket.
+        // Use a socket as the unreadable marker, because not even root can open one.
         std::os::unix::net::UnixListener::bind(dir.path().join("marker")).unwrap();
         assert!(is_present(&RealFs, dir.path(), "marker"));
     }

@@ -220,8 +220,8 @@ pub fn format(env: &Environment, path: &Path, cluster: ClusterId, node: NodeId) 
     DriveDir::format(env.files.clone(), path, DriveIdentity { class: DriveClass::Metadata, ..identity })
 }
 
-/// Checks that a drive is not detached, and keeps its cache directory present, and empty unless it `is_cache`. Returns
-/// whether the drive holds a durable copy of a run. The error is the drive's problem. Blocks.
+/// Fails if the drive is detached. Creates its run cache directory if that is missing, and empties it unless `is_cache`. Returns
+/// whether the drive holds a durable copy of a run. Blocks.
 pub fn check(dir: &DriveDir, is_cache: bool) -> Result<bool, String> {
     let (files, cache) = (dir.reserve(), dir.run_cache());
     dir.check();

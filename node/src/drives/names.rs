@@ -56,8 +56,8 @@ impl Names {
         self.name(row.node).map_or_else(|| row.label.clone(), |node| format!("{node}:{}", row.label))
     }
 
-    /// Replaces the ids of known nodes and drives by their names. For messages from lower layers, which know only ids. Commands in
-    /// backticks keep theirs, because a name may need quotes or match several drives.
+    /// Replaces the ids of known nodes and drives by their names. For messages from lower layers, which know only ids. Ids inside
+    /// backticked commands are kept, because a name may need quotes or match several drives.
     pub fn replace_ids(&self, text: &str) -> String {
         let name = |word: &str| {
             let word = Some(word).filter(|word| word.len() == ID_DIGITS)?;

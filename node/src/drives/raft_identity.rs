@@ -28,7 +28,7 @@ pub struct RaftIdentity {
 }
 
 impl RaftIdentity {
-    /// Loads the newest record, puts all drives into its generation, and counts this start.
+    /// Loads the newest member record, switches all drives to its generation, and raises the start counter.
     pub fn load(env: &Environment, locked: &LockedDrives) -> anyhow::Result<Self> {
         let mut identity = Self { record: generation::enter(locked)? };
         // Drives restored from a snapshot have an old start count, and gossip ignores a count that it has already seen. So add a
@@ -39,7 +39,7 @@ impl RaftIdentity {
         Ok(identity)
     }
 
-    /// Makes the next start count higher than `starts`.
+    /// Ensures that the start counter is higher than `starts` at the next start.
     pub fn raise_starts(&mut self, locked: &LockedDrives, starts: u64) -> anyhow::Result<()> {
         self.record.starts = self.record.starts.max(starts);
         self.save(locked)
@@ -51,7 +51,7 @@ impl RaftIdentity {
         generation::switch(locked, self.record)
     }
 
-    /// The record as of this start. Consent, or a newer generation, may have been recorded since.
+    /// The member record as of this start. Consent to a recovery, or a newer generation, may have been stored since.
     pub fn record(&self) -> MemberRecord {
         self.record
     }
@@ -78,8 +78,8 @@ impl RaftIdentity {
         self.set_membership(locked, RaftMember { member, stage: MemberStage::Joining })
     }
 
-    /// Deletes the log and the runs, and forgets the id. Call it only after a quorum has confirmed that the node is no
-    /// member. Without an id it still deletes them, because a drive may have been missing the first time.
+    /// Deletes the log and the runs, and forgets the member id. Call it only after a quorum has confirmed that the node is not a
+    /// member. It deletes the files even without an id, because an earlier call may have missed an absent drive.
     pub fn leave(&mut self, locked: &LockedDrives) -> anyhow::Result<()> {
         on_working_drives(locked.dirs(), |dir| dir.delete_log())?;
         for dir in locked.dirs().iter().filter(|dir| dir.generation() > 0) {

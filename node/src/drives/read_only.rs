@@ -32,7 +32,7 @@ impl ReadOnlyMode {
         matches!(self.reason, ReadOnlyReason::NoWitness | ReadOnlyReason::AutoHealOff)
     }
 
-    /// `data_drive` is one of the missing drives, unless they are metadata drives.
+    /// Advice for the operator. `data_drive` is a missing data drive, or `None` if only metadata drives are missing.
     pub fn remedy(&self, data_drive: Option<DriveId>) -> String {
         let ids = id_list(&self.missing);
         let restart =

@@ -19,7 +19,7 @@ use minicbor::{Decode, Encode};
 pub struct Selection {
     #[n(0)]
     pub node: NodeId,
-    /// More drives, which may be removed or belong to another node.
+    /// Additional drives to select, even if they are removed or belong to another node.
     #[n(1)]
     pub drives: Vec<DriveId>,
     /// Also selects the lost drives of all nodes, which scans the table.
@@ -52,7 +52,7 @@ pub trait DriveRegistry: Debug + Send + Sync {
     /// Commits the operations in one proposal, and returns the first rejection.
     async fn commit(&self, operations: Vec<Operation>) -> Result<(), RegistryError>;
 
-    /// Whether a stripe on this drive cannot be decoded from the `working` ones. A storage-only node must assume so.
+    /// Whether a stripe on this drive cannot be decoded from the `working` drives. A storage-only node must assume so.
     async fn is_needed(&self, _drive: DriveId, _working: BTreeSet<DriveId>) -> Result<bool, RegistryError> {
         Ok(true)
     }

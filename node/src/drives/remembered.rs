@@ -135,7 +135,7 @@ pub fn resolve(
                     dirs.push(path.clone());
                 }
             }
-            // The path has another use now. If its drive is still needed, the status reports that as missing.
+            // Skip a path that now holds something else. If its former drive is still needed, the status reports it as missing.
             Ok(DirState::Drive { .. } | DirState::Foreign(_)) => {}
             _ => dirs.push(path.clone()),
         }

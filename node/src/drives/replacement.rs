@@ -350,7 +350,7 @@ fn unavailable(error: impl std::fmt::Display) -> AddDriveError {
     AddDriveError::Unavailable(error.to_string())
 }
 
-/// A drive that stripes need must not be declared lost while it can be read, unless it is detached.
+/// Whether the drive must be drained instead of declared lost: it is attached and readable, and stripes need it.
 async fn must_be_drained(
     registry: &dyn DriveRegistry,
     store: &dyn ChunkStore,

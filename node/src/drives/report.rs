@@ -65,12 +65,12 @@ impl StorageReport {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct LogReport {
-    /// Each entry is on this many of the drives.
+    /// Each log entry is stored on this many of `drives`.
     #[n(0)]
     pub copies: u8,
     #[n(1)]
     pub drives: BTreeSet<DriveId>,
-    /// Those of the drives whose copies are missing or unreadable. A full drive keeps its copies.
+    /// The drives whose copies of the log are missing or unreadable. A full drive keeps its copies.
     #[n(2)]
     pub failed: BTreeSet<DriveId>,
     /// Why the log has stopped using drives.
@@ -80,7 +80,8 @@ pub struct LogReport {
     pub under_replicated_parts: u64,
     #[n(5)]
     pub runs_with_deleted_files: u64,
-    /// The fewest copies of any run, if that is less than `copies`. Runs follow the log to a new drive in the background.
+    /// The fewest copies of any run, if less than `copies`. When the log gets a new drive, runs are copied there in the
+    /// background.
     #[n(6)]
     pub run_copies: Option<u8>,
     /// On the leader, the voters that acknowledge no entries. A voter with a hung log still responds to other requests.

@@ -42,13 +42,13 @@ pub enum TopologyError {
     Other(#[from] anyhow::Error),
 }
 
-/// A registered drive that is missing, and that the rows do not have as lost.
+/// A registered drive that is missing, but has not been declared lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MissingDrive {
     pub drive: DriveId,
     /// Its path.
     pub label: String,
-    /// Whether it counts as a failure. It does not if it holds no chunks, or during a recovery.
+    /// Whether the drive's absence counts as a failure. False if the drive holds no chunks, or during a recovery.
     pub is_needed: bool,
 }
 
@@ -249,7 +249,7 @@ pub async fn record_location(
     }
 }
 
-/// Stops expecting drives at remembered paths if they have moved, were given up, or were never registered.
+/// Retires the paths in `drives.json` whose drives have moved, are lost or removed, or were never registered.
 async fn retire_unused_paths(
     env: &Environment,
     locked: &LockedDrives,

@@ -181,7 +181,7 @@ pub fn record_paths(state: &Path, drives: &[PathBuf]) -> Result<(), StateFileErr
     write().map_err(|source| StateFileError { path, source })
 }
 
-/// Lets commands find the state directory of a takeover among those of this user.
+/// Links the state directory of a MinIO takeover into this user's state directories, so that commands find it.
 pub fn link(state: &Path) -> io::Result<()> {
     // Create no link inside a MinIO drive, which can be the home directory in the container image.
     let Some(root) = root().filter(|root| !root.ancestors().any(takeover::has_minio)) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Turns a disk of a mirror that hangs into one that has failed, so that the ordinary failover applies (ADR 0115).
+//! Treats a hung disk of a mirror as failed, so that the ordinary failover applies (ADR 0115).
 //!
 //! ```text
 //! call -> worker thread -> returns                 -> result
@@ -32,7 +32,7 @@ use cairn_storage_node::{DriveClass, DriveIdentity, WRITE_PROBE};
 use crate::config::node::NodeConfig;
 use crate::drives::remembered;
 
-/// A call or a probe that takes longer is slow.
+/// The interval between checks. A filesystem call or a probe that takes longer than this counts as slow.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A hung drive is abandoned only after the other drives have worked at this many consecutive checks. That is 30 s, enough for a
@@ -81,7 +81,7 @@ fn abandoned() -> io::Error {
 }
 
 impl Watchdog {
-    /// `None` unless the settings are those of a standalone server that heals by itself.
+    /// `None` unless the settings are those of a standalone server with `auto_heal` enabled.
     pub fn for_server(files: &Arc<dyn FileSystem>, config: &NodeConfig) -> Option<Arc<Self>> {
         if config.is_cluster_node() || config.drives.is_empty() || !config.auto_heal {
             return None;
@@ -104,7 +104,7 @@ impl Watchdog {
         })
     }
 
-    /// Watches the calls at and below a drive's directory. Opening a drive does this too.
+    /// Watches the filesystem calls on paths at and below a drive's directory. Opening a drive does this too.
     fn watch(&self, dir: &Path) {
         self.drives.lock().entry(dir.to_owned()).or_default();
     }
@@ -279,7 +279,7 @@ impl WatchedDrive {
         self.0.lock().is_abandoned
     }
 
-    /// Makes the call, unless the drive is abandoned.
+    /// Runs `call`, and counts it as running until it returns. Fails at once if the drive is abandoned.
     fn count<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let mut calls = self.0.lock();
         if calls.is_abandoned {
@@ -303,7 +303,7 @@ fn spawn_worker() -> io::Result<Worker> {
     Ok(worker)
 }
 
-/// A frozen filesystem still serves reads and syncs, so only a change shows that a disk works.
+/// Probes with a write, because a frozen filesystem still serves reads and syncs.
 fn write_probe(files: &dyn FileSystem, dir: &Path) -> io::Result<()> {
     let path = dir.join(WRITE_PROBE);
     match files.create(&path) {

@@ -158,7 +158,7 @@ impl WitnessFile {
         self.load().is_ok_and(|contents| contents.independent)
     }
 
-    /// The drives on which the server last ran, or none without a valid file.
+    /// The drives on which the server last ran. Empty if there is no valid witness file.
     pub fn drives(&self) -> BTreeSet<DriveId> {
         self.load().map(|contents| contents.drives).unwrap_or_default()
     }

@@ -4,7 +4,7 @@ use cairn_admin_api::api::drive::DriveCondition;
 
 use crate::faults::DriveErrors;
 
-/// One failure may have been a loose cable, so the next start tries the drive again. After a second, it waits for an operator.
+/// One write failure may be a loose cable, so the next start retries the drive. After two, an operator must act.
 const WRITE_FAILURES_MAX: u32 = 1;
 
 #[derive(Debug, Clone, Copy, Default)]

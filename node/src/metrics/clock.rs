@@ -1,4 +1,4 @@
-//! How far the time in the log is off.
+//! Metrics of how far the time in the Raft log differs from the nodes' clocks.
 
 use cairn_admin_api::api::clock::ClockStatus;
 use prometheus_client::registry::Registry;

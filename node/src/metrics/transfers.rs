@@ -1,4 +1,4 @@
-//! Metrics of notifications, replication and migrations. They have no label for the bucket, because only the number of targets is small.
+//! Metrics of notifications, replication and migrations. They are labeled by target, not by bucket, to keep the series few.
 
 use cairn_admin_api::api::consumer::{ConsumerTotals, Transfers};
 use prometheus_client::registry::Registry;

@@ -54,7 +54,7 @@ impl From<sled::Error> for DatabaseError {
     }
 }
 
-/// sled asserts on the data that it reads. This is unwind-safe because the database is closed after any error.
+/// Catches sled's panics on damaged data. This is unwind-safe because the database is closed after any error.
 pub fn catch_panic<T>(call: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err(DatabaseError::Damaged("sled panicked".to_owned())))
 }
@@ -129,7 +129,7 @@ impl Database {
         Ok(())
     }
 
-    /// Records in the future were written under a wrong clock, and would otherwise stay indefinitely.
+    /// Deletes old records, and also future ones, which a wrong clock wrote and which would otherwise stay indefinitely.
     fn expire(&self, tier: Tier, now: u64) -> Result<()> {
         let past = self.0.range(key(tier, 0)..key(tier, now.saturating_sub(tier.retention() + tier.step())));
         let future = self.0.range(key(tier, now + DAY)..key(tier, u64::MAX));

@@ -23,7 +23,7 @@ pub enum Count {
 
 pub const COUNTS: usize = Count::SentBytes as usize + 1;
 
-/// Bucket `n` begins at `2^(n/2)` times [`LATENCY_MICROS_MIN`], and the last one at 47 seconds.
+/// Histogram bucket `n` begins at `2^(n/2)` times [`LATENCY_MICROS_MIN`]. The last bucket begins at 47 seconds.
 pub const LATENCY_BUCKETS: usize = 40;
 const LATENCY_MICROS_MIN: u64 = 64;
 
@@ -34,7 +34,7 @@ pub struct Sample {
     pub seconds: u64,
     #[n(1)]
     pub counts: [u64; COUNTS],
-    /// The number of requests in each bucket that is not empty.
+    /// The number of requests in each non-empty bucket of the latency histogram.
     #[n(2)]
     pub latency: BTreeMap<u8, u64>,
     /// The size of the chunks at the end of the interval.

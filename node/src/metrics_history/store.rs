@@ -12,7 +12,7 @@ use super::tier::{DAY, Range, Tier};
 /// How many steps of each tier are kept in memory: two hours, a day, and two months.
 const UNSAVED_STEPS_MAX: u64 = 1440;
 
-/// The number of samples between attempts to open the database is doubled up to this, which is an hour.
+/// The wait between attempts to open the database doubles up to this many samples, which is an hour.
 const RETRY_SAMPLES_MAX: u32 = 720;
 
 /// The period over which the growth of the used space is measured.
@@ -20,7 +20,7 @@ const GROWTH_SECONDS: u64 = 7 * DAY;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Series {
-    /// By the start of their step. A step in which nothing was recorded is left out.
+    /// One sample for each time step, keyed by the step's start. A step in which nothing was recorded is left out.
     pub points: BTreeMap<u64, Sample>,
     pub latest: Sample,
     /// The age in seconds and the used bytes of the oldest record in the last week.
@@ -87,7 +87,7 @@ impl Store {
         Ok(())
     }
 
-    /// Continues in memory until the next attempt, which starts from an empty database if this one is damaged.
+    /// Keeps samples in memory until the next attempt to open the database, which starts empty if it was damaged.
     fn close(&mut self, error: &DatabaseError) {
         let database = self.database.take();
         let closed = catch_panic(move || {

@@ -9,7 +9,7 @@ pub const RANGE_SECONDS_MAX: u64 = 366 * DAY;
 
 const POINTS_MAX: u64 = 400;
 
-/// The distances between points. The last one fits the longest range.
+/// The possible intervals between the points of a series, in seconds. The last one suits the longest range.
 const STEPS: [u64; 10] = [5, 10, 30, 60, 300, 900, HOUR, 2 * HOUR, 6 * HOUR, DAY];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +30,7 @@ impl Tier {
         [DAY, 31 * DAY, RANGE_SECONDS_MAX][self as usize]
     }
 
-    /// The coarsest tier from which points of this length can be made.
+    /// The coarsest tier that can supply one point every `step` seconds.
     pub fn for_step(step: u64) -> Self {
         Self::ALL.into_iter().rfind(|tier| step.is_multiple_of(tier.step())).unwrap_or(Self::Raw)
     }

@@ -15,7 +15,7 @@ const STATUS_ERROR: u64 = 2;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// A client can invent methods, and backends index the names of spans.
+/// Only these methods appear in span names: a client can invent methods, and tracing backends index the names.
 const METHODS: [&str; 7] = ["GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS", "PATCH"];
 
 pub fn export_request(service: &str, traces: &[Trace]) -> Vec<u8> {

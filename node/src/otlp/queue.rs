@@ -55,7 +55,7 @@ impl Trace {
 
 #[derive(Debug)]
 struct Waiting {
-    /// Boxed, because the queue allocates room for several items of each share.
+    /// Boxed, because `FairQueue` allocates room for several traces for each account.
     traces: FairQueue<Box<Trace>>,
 }
 

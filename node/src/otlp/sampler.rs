@@ -79,7 +79,7 @@ impl SampledRequest for Sampled {
             _ => None,
         }));
         let mut view = None;
-        // Without its row, a drive is named by its id alone. The requests that need the row report the error.
+        // If a drive's row cannot be read, the trace has only the drive's id. Requests that need the row report the error.
         let row =
             |drive| Some((drive, DriveRow::get(view.get_or_insert_with(|| metadata.read_stale()), &drive).ok()??));
         let drives = drives.into_iter().filter_map(row).collect();

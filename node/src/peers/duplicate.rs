@@ -79,7 +79,7 @@ pub(super) async fn check(pool: &Pool, node: NodeId, seeds: BTreeSet<SocketAddr>
     let entries = lists.iter().flatten().filter(|known| known.node == node && known.alive);
     let addresses: BTreeSet<SocketAddr> = entries.filter_map(|known| known.address.parse().ok()).collect();
     lists.extend(known_nodes(pool, &(&addresses - &seeds)).await);
-    // A node lists itself first. Other entries prove nothing, because gossip lags behind a restart.
+    // Trust only each list's first entry, which is the responder itself. The rest is gossip, which lags behind a restart.
     match lists.iter().filter_map(|list| list.first()).find(|responder| responder.node == node) {
         Some(original) => Err(AlreadyRunning { node, address: original.address.clone() }),
         None => Ok(()),

@@ -38,7 +38,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A problem is printed when it has lasted this many rounds. A peer that is just starting or stopping causes brief ones.
+/// A problem is printed after it has lasted this many polls, because a starting or stopping peer causes brief problems.
 const REPORT_AFTER_ROUNDS: u32 = 8;
 
 /// The most peers that one message names.
@@ -60,7 +60,7 @@ pub struct EmptyNode {
     /// A hash of its peer list.
     #[n(0)]
     list: u64,
-    /// The start of that list, for messages.
+    /// The beginning of the node's peer list as text, for messages.
     #[n(1)]
     list_text: String,
     /// A hash of the processes that the node found under the names in its peer list, once all of them were empty.
@@ -82,7 +82,7 @@ impl PeerState {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Response {
-    /// From the process with this temporary or permanent id.
+    /// The responding process's id, which may be temporary, and its state.
     State(NodeId, PeerState),
     Absent,
     /// The peer responded, but cannot take part. The text is printed after the peer's name.
@@ -221,7 +221,7 @@ impl Applicant<'_> {
         join_all(self.peers.current().into_iter().map(ask)).await
     }
 
-    /// The peers that reject the secret, as messages, unless another peer accepts it.
+    /// A message for each peer that rejects the secret. Empty if any peer accepts it.
     pub async fn rejections(&self) -> Vec<String> {
         let mut problems = Vec::new();
         for (name, response) in self.ask_all().await {
@@ -234,7 +234,7 @@ impl Applicant<'_> {
         problems
     }
 
-    /// Waits for a decision. Also returns how many of the peers were seen running.
+    /// Waits until it can decide to join or create a cluster. Also returns how many of the peers were seen running.
     pub async fn decide(&self, listen: SocketAddr, history: History) -> anyhow::Result<(Decision, usize)> {
         let names: Vec<Address> = self.peers.current().into_iter().map(|seed| seed.name).collect();
         let formatted_for = if let History::New(cluster) = history { cluster } else { None };
@@ -275,7 +275,7 @@ impl Applicant<'_> {
                     terminal::notice(problem);
                 }
             }
-            // A long list is polled less often, because every node asks every other.
+            // A long peer list is polled less often, because every node asks every other.
             tokio::time::sleep(POLL_INTERVAL * (1 + names.len() as u32 / 16)).await;
         }
     }

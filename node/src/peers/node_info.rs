@@ -50,7 +50,7 @@ pub struct NodeInfoResponse {
     #[n(5)]
     #[cbor(default)]
     pub certificates: ExpiryTimes,
-    /// The drives that it can write to now. `None` while it is starting, and on a storage-only node.
+    /// The drives that the node can write to now. `None` while it is starting, and on a storage-only node.
     #[n(6)]
     pub writable_drives: Option<BTreeSet<DriveId>>,
     /// Its drives that have returned damaged chunks, and how many.
@@ -61,13 +61,13 @@ pub struct NodeInfoResponse {
     #[n(8)]
     #[cbor(default)]
     pub without_log: bool,
-    /// The snapshot that it is receiving from the Raft leader.
+    /// The snapshot that the node is receiving from the Raft leader.
     #[n(9)]
     pub snapshot: Option<SnapshotProgress>,
-    /// Where it keeps its metadata: the admin API's `MetadataLocation` as JSON.
+    /// Where the node keeps its metadata: the admin API's `MetadataLocation` as JSON.
     #[n(10)]
     pub metadata_location: Option<String>,
-    /// The newest state machine version that it supports.
+    /// The newest state machine version that the node supports.
     #[n(11)]
     pub version_max: u8,
     /// `None` while it is starting.
@@ -80,7 +80,7 @@ pub struct NodeInfoResponse {
     #[n(31)]
     #[cbor(default)]
     pub stuck_jobs: Vec<(String, String)>,
-    /// Set if it has outgrown its memory budget. A sentence without its subject.
+    /// Set if the node has outgrown its memory budget. The text is worded to follow the node's name.
     #[n(20)]
     pub memory_warning: Option<String>,
     /// A description of the divergence, if the node has stopped serving because its metadata has diverged.
@@ -90,10 +90,10 @@ pub struct NodeInfoResponse {
     #[n(22)]
     #[cbor(default)]
     pub diverged_nodes: BTreeSet<NodeId>,
-    /// The unresolved error of the last flush or scrub of its metadata.
+    /// The unresolved error of the last flush or scrub of the node's metadata.
     #[n(23)]
     pub metadata_error: Option<String>,
-    /// The log entry that it cannot apply.
+    /// The index of the log entry that the node cannot apply.
     #[n(24)]
     pub halted_at: Option<u64>,
 }

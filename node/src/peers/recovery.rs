@@ -7,7 +7,7 @@
 //! recovered node  --handshake--> recorded on the drives: the node's generation is superseded -> the node restarts
 //! ```
 //!
-//! The repair leader uses the same exports for the bases of backups.
+//! The repair leader uses the same metadata exports for the base (the full copy of the rows) of a backup.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -45,21 +45,22 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// An export keeps its runs on the drives, so it is dropped when it has not been used for this long.
 const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The member id of a copy that can be exported, but does not vote. No voter has it, so such a copy never counts toward a quorum.
+/// The member id of a metadata copy that can be exported but does not vote. No voter has this id, so it never counts toward a
+/// quorum.
 pub const NO_MEMBER: u64 = u64::MAX;
 
 /// The log of a node that takes no part in Raft.
 #[derive(Debug, Clone)]
 pub enum InactiveLog {
     Absent,
-    /// It is not known yet whether it can be read.
+    /// It is not known yet whether the log can be read.
     Opening,
     Readable(MetadataNode),
     /// The log has diverged. Only a recovery command that runs on this node may choose it.
     Withheld,
 }
 
-/// The node must restart. It then adopts that generation, or exits.
+/// The cluster is in this newer generation. The node must restart, and then adopts the generation or exits.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("the cluster was recovered, and is now in generation {0}")]
 pub struct NewerGeneration(pub u64);
@@ -70,14 +71,14 @@ pub struct NodeState {
     pub cluster: ClusterId,
     #[n(1)]
     pub generation: u64,
-    /// The newer generation to which it has consented, if any.
+    /// The newer generation that the node has consented to adopt, if any.
     #[n(2)]
     pub consent: Option<u64>,
     #[n(3)]
     pub log: LogState,
     #[n(4)]
     pub drives: Vec<DriveId>,
-    /// The addresses of the nodes in its rows.
+    /// The node addresses that are registered in the responding node's metadata.
     #[n(5)]
     pub addresses: Vec<String>,
 }
@@ -119,7 +120,7 @@ impl LogState {
         Self::Unusable { reason, is_withheld: Some(false) }
     }
 
-    /// Whether the node has a log that it does not offer, and that may be newer than all others.
+    /// Whether the node has a log that it does not offer to a recovery, and that may be newer than all other logs.
     pub fn is_withheld(&self) -> bool {
         matches!(self, Self::Unusable { reason, is_withheld } if is_withheld.unwrap_or(reason == WITHHELD_LOG))
     }
@@ -133,7 +134,7 @@ pub fn addresses(rows: &impl RowSource) -> Result<Vec<String>, RowError> {
     Ok(registered_nodes(rows)?.into_iter().filter_map(|(_, row)| row.address).collect())
 }
 
-/// The latest export for one purpose, with its number.
+/// The latest metadata export for one purpose (a recovery or one of the backups), with its sequence number.
 type ExportSlot = watch::Sender<Option<(u64, Arc<Export>)>>;
 
 /// The server side.
@@ -145,7 +146,7 @@ pub struct RecoveryService {
     raft: Arc<RaftServer>,
     drives: Arc<Drives>,
     records: RecordWriter,
-    /// Locked while it is written to the drives.
+    /// The generation that this node has consented to adopt. Locked while the consent is written to the drives.
     consent: tokio::sync::Mutex<Option<u64>>,
     is_without_log: AtomicBool,
     inactive_log: watch::Sender<InactiveLog>,
@@ -192,7 +193,7 @@ impl RecoveryService {
         self.exports[0].replace(None);
     }
 
-    /// Whether a recovery has recently read this node's copy.
+    /// Whether a recovery has recently read this node's copy of the metadata.
     pub fn is_exporting(&self) -> bool {
         self.exports[0].borrow().is_some()
     }
@@ -221,13 +222,13 @@ impl RecoveryService {
         self.keys.superseded_by().is_some()
     }
 
-    /// Completes when the node has met a newer generation, and has recorded that.
+    /// Completes when the node has learned of a newer generation, and has recorded it on the drives.
     pub async fn superseded(&self) -> NewerGeneration {
         let recorded = self.recorded.subscribe().wait_for(Option::is_some).await;
         NewerGeneration(recorded.ok().flatten().expect("the service owns the sender"))
     }
 
-    /// Drops `work` and fails with [`NewerGeneration`] if the node meets one.
+    /// Drops `work` and fails with [`NewerGeneration`] if the node learns of a newer generation.
     pub async fn unless_superseded<T>(&self, work: impl Future<Output = T>) -> Result<T, NewerGeneration> {
         tokio::select! {
             biased;
@@ -378,7 +379,7 @@ impl RecoveryService {
     }
 }
 
-/// The head is empty and the body is the result, or the head is an error message.
+/// On success, the reply's head is empty and its body is the result. On failure, the head is the error message.
 fn reply(result: Result<impl Encode<()>, SourceError>) -> Reply {
     match result {
         Ok(value) => {

@@ -164,7 +164,7 @@ pub async fn register_node(client: &Client, registration: RegistrationRequest) -
         return Err(RegistryError::Rejected(format!("it {OUTDATED_PEER}")));
     }
     let rows = client.select(Selection::new(node, drives.iter().map(|drive| drive.id))).await?;
-    // The selection was a linearizable read, so the local rows are current.
+    // `read_stale` is safe here: `select` was a linearizable read, so the local rows are current.
     let cluster = ClusterRow::get(&client.read_stale(), &()).map_err(RegistryError::unavailable)?;
     if let Some(version) = cluster.map(|cluster| cluster.machine_version).filter(|version| *version > version_max) {
         return Err(RegistryError::Rejected(format!(

@@ -71,7 +71,7 @@ impl RepairService {
         Ok(Reply::head(Bytes::new()))
     }
 
-    /// Adopts the damaged chunks that the rows still reference, and returns them. The damage reporter forwards them.
+    /// Records the damaged chunks that the rows still reference, and returns them. The damage reporter forwards them.
     async fn relay_damage(&self, mut damaged: Vec<DamagedChunk>) -> Result<Vec<DamagedChunk>, RegistryError> {
         let reported = DamageSet::default();
         for &(stripe, position, write, index) in &damaged {

@@ -98,7 +98,7 @@ pub const MOVE_CHUNKS: Method = Method(45);
 /// Has the receiving node write extents as a new stripe.
 pub const REWRITE: Method = Method(46);
 
-/// Returns the hash of the label in a backup directory, as the receiving node sees it.
+/// Returns the hash of a backup directory's label file, as the receiving node sees it.
 pub const BACKUP_LABEL: Method = Method(59);
 
 /// Returns a node's generation, the position of its log, and its drives.

@@ -126,7 +126,7 @@ impl Advertised {
             Self::Routed { peers, listen } => {
                 let reachable = peers.addresses().into_iter().filter(|peer| peer.is_ipv4() || listen.is_ipv6());
                 let mut routes: Vec<_> = reachable.filter_map(|peer| Some((route_source(peer)?, peer))).collect();
-                // Prefer this node's own entry in the list.
+                // Prefer this node's own entry in the peer list, whose source and destination addresses are equal.
                 routes.sort_by_key(|(source, peer)| *source != peer.ip());
                 routes.into_iter().map(|(source, _)| SocketAddr::new(source, listen.port())).collect()
             }
@@ -151,7 +151,7 @@ impl Advertised {
         }
     }
 
-    /// Completes when `current` has been replaced. A failed lookup, which may leave only loopback addresses, changes nothing.
+    /// Returns the new address once `current` is outdated. Ignores loopback addresses, which a failed lookup may leave.
     pub async fn changed(&self, current: SocketAddr) -> SocketAddr {
         loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;

@@ -60,7 +60,7 @@ pub(super) struct Banner {
     pub json: bool,
 }
 
-/// Applies the setup, announces the server and serves.
+/// Applies `--apply`, `--default-buckets` and `--seed`, announces the server, and serves.
 pub(super) async fn serve(
     process: &mut Process,
     runtime: NodeRuntime,

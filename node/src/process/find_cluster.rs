@@ -34,7 +34,7 @@ pub struct FoundCluster {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Drives {
     Blank,
-    /// Formatted, but the node was never admitted, so they hold no data.
+    /// The drives are formatted, but hold no data, because the node was never admitted to the cluster.
     Formatted(ClusterId),
     Member(ClusterId),
 }
@@ -93,7 +93,7 @@ pub async fn run(
     };
     let (decision, expected_nodes) = match drives {
         Drives::Member(cluster) => {
-            // The node starts regardless: the peer may be the one with the wrong secret.
+            // Only warn if a peer rejects the secret, because that peer may be the one with the wrong secret.
             applicant(secret.clone()).rejections().await.into_iter().take(1).for_each(terminal::notice);
             (Decision::Join(cluster), 0)
         }

@@ -29,7 +29,7 @@ const RESTART_INTERVAL_MIN: Duration = Duration::from_secs(30);
 pub enum StopReason {
     /// The process ends with this result.
     Exit(anyhow::Result<()>),
-    /// The node's address or generation has changed, or a drive returns, as the text describes.
+    /// The node's address or generation has changed, or a drive has returned. The string says which.
     Restart(String),
     /// [`RestartPolicy`] decides whether the node starts again.
     Failed(NodeFailure),
@@ -53,8 +53,8 @@ impl RestartPolicy {
     pub fn should_restart(&mut self, cause: &NodeFailure) -> bool {
         match cause {
             NodeFailure::Log(_) | NodeFailure::Rows { .. } => self.admit(),
-            // After a divergence, the next start opens no log. After a panic, it applies the entry or halts before it. Neither can
-            // fail in the same way again.
+            // Always restart, because the failure cannot repeat. After a divergence, the next start opens no log. After a panic,
+            // the next start applies the entry or halts before it.
             NodeFailure::Diverged { .. } | NodeFailure::Panicked(_) => true,
             // An entry that this release cannot apply would fail again.
             NodeFailure::Entry { .. } | NodeFailure::Outdated { .. } | NodeFailure::Raft(_) => false,

@@ -33,7 +33,7 @@ pub fn stopping() {
     notify("STOPPING=1\nSTATUS=Waiting for running requests to finish");
 }
 
-/// A line break in the text would start another assignment.
+/// Replaces control characters, because systemd would read the text after a line break as another assignment.
 fn status_line(text: impl Display) -> String {
     let text: String = text.to_string().chars().take(STATUS_CHARS_MAX).collect();
     format!("STATUS={}", text.replace(char::is_control, " "))

@@ -27,7 +27,7 @@ use crate::process::temporary::Seed;
 use crate::start::NodeRuntime;
 use crate::terminal;
 
-/// How often a setup is tried while the cluster is unavailable, for example during an election.
+/// How many times the setup is tried while the cluster is unavailable, for example during an election.
 const ATTEMPTS_MAX: usize = 30;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

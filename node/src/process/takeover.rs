@@ -1,6 +1,7 @@
 //! Imports the identities and buckets from MinIO's drives before the server reports ready (ADR 0132).
 //!
-//! Every step can be repeated, and is until a row records the end. No client is served before that, so none can have changed anything.
+//! The steps are safe to repeat, and each start repeats them until a row records completion. No client is served before that, so
+//! a repetition cannot undo a client's change.
 
 use std::sync::Arc;
 

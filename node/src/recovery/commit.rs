@@ -27,7 +27,7 @@ pub(super) struct Attempt {
     pub surveyor: Surveyor,
     pub survey: Survey,
     pub local: LocalCopy,
-    /// The rank of the most advanced copy that the plan takes into account, once that is decided.
+    /// The generation, term and index of the most advanced metadata copy that the plan considered. `None` until decided.
     pub known: Option<(u64, u64, LogIndex)>,
     pub generation: u64,
 }
@@ -37,7 +37,7 @@ impl Attempt {
         NewGeneration { env: &node.env, locked: &node.locked, number: self.generation }
     }
 
-    /// This node's copy and those of its peers, with their names.
+    /// The metadata copies of this node and its peers, each with its node's name.
     pub fn copies(&self) -> impl Iterator<Item = (String, &CopyStatus)> {
         let local = self.local.log.copy().map(|copy| ("this node".to_owned(), copy));
         local.into_iter().chain(self.survey.copies().map(|(_, answer, copy)| (answer.address.to_string(), copy)))

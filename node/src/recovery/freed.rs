@@ -1,7 +1,7 @@
-//! Decides whether the data of a point in an external backup is still kept.
+//! Decides whether the object data of a restore point in an external backup is still kept.
 //!
-//! The backup records its hold. The node's own rows, if they are readable, also cover what it cannot record: a hold that was
-//! released while the location was unreachable, and a later recovery.
+//! The backup records its hold on garbage collection, but cannot record a later recovery, or a release of the hold while the
+//! backup location was unreachable. The node's own rows show both, if they are readable.
 
 use cairn_backup::{BackupError, RestorePoint};
 use cairn_core::LogIndex;
@@ -16,7 +16,7 @@ pub(super) struct Freed {
     /// Data that was deleted up to this index may have been freed.
     through: LogIndex,
     last_change: LogIndex,
-    /// The newest point of the external backup, unless its hold was released.
+    /// The newest restore point of the external backup, unless the backup's hold on garbage collection was released.
     held: Option<LogIndex>,
     finished_recovery: Option<RecoveryRow>,
     /// This cluster's last point in the external backup, if another copy of the cluster has taken over the location.

@@ -224,7 +224,7 @@ fn destination(
     Ok(BackupDestination { window_seconds: before.window_seconds, options: Some(options), ..given })
 }
 
-/// Tries each key of the file on one version. A key service is not asked, and is assumed to have its own keys.
+/// Tests each master key from the key file on one object version. A key service is assumed to have its keys.
 fn missing_master_keys(rows: &impl RowSource, keys: &MasterKeys) -> Result<BTreeSet<String>, RowError> {
     let (mut seen, mut missing) = (BTreeSet::new(), BTreeSet::new());
     query::walk_tables(rows, &VERSION_TABLES, None, &[], |table, key, value| {

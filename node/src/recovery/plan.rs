@@ -34,7 +34,7 @@ pub struct Plan {
     pub drives: Vec<PathBuf>,
     pub standalone: bool,
     pub source: String,
-    /// The history that was taken from a backup.
+    /// The timeline that is restored, if the source is a backup.
     pub timeline: Option<u64>,
     pub drill: bool,
     /// The last log entry that is recovered.
@@ -130,13 +130,13 @@ impl NodeReport {
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub source: String,
-    /// The operator has chosen the point with `--to`.
+    /// The operator has chosen the restore point with `--to`.
     pub has_target: bool,
     /// The source is an external backup.
     pub is_external: bool,
     pub timeline: Option<u64>,
     pub has_later_timeline: bool,
-    /// Why data may be gone. The operator has accepted that.
+    /// Why object data of the restore point may have been freed. The operator has accepted that risk.
     pub freed: Option<String>,
     pub scan: Option<ScanReport>,
     /// The time of the last entry that a survivor knows to be committed. A former leader may have appended entries much later.
@@ -317,7 +317,7 @@ impl Plan {
     }
 }
 
-/// `recovery` is the one that began the restored history.
+/// Warnings about what is lost. `recovery` is the earlier recovery, if any, that began the restored history.
 fn losses(plan: &Plan, has_target: bool, recovery: Option<&RecoveryRow>) -> Vec<String> {
     if let Some(Dropped { index, .. }) = plan.dropped.as_ref().filter(|dropped| dropped.doubts.is_empty()) {
         return vec![format!(

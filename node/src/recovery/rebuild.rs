@@ -138,7 +138,7 @@ async fn begin(
     Ok(attempt)
 }
 
-/// For a restore or a scan, which may replace the metadata of a node that would have a quorum if it ran.
+/// Like `begin`, but this node does not count toward a quorum, because a restore or `--scan` may replace working metadata.
 async fn begin_replacing(
     node: &StoppedNode,
     options: &RecoveryOptions,
@@ -272,7 +272,7 @@ async fn from_best_copy(
     Ok((attempt, restored))
 }
 
-/// The key and the point are checked before the drives are formatted.
+/// Checks the backup key and the restore point before it formats the drives.
 async fn onto_new_drives(
     env: &Environment,
     options: &RecoveryOptions,
@@ -312,7 +312,7 @@ async fn onto_new_drives(
     plan(node, rebuilt, &findings).await
 }
 
-/// Restores a point whose object data is in the backup, so that it does not matter what the drives have freed.
+/// Uses a restore point whose object data is in the backup, so it does not matter what the drives have freed.
 async fn from_data_point(
     node: &mut StoppedNode,
     options: &RecoveryOptions,
@@ -376,7 +376,7 @@ async fn from_data_point(
     Ok((attempt, restored))
 }
 
-/// Also takes the cluster secret from the backup, if the node has none.
+/// Records the restore point's timeline in `findings`, and takes its cluster secret if the node has none.
 fn note_point(node: &mut StoppedNode, point: &RestorePoint, findings: &mut Findings) {
     findings.timeline = Some(point.timeline().0);
     if let Some(secret) = point.cluster_secret().map(ClusterSecret::from_bytes) {

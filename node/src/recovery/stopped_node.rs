@@ -43,15 +43,15 @@ pub(super) struct StoppedNode {
 #[derive(Debug)]
 pub(super) struct LocalCopy {
     pub log: LogState,
-    /// Whether `cairn server` could use it, and so whether it counts toward a quorum.
+    /// Whether `cairn server` could use this copy. Only then does the copy count toward a quorum.
     pub can_vote: bool,
-    /// The addresses of the nodes in its rows.
+    /// The node addresses that are registered in this copy's rows.
     pub addresses: Vec<String>,
     pub freed: Freed,
 }
 
 impl StoppedNode {
-    /// Formats nothing. A command that `replaces_metadata` does not read the node's own, so it needs no metadata drives.
+    /// Formats nothing. With `replaces_metadata`, the node's own metadata is not read, so no metadata drives are needed.
     pub fn open(
         env: &Environment,
         options: &RecoveryOptions,
@@ -149,7 +149,7 @@ impl StoppedNode {
         )
     }
 
-    /// A copy that cannot be opened is described, and is no error. The caller must stop the store.
+    /// Opens this node's metadata. A failure is described in the `LocalCopy`. The caller must stop the store.
     pub async fn open_copy(&self) -> (LocalCopy, Option<MetadataStore>) {
         let unusable = |reason| LocalCopy {
             log: LogState::unusable(reason),
@@ -181,7 +181,7 @@ impl StoppedNode {
         (copy, Some(store))
     }
 
-    /// For commands that do not read the copy's rows.
+    /// Describes this node's copy of the metadata, for commands that do not read its rows.
     pub async fn describe_copy(&self) -> LocalCopy {
         let (copy, store) = self.open_copy().await;
         close_copy(store).await;
@@ -220,7 +220,7 @@ fn cluster_file(options: &RecoveryOptions, cluster: ClusterId) -> Option<Cluster
     })
 }
 
-/// The copy was only read, so a failure does not affect the recovery.
+/// Stops the metadata store. It was only read, so a failure here does not affect the recovery.
 pub(super) async fn close_copy(store: Option<MetadataStore>) {
     if let Some(store) = store
         && let Err(error) = store.stop().await

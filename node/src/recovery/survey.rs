@@ -106,7 +106,7 @@ impl Surveyor {
                 Err(error) => return Err(Refusal::Unidentified { peer, reason: error.to_string() }),
             }
         };
-        // A node without rows knows the others from gossip.
+        // Also ask for the nodes that the peer knows from gossip, because the peer may have no rows that list them.
         match node_info::request(pool, peer).await {
             Ok(info) => state.addresses.extend(info.nodes.into_iter().map(|known| known.address)),
             Err(error) => tracing::info!(%error, "a peer does not list the nodes that it knows"),
@@ -115,7 +115,7 @@ impl Surveyor {
     }
 }
 
-/// Whether the error shows that no member runs at the address. Any other leaves open whether there is a quorum.
+/// Whether the error proves that no member runs at the address. After any other error, a quorum may still exist.
 fn is_absent(error: &RequestError) -> bool {
     match error {
         RequestError::Call(CallError::Unreachable(_, ConnectError::Other(_))) => true,
@@ -129,7 +129,7 @@ pub(super) fn parse_addresses(addresses: &[String]) -> Vec<SocketAddr> {
     addresses.iter().filter_map(|address| address.parse().ok()).collect()
 }
 
-/// Of several copies, the one with the highest rank has every committed entry that any of them has.
+/// Orders copies of the metadata. The one with the highest rank has every committed entry that any of them has.
 pub(super) fn rank(generation: u64, copy: &CopyStatus) -> (u64, u64, LogIndex) {
     (generation, copy.term, copy.index)
 }
@@ -159,7 +159,7 @@ impl Survey {
         LogIndex(self.answers.values().map(|answer| highest(&answer.state)).max().unwrap_or(0))
     }
 
-    /// Refuses a recovery on a node of this generation. `local` is the node's own copy, if it counts toward a quorum.
+    /// Refuses a recovery if there is a quorum or a newer generation. `local` is this node's metadata copy, if it can vote.
     pub fn require_no_quorum(&self, own_generation: u64, local: Option<&CopyStatus>) -> Result<(), Refusal> {
         if let Some(newer) = self.answers.values().find(|answer| answer.state.generation > own_generation) {
             return Err(Refusal::NewerGeneration { peer: newer.address, generation: newer.state.generation });
@@ -183,8 +183,8 @@ impl Survey {
         Ok(())
     }
 
-    /// Refuses if a peer has a copy that is more advanced than `known`. For a copy that `earlier` has seen, only committed entries
-    /// count, because a leader keeps appending after it has lost its quorum.
+    /// Refuses if a peer's metadata is more advanced than `known`. For a copy that the `earlier` survey has seen, only committed
+    /// entries count, because a leader keeps appending after it has lost its quorum.
     pub fn require_nothing_beyond(&self, known: Option<(u64, u64, LogIndex)>, earlier: &Self) -> Result<(), Refusal> {
         for (node, answer, copy) in self.copies() {
             let was_seen = earlier.copies().any(|(other, ..)| other == node);
@@ -219,7 +219,7 @@ mod tests {
         }
     }
 
-    /// The peers have these generations and copies, and the node ids of their members.
+    /// A survey of peers with these generations and metadata copies. Each peer's node id equals its member id.
     fn survey(peers: impl IntoIterator<Item = (u64, CopyStatus)>) -> Survey {
         let answer = |(generation, copy): (u64, CopyStatus)| {
             let (node, address) = (NodeId(copy.member), SocketAddr::from(([10, 0, 0, copy.member as u8], 7000)));

@@ -73,7 +73,7 @@ pub enum ConversionError {
     File { path: PathBuf, source: std::io::Error },
 }
 
-/// Converts the drives. The `state` setting is the server's state directory. It can be repeated after an interruption.
+/// Converts the drives, and is safe to repeat after an interruption. The `state` setting is the server's state directory.
 pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
     if options.config.is_storage_only() {
         return Err(StorageOnlyCreator.into());

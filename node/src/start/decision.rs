@@ -202,7 +202,8 @@ fn standalone_with_log(evidence: &Evidence, log: &OpenLog) -> Rule<Decision> {
         return Continue(Decision::UseLog);
     }
     let read_only = |reason| Continue(Decision::ReadOnly(reason));
-    // If the missing drives are only full, they are present, and the server cannot have continued on them elsewhere.
+    // Skip the check for a stale log if the missing drives are only full: they are attached, so the server cannot have run on
+    // them elsewhere.
     if missing.is_subset(&log.full) {
         return read_only(ReadOnlyReason::Full);
     }

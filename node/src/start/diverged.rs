@@ -1,4 +1,4 @@
-//! The steps of a start that deal with restored snapshots (ADR 0100).
+//! The steps of a start that deal with drives that were restored from a snapshot (ADR 0100).
 //!
 //! A node that has diverged opens no log and serves no client. It stays in gossip, so that its chunks remain readable and every node can name it.
 
@@ -43,7 +43,8 @@ pub(super) async fn check_start_counter(
     Ok(false)
 }
 
-/// Compares a removed member with the nodes that serve clients, until one has answered. Fails with [`NodeFailure::Diverged`] if any differs.
+/// Compares a removed member's metadata with that of the ready nodes, retrying until one responds. Fails with
+/// [`NodeFailure::Diverged`] if any differs.
 pub(super) async fn compare_with_cluster(removed: &MetadataNode, peers: &PeerNetwork) -> Result<(), NodeFailure> {
     let compare = async |address: SocketAddr| {
         anyhow::ensure!(node_info::request(&peers.pool, address).await?.ready, "it is not ready");

@@ -86,15 +86,15 @@ pub(super) struct Evidence {
     pub dirs: Dirs,
     /// The drives that this start has decided to drop from the log.
     pub dropped: BTreeSet<DriveId>,
-    /// Why the witness could not vote for dropping them.
+    /// Why the witness could not vote for removing the `dropped` drives from the log.
     pub vote_error: Option<String>,
-    /// The missing drives that no stripe needs, according to an earlier round. This saves a second scan.
+    /// The missing drives that no stripe needs, as found before the log was reopened. Saves a second scan of the stripes.
     pub unneeded: BTreeSet<DriveId>,
 
     // Only for a cluster node.
     /// A description of the metadata that the node would set aside to join a newer generation, if it has any.
     pub own_metadata: Option<Option<String>>,
-    /// The id that the cluster has assigned, if it has removed this member.
+    /// The new member id that the cluster has assigned, if it has removed the node's old member.
     pub new_id: Option<Option<u64>>,
     /// Whether this start has already locked the drives a second time, because one had returned.
     pub has_reopened: bool,
@@ -225,7 +225,7 @@ pub(super) struct Registry {
     pub empty: BTreeSet<DriveId>,
     /// The number of drives whose loss the STANDARD profile survives.
     pub tolerance: usize,
-    /// The highest such number among all profiles.
+    /// The most drive losses that any profile survives.
     pub parity: usize,
     /// Whether a recovery is not finished yet.
     pub is_recovering: bool,

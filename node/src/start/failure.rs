@@ -69,7 +69,7 @@ fn doubt(is_torn: bool) -> &'static str {
     }
 }
 
-/// Each case on which a caller acts has a variant. To print one, convert it to an [`anyhow::Error`].
+/// Why a start failed. Each case that a caller handles has a variant. To print it, convert it to an [`anyhow::Error`].
 #[derive(Debug)]
 pub enum StartFailure {
     Refused(StartRefusal),

@@ -109,7 +109,7 @@ pub struct MemberOptions {
     /// The address at which other nodes reach this one.
     pub advertised: SocketAddr,
     pub seeds: Seeds,
-    /// A new node waits briefly until this many have registered, so that the first objects are spread over all of them.
+    /// A new node waits briefly until this many nodes have registered, so that the first objects are spread over all of them.
     pub expected_nodes: usize,
     /// The S3 address, which is announced in gossip.
     pub s3: Option<SocketAddr>,

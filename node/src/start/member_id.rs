@@ -30,7 +30,7 @@ pub(super) async fn resolve_member_id(
             // bootstrap a second time.
             match registration::request(&peers.pool, &peers.addresses(), registration_request).await {
                 Ok(member) => identity.join(locked, member),
-                // A node of a recovered cluster has refused the connection. The caller restarts.
+                // A node of a recovered cluster has refused the connection. Wait here until the caller restarts this node.
                 Err(RegistrationError::Unavailable(_)) if peers.recovery.is_superseded() => {
                     std::future::pending().await
                 }

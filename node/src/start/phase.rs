@@ -44,7 +44,7 @@ pub enum Phase {
     /// Its own drives and log.
     #[default]
     Opening,
-    /// Its peers, to learn whether there is a cluster.
+    /// The node waits for its peers, to learn whether there is a cluster.
     Peers,
     /// A member id, which only a cluster with a quorum can assign.
     Admission,

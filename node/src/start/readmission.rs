@@ -54,7 +54,7 @@ pub(super) async fn wait(
             .set_inactive_log(store.as_ref().map_or(InactiveLog::Absent, |it| InactiveLog::Readable(it.node.clone())));
         while timeout(READMISSION_TIMEOUT, decided.cancelled()).await.is_err() && recovery.is_exporting() {}
         expired.cancel();
-        // A survey must not conclude that there is no log while the caller tries it again.
+        // Report the log as opening while the caller retries it, so that a recovery does not conclude that there is none.
         recovery.set_inactive_log(InactiveLog::Opening);
         if let Some(store) = store
             && let Err(error) = store.stop().await

@@ -47,7 +47,7 @@ use crate::start::member::{self, MemberOptions, RETRY_INTERVAL};
 use crate::start::shutdown::{ShutdownTimeouts, StopError};
 use crate::terminal;
 
-/// How often the node reads the states of its drives. They only decide when a drive is closed.
+/// How often the node reads the states of its drives. It needs the states only to decide when to close a drive.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 const DAMAGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -251,7 +251,7 @@ impl StorageNode {
         }
     }
 
-    /// Gives each drive a small reserve. That frees the large one of a former Raft member.
+    /// Gives each drive a small space reserve. On a former Raft member, this shrinks the large metadata reserve.
     async fn keep_reserves(&self) -> Infallible {
         let mut done = BTreeSet::new();
         loop {
@@ -276,7 +276,7 @@ impl StorageNode {
         self.peers.pool.node()
     }
 
-    /// Whether it is registered as a storage-only node, by this start or an earlier one.
+    /// Whether the node is registered as storage-only, by this start or an earlier one.
     pub fn is_ready(&self) -> bool {
         self.peers.node_info.is_ready()
     }

@@ -121,7 +121,7 @@ async fn silent_voters(service: &StatusService, cluster: &ClusterView, nodes: &[
     Some(report.log.filter(|log| log.is_leader)?.silent_voters)
 }
 
-/// Names only the first link, because the status lists them.
+/// Names only the first broken link, because `cairn status` lists the broken links.
 fn broken_links(broken: &BTreeSet<(NodeId, NodeId)>) -> Option<String> {
     let (one, other) = broken.first()?;
     Some(format!("there is no connection between the remaining nodes {one} and {other}"))

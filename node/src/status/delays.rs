@@ -1,4 +1,4 @@
-//! Measures for how long each protection has been behind, in running time (ADR 0147). Pure.
+//! Measures how long each protection, such as a backup or a replica, has lagged while the node was running (ADR 0147). Pure.
 //!
 //! A **mark** records that changes up to some position were seen unprotected, and ages while the node runs. The delay is the age of
 //! the oldest mark that the protection has not reached. It depends on no wall clock, and on no report about the job's own activity.
@@ -87,7 +87,7 @@ impl Delays {
         self.backlogs.entry(protection).or_default().retain(|name, _| exists(name));
     }
 
-    /// The part that must survive a restart.
+    /// A copy with only the notable delays, which must survive a restart.
     pub fn notable(&self) -> Self {
         let mut backlogs = self.backlogs.clone();
         backlogs.values_mut().for_each(|by_name| by_name.retain(|_, backlog| backlog.is_notable));
@@ -104,7 +104,7 @@ impl Delays {
 mod tests {
     use super::*;
 
-    /// The delay in minutes, after a sample in each of these minutes.
+    /// Records one sample for each of `minutes`, and returns the final delay in minutes.
     fn delay(
         delays: &mut Delays,
         minutes: std::ops::Range<u64>,

@@ -46,8 +46,8 @@ pub(super) fn assigned_geometries(rows: &impl RowSource) -> Result<Vec<Geometry>
     Ok(profiles.into_iter().filter(|(id, _)| assigned.contains(id)).map(|(_, row)| row.geometry).collect())
 }
 
-/// Assumes the widest and the weakest of STANDARD and the `assigned` geometries. `None` while the redundancy is unknown,
-/// or data is unreadable.
+/// Assumes the greatest width and the lowest tolerance among STANDARD and the `assigned` geometries. `None` while the redundancy
+/// is unknown, or data is unreadable.
 pub(super) fn estimate(
     status: &ClusterStatus,
     assigned: &[Geometry],

@@ -38,7 +38,7 @@ use crate::peers::links;
 use crate::peers::rpc::REPAIR_REPORT;
 use crate::peers::view::ClusterView;
 
-/// What a node's repair daemon knows. Only that of the repair leader has scanned the drives.
+/// What a node's repair daemon knows. Only the repair leader's daemon has scanned the drives.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct RepairReport {
     /// Has no verdict yet.
@@ -73,7 +73,7 @@ impl StatusService {
         })
     }
 
-    /// The repair leader's report, or else the local one and the reason.
+    /// The repair leader's report. If the leader does not respond, the local report and an error message.
     async fn report_from(&self, leader: Option<(&ClusterView, NodeId)>) -> Result<(RepairReport, Option<String>)> {
         let Some((cluster, leader)) = leader else { return Ok((self.local_report().await?, None)) };
         match request_report(cluster, leader).await {
@@ -255,7 +255,7 @@ impl StatusService {
         Ok(None)
     }
 
-    /// Keeps the known damage until another scan has finished, so that it outlasts the repair leader.
+    /// Keeps the known damage until another reconciliation scan has finished, so that it survives a change of repair leader.
     fn remember(&self, damage: Damage, is_from_scan: bool) -> Damage {
         let mut known = self.earlier.known_damage.lock();
         if is_from_scan {
@@ -305,7 +305,7 @@ impl StatusService {
         }
     }
 
-    /// Adds the failures that a drive's own node, this node or the scan has seen, and the repair leader's requests have not.
+    /// Adds drive failures that the repair leader's requests missed, but the drive's node, this node or repair's scan has seen.
     fn record_failures(
         &self,
         status: &mut ClusterStatus,

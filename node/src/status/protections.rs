@@ -1,4 +1,4 @@
-//! Finds the protections that are configured, but have passed their thresholds (ADR 0147).
+//! Finds the configured protections, such as backups, replicas and scrubs, that have passed their alert thresholds (ADR 0147).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,7 +41,7 @@ impl StatusService {
         }
     }
 
-    /// Updates the delays of the backups, also in `backups`, and of the replicas. It needs no other node.
+    /// Updates the delays of the backups and replicas, and stores the former in `backups`. Contacts no other node.
     pub fn check_copies(&self, rows: &impl RowSource, backups: &mut [BackupStatus]) -> Result<Vec<Lapse>, RowError> {
         let mut lapses = Vec::new();
         if RecoveryRow::is_drill(rows)? {

@@ -148,7 +148,7 @@ fn drives(rows: &impl RowSource, sources: &Sources<'_>, names: &Names) -> Result
     Ok(drives)
 }
 
-/// A fault as the problem of a drive.
+/// Words a fault for a drive's `problem` field in the status.
 pub(super) fn refusal(fault: &Fault) -> Fault {
     Fault::new(fault.kind, format!("does not accept writes: {}", legacy_text::write_drive_problem(fault)))
 }
@@ -194,7 +194,7 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
     }
 }
 
-/// Whether any bucket has Object Lock, lifecycle rules or history, whose periods end by the log's time.
+/// Whether any bucket has Object Lock, lifecycle rules or history, all of which measure periods with the log's clock.
 pub(super) fn has_periods(rows: &impl RowSource) -> Result<bool, RowError> {
     for (id, bucket) in BucketRow::all(rows)? {
         if bucket.lock.is_some() || BucketConfigRow::get(rows, &(id, ConfigKind::Lifecycle))?.is_some() {

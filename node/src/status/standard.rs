@@ -22,7 +22,7 @@ use super::StatusService;
 use crate::api_error::Result;
 use crate::drives::names::Names;
 
-/// No ledger counts stripes by geometry, so the plan extrapolates from this many.
+/// No ledger counts stripes by geometry, so the plan extrapolates from a sample of this many stripes.
 const SAMPLE_STRIPES_MAX: usize = 16 * 1024;
 
 /// The sizes of the sampled stripes.
@@ -88,7 +88,7 @@ pub async fn plan(service: &StatusService, requested: Option<Geometry>) -> Resul
     Ok(StandardPlan { change: (requested.is_some() || is_better).then_some(change) })
 }
 
-/// What speaks against a change to `geometry`, and its remedy, without a final period.
+/// Why STANDARD should not be changed to `geometry`, and the remedy. The text has no full stop at its end.
 pub fn obstacle(
     service: &StatusService,
     view: &View,
@@ -109,7 +109,7 @@ fn of_standard(layout: &Layout, mut space: BTreeMap<DriveId, DriveSpace>) -> BTr
 /// The default geometry for this many drives, unless STANDARD already has it or an operator has chosen otherwise.
 pub fn propose(standard: Option<&ProfileRow>, drives: usize) -> Option<Geometry> {
     let default = Geometry::standard_for(drives);
-    // A local reconstruction code is never a default, so an operator has chosen it.
+    // Keep a local reconstruction code that fits the drives: it is never a default, so an operator has chosen it.
     let is_fitting_lrc = |geometry: Geometry| geometry.local_groups() > 0 && geometry.positions() <= drives;
     let is_current = standard
         .is_some_and(|row| row.drive_class.is_some() || row.geometry == default || is_fitting_lrc(row.geometry));
@@ -124,7 +124,7 @@ fn recommend(layout: &Layout, space: &BTreeMap<DriveId, DriveSpace>) -> Option<G
     // disks, unless all are on one disk or there is no parity to lose.
     let filesystems = space.values().map(|it| it.filesystem).collect::<BTreeSet<_>>().len();
     let may_share = from.tolerance() > 0 && (2..space.len()).contains(&filesystems);
-    // A local reconstruction code is never a default, so an operator has chosen it.
+    // Do not recommend replacing a local reconstruction code: it is never a default, so an operator has chosen it.
     let has_outgrown = to.positions() > from.positions() && from.local_groups() == 0;
     let is_safe = !may_share && layout.keeps_failure_domains(space.keys().copied().collect(), from, to);
     (has_outgrown && improves(from, to) && is_safe).then_some(to)

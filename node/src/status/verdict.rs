@@ -33,7 +33,7 @@ const LOST_ROWS_REMEDY: &str = "Keep all drives attached. Do not delete or uploa
     the error persists, stop the server, and run `cairn recover --scan` with its drives and its --state.";
 
 pub(super) struct Observations<'a> {
-    /// The nodes and drives after all probes, and the counts of the last scan.
+    /// The nodes and drives after all probes, and the counts of the last reconciliation scan.
     pub status: &'a ClusterStatus,
     /// What the stripes survive with the failures in `status`. `None` if they have not been counted yet.
     pub margins: Option<Margins>,
@@ -61,7 +61,7 @@ pub(super) struct Observations<'a> {
     pub hung_drives: Vec<DriveId>,
     /// Drives that were lost during the last scan, and work again. Readers use them.
     pub returning_drives: Vec<DriveId>,
-    /// Whether the entry that wakes the drives of an idle server is overdue.
+    /// Whether the log entry that was proposed to wake an idle server's drives is overdue.
     pub is_log_stalled: bool,
     /// Whether this node, the only voter, has no intact copy of some rows.
     pub has_lost_rows: bool,
@@ -160,14 +160,14 @@ impl Observations<'_> {
         self.margins.iter().flatten().map(|(&(profile, geometry), &margin)| (profile, geometry, margin))
     }
 
-    /// Only the current leader is asked: a former one whose log hangs may not know that it was replaced.
+    /// Uses only the current Raft leader's report: a former leader whose log hangs may not know that it was replaced.
     fn is_silent_voter(&self, node: &Node) -> bool {
         let leader = self.status.nodes.iter().find(|node| node.is_leader);
         let log = leader.and_then(|leader| self.reports.get(&leader.id)?.log.as_ref());
         log.is_some_and(|log| log.silent_voters.iter().any(|voter| voter.to_string() == node.id))
     }
 
-    /// Whether no node can report the silent voters. A leader without a report has its own finding.
+    /// Whether there is no Raft leader to report the silent voters. A leader that sent no report gets a separate finding.
     fn is_electing(&self) -> bool {
         let has_stepped_down = |leader: &String| {
             self.reports.get(leader).and_then(|report| report.log.as_ref()).is_some_and(|log| !log.is_leader)
@@ -361,12 +361,12 @@ fn check_drives(seen: &Observations<'_>, findings: &mut Findings) {
     }
 }
 
-/// The level of data that survives less than it should.
+/// The safety level of data that tolerates fewer failures than it should.
 fn shortfall(margin: i32) -> SafetyLevel {
     if margin > 0 { Degraded } else { AtRisk }
 }
 
-/// What it takes for weaker stripes to become `wanted`, if `usable` drives accept writes.
+/// Advice on getting weaker stripes re-encoded as `wanted`, given that `usable` drives accept writes.
 fn reencoding_remedy(status: &ClusterStatus, wanted: Geometry, usable: usize) -> String {
     if wanted.fit(usable).is_none() {
         let step = match status.drives.iter().any(is_unavailable) {
@@ -415,7 +415,7 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
                 findings.add_with_remedy(FindingKind::BelowProfile, shortfall(margin.drives), message, remedy(*wanted));
             }
         }
-        // A stripe's row does not name its buckets, so any weaker stripe may hold their data.
+        // A stripe's row does not name its buckets, so any weaker stripe may hold data of a bucket that is changing profile.
         if let Some((bucket, _)) = seen.profile_changes.iter().find(|(_, profile)| profile == id)
             && let Some((_, geometry, _)) = weaker().find(|(profile, ..)| profile != id)
         {

@@ -32,7 +32,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Whether the same positions must move under both settings.
+    /// Whether both settings require the same chunks to move.
     pub fn has_same_work(&self, other: &Self) -> bool {
         let work = |it: &Self| (it.repair.paused, it.repair.rebalance, it.is_recovering);
         self.drives == other.drives && self.classes == other.classes && work(self) == work(other)

@@ -57,7 +57,7 @@ const DEAD_DIVISOR: u64 = 3;
 
 const SMALL_BYTES_MAX: u64 = MIB;
 
-/// From this number on, small stripes are merged at once, and in batches of as few as [`MERGED_MIN`].
+/// With at least this many small stripes, they are merged without delay, in batches of as few as [`MERGED_MIN`].
 pub const MANY_SMALL_STRIPES: usize = 1024;
 
 const MERGED_MIN: usize = 4;
@@ -182,7 +182,7 @@ fn take_fitting(waiting: &mut Vec<Reshape>, space: u64) -> Vec<Reshape> {
     waiting.extract_if(.., fits).collect()
 }
 
-/// Runs a pass at the regular interval, and promptly while drives are low on space.
+/// Runs a compaction pass at the regular interval, and promptly while drives are low on space.
 pub(crate) struct Compaction {
     context: RewriteContext,
     queue: Arc<CompactionQueue>,
@@ -296,7 +296,7 @@ impl Compaction {
         if self.lacks_space {
             status.jobs().set_wait_reason(RepairJobKind::Compact, NO_SPACE.to_owned());
         } else {
-            // A later pass finds whatever was left undone.
+            // Report no remaining work. A later compaction pass finds whatever was left undone.
             status.jobs().set_remaining(RepairJobKind::Compact, Amount::default(), ended);
         }
         regular && continues && gained
@@ -331,7 +331,7 @@ impl Compaction {
         }
     }
 
-    /// The intact stripes of a list. They stay in it until they have been rewritten.
+    /// Loads the intact stripes of one of the queue's lists. They stay listed until they have been rewritten.
     async fn load(&self, list: List) -> Result<Vec<Reshape>, RowError> {
         let unavailable = self.context.status.unavailable();
         self.queue.lock().set_unavailable(unavailable.clone());
@@ -406,7 +406,7 @@ impl Compaction {
         Ok(Headroom::measure(states.into_iter().map(|(drive, row)| (drive, row.state)), &self.context.stripes.drives))
     }
 
-    /// Continues the scan of all stripes, or begins one if the queue is incomplete.
+    /// Continues the scan of all stripe rows, or begins one if the compaction queue may be missing candidates.
     async fn scan(&self, cx: &Context, cursor: &mut ScanCursor) -> Result<(), RowError> {
         if cursor.0.is_none() && std::mem::replace(&mut self.queue.lock().is_complete, true) {
             return Ok(());
@@ -500,7 +500,8 @@ impl Compaction {
                     cx.report(&Step::More);
                 }
                 for error in pipeline.failures.drain(..) {
-                    // Other stripes may be readable, and a later batch may need other drives.
+                    // Give up only on this profile and geometry, since others may use other drives. An unreadable stripe blocks
+                    // nothing.
                     if !matches!(error, RepairError::Undecodable { .. } | RepairError::IncompleteToc { .. }) {
                         stuck.insert((batch[0].row.profile(), batch[0].to));
                     }

@@ -67,7 +67,7 @@ impl Dispatcher {
         queues.iter().filter(|(_, queue)| queue.waiting.len() >= 3 * NODE_TASKS_MAX).map(|(node, _)| *node).collect()
     }
 
-    /// Queues a task. The caller bounds their number.
+    /// Queues a task. The caller must limit the number of queued tasks.
     pub fn submit(
         self: &Arc<Self>,
         node: NodeId,
@@ -115,7 +115,7 @@ impl Dispatcher {
         let mut queues = self.queues.lock();
         let queue = queues.entry(node).or_default();
         let count = queue.waiting.front().map_or(0, |(task, _, urgency)| {
-            // The node is assumed to have as much memory as this one.
+            // Assume that the target node has as much memory as the local node.
             let usual = self.local.memory.tasks_of(task.memory_bytes()).min(NODE_TASKS_MAX);
             batch_tasks(usual, self.limiter.share_divisor(*urgency), queue.calls).min(queue.waiting.len())
         });

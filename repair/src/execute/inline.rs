@@ -36,7 +36,8 @@ pub async fn fill_stripes(rewriter: &Rewriter) -> Result<Vec<Rewritten>, RowErro
     Ok(join_all(rewrites.iter().map(|rewrite| rewriter.run(rewrite))).await)
 }
 
-/// Selects up to `count` full stripes with the profile of the first extent, or a partial one if that profile fills none.
+/// Selects inline extents for up to `count` full stripes of the first extent's profile, or for one partial stripe if there are
+/// too few.
 fn select(rows: &impl RowSource, count: usize) -> Result<Vec<Rewrite>, RowError> {
     let mut full = Vec::new();
     if due(rows)?.chunks == 0 {

@@ -73,7 +73,7 @@ pub struct Batch {
     bytes: u64,
     lookups: usize,
     pub examined: Amount,
-    /// How many ranges were found in outdated extents, including the shared ones that cannot move.
+    /// The number of ranges in extents with an outdated profile or geometry, including shared extents that cannot move.
     pub outdated: u64,
     /// How many of the `outdated` ranges must wait because their stripe is degraded.
     pub skipped: u64,
@@ -132,7 +132,7 @@ impl Batch {
                 let differs = row.profile != target.profile || geometry.is_some_and(|now| now != target.geometry);
                 let is_outdated = differs && !self.spared.contains(&row.profile);
                 self.outdated += u64::from(is_outdated);
-                // A shared extent never loses redundancy, because another object may require it.
+                // Never move a shared extent to a weaker geometry, because another object may require its current redundancy.
                 let is_pinned = || -> Result<bool, RowError> {
                     let now =
                         || geometry.map_or_else(|| ProfileRow::require(rows, &row.profile).map(|it| it.geometry), Ok);
@@ -201,7 +201,7 @@ impl RewriteContext {
 }
 
 impl Pipeline<'_> {
-    /// Starts to move a batch, or returns why the walk must stop for now. No view should be open, because this waits.
+    /// Starts moving a batch, or returns why the walk over the bucket must pause. This waits, so hold no metadata view open.
     pub async fn start_batch(&mut self, target: Target, batch: Batch) -> Result<Option<&'static str>, RepairError> {
         if !self.failures.is_empty() {
             return Ok(Some(FAILED));

@@ -51,7 +51,7 @@ pub struct Mover {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MoveReason<'s> {
     Planned(Priority),
-    /// The chunk is missing, but was moved after the recovered index to where this placement says. That may be its only copy.
+    /// The chunk is missing because it was moved after the recovered log index. The placement locates what may be its only copy.
     Adopt(&'s StripePlacement),
 }
 
@@ -83,7 +83,7 @@ impl Mover {
         (2 * NODE_TASKS_MAX * self.nodes).min(WINDOW_MAX)
     }
 
-    /// Whether any of the positions has a target.
+    /// Whether a target drive is available for any of the planned positions.
     pub(crate) fn can_start(&self, planned: &StripeMove) -> bool {
         let reason = MoveReason::Planned(planned.priority);
         planned.positions.iter().any(|&movement| self.target(planned.stripe, &planned.row, movement, reason).is_ok())
@@ -95,7 +95,7 @@ impl Mover {
         self.move_positions(stripe, row, &positions, MoveReason::Planned(priority)).await
     }
 
-    /// Copies positions from the chunks in `sources`, each to its `to` if that is eligible, and returns the result of each.
+    /// Copies each position from `sources`, to the move's `to` drive if that is eligible. Returns one result per position.
     pub(crate) async fn adopt(
         &self,
         row: StripeRow,
@@ -128,8 +128,7 @@ impl Mover {
         results
     }
 
-    /// Tries other targets if a drive or its node fails. Leaving this to the next round would not help, since that would
-    /// choose the same drive.
+    /// Tries other target drives if a drive or its node fails. The repair stream's next round would choose the same drive again.
     async fn move_with_fallback(
         &self,
         stripe: StripeId,
@@ -227,8 +226,8 @@ impl Mover {
         target.ok_or(RepairError::NoDrive(stripe))
     }
 
-    /// The ring's choice in the stripe's drive class. Another class is used if that has no drive left, or only one with which the
-    /// stripe would be more exposed to the loss of a zone or node.
+    /// The ring's choice in the stripe's drive class. Uses another class if the stripe's own has no drive left, or if its choice
+    /// would expose the stripe more to the loss of a zone or node.
     fn next_drive(
         &self,
         stripe: StripeId,
@@ -243,7 +242,7 @@ impl Mover {
         Some(ring.and_then(next).filter(is_as_safe).unwrap_or(any))
     }
 
-    /// With the position on `drive`: the chunks in that zone and on that node, and the stripe's exposure to zones and nodes.
+    /// If `position` moved to `drive`: [chunks in its zone, chunks on its node, zone exposure, node exposure] of the stripe.
     fn risks(&self, row: &StripeRow, position: u8, drive: DriveId) -> [u32; 4] {
         let mut drives: Vec<DriveId> = row.positions.iter().map(|placed| placed.drive).collect();
         drives[usize::from(position)] = drive;

@@ -1,4 +1,4 @@
-//! Keeps a job's rewrites in flight, within the rate limit and the window that all jobs share.
+//! Keeps a job's rewrites in flight, within the rate limit and the concurrency limit that all jobs share.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub struct Pipeline<'a> {
     pub(super) context: &'a RewriteContext,
     job: RepairJobKind,
     tasks: JoinSet<Rewritten>,
-    /// The bucket of the next rewrite, if that relieves a drive class that is nearly full.
+    /// The next rewrite's bucket, if that rewrite moves data off a drive class that is nearly full.
     pub(super) urgent_bucket: Option<BucketId>,
     pub(crate) moved: Amount,
     pub(crate) failures: Vec<RepairError>,

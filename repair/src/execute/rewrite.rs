@@ -1,4 +1,4 @@
-//! What the low-priority jobs share that rewrite or release intact data.
+//! The shared context of the low-priority jobs that rewrite or release intact data.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ impl RewriteContext {
         })
     }
 
-    /// Whether some of a profile's drives are low on space, and fewer than `drives` are not.
+    /// Whether some of a profile's drives are low on space, and fewer than `drives` have space to spare.
     pub fn lacks_space(&self, profile: ProfileId, drives: usize) -> Result<bool, RowError> {
         Ok(Headroom::of_profile(&self.stripes, profile, 0)?.is_exhausted(drives))
     }

@@ -44,12 +44,12 @@ use crate::scan::faults::FaultQueue;
 use crate::status::StatusTracker;
 use crate::throttle::peers::{RepairPeers, WorkerError};
 
-/// Each further attempt is made without a worker, a source or a target that has failed.
+/// Each retry of a rewrite leaves out a worker, a source or a target drive that has failed.
 const ATTEMPTS_MAX: usize = 6;
 
 const TOC_READS_IN_FLIGHT_MAX: usize = 8;
 
-/// How long a drive that failed a write is used only if it is needed.
+/// For this long after a failed write, a drive is chosen only if the stripe cannot do without it.
 const COOLDOWN: Duration = Duration::from_secs(60);
 
 /// The extents for one new stripe.
@@ -255,7 +255,7 @@ impl Rewriter {
         let doubtful = self.doubtful(usable.iter(), bytes / requested.k() as u64);
         let preferred = layout.without_if_safe(usable.clone(), &doubtful, requested);
         let usable = if preferred.count() >= drives_min { preferred } else { usable };
-        // Fitting never reduces the parity (invariant 9).
+        // Fitting the geometry to the usable drives never reduces the parity (invariant 9).
         let geometry = requested.fit(usable.count().max(drives_min)).ok_or_else(too_few)?;
         let chosen =
             ring.place(stripe, geometry.positions(), &|drive| usable.contains(drive)).map_err(|_| too_few())?;

@@ -55,7 +55,7 @@ pub(super) fn is_gone(drive: &DriveRow) -> bool {
     matches!(drive.state, DriveState::Lost | DriveState::Removed)
 }
 
-/// The drives that a session's daemon collects: those of its node, and for the leader those that have no daemon.
+/// The drives whose garbage a session's daemon collects: its node's drives and, on the repair leader, drives without a daemon.
 pub fn assigned(rows: &impl RowSource, session: SessionId) -> Result<BTreeSet<DriveId>, RowError> {
     let sessions = SessionRow::all(rows)?.into_iter().map(|(_, row)| row);
     let daemons: BTreeSet<_> = sessions.filter(|row| row.kind == SessionKind::Repair).map(|row| row.node).collect();
@@ -92,8 +92,8 @@ impl GarbageQueues {
         self.0.values().any(Queue::needs_scan)
     }
 
-    /// Queues more garbage for the idle drive that is furthest behind, and for the drives that the scan passes. After an
-    /// error, nothing is scanned until the next refresh.
+    /// Scans garbage rows for the idle drive that is furthest behind, and also queues garbage for drives whose cursors it passes.
+    /// After an error, nothing is scanned until the next `refresh`.
     pub fn scan_page(&mut self, rows: &impl RowSource) -> Result<(), RowError> {
         let idle = self.0.iter().filter(|(_, queue)| queue.needs_scan());
         let Some((from, first)) = idle.map(|(drive, queue)| (queue.cursor.clone(), *drive)).min() else {

@@ -29,7 +29,7 @@ use crate::throttle::Urgency;
 /// Drives that one daemon collects at a time. This also bounds the rows that it removes in one log entry.
 const DRIVES_MAX: usize = 32;
 
-/// While drives are low on space, the interval is divided by this.
+/// While drives are low on space, the garbage collection interval is divided by this.
 const URGENT_DIVISOR: u32 = 5;
 
 /// Maximum number of retirement plans per cleanup. Deleting an object of 10,000 parts takes about forty.
@@ -87,8 +87,8 @@ impl GcWorker {
         }
     }
 
-    /// Deletes chunks for about one drive timeout at most, and then their rows. Removes them from `batch`, and returns
-    /// whether the drive can continue.
+    /// Deletes chunks for at most about `drive_timeout`, and then their garbage rows. Removes the deleted chunks from `batch`,
+    /// and returns whether collection on the drive can continue.
     async fn collect_batch(&self, drive: DriveId, batch: &mut Batch) -> Result<bool, RepairError> {
         // The batch comes from stale rows, so check that no recovery or backup has begun to hold this garbage (invariants 20 and
         // 21).
@@ -128,8 +128,8 @@ impl GcWorker {
         Ok(is_working)
     }
 
-    /// Deletes a chunk and its neighbors among `later`, which it returns. Chunks that were deleted together were often
-    /// written together and are adjacent on the drive.
+    /// Deletes `chunk` and those chunks of `later` that are next to it on the drive, and returns those neighbors. Chunks that
+    /// became garbage together were often written together.
     async fn delete(
         &self,
         drive: DriveId,
@@ -140,7 +140,7 @@ impl GcWorker {
         let candidates = later.iter().take(DELETE_CANDIDATES_MAX).map(|(key, _)| key.chunk).collect();
         let store = self.deps.drives.get(drive)?;
         let deleted = timeout(self.config.drive_timeout, store.delete_with_neighbors(chunk, candidates)).await;
-        // Each drive has only one deletion in flight, so limit garbage collection to its share by pausing.
+        // Other jobs yield to clients with fewer requests in flight. A drive has only one deletion, so pause instead.
         if deleted.is_ok() && !self.deps.client.is_reclaim_urgent() {
             let pause = started.elapsed() * (self.deps.limiter.share_divisor(Urgency::Normal) - 1);
             if !pause.is_zero() {
@@ -151,7 +151,7 @@ impl GcWorker {
         deleted.unwrap_or_else(|_| Err(ChunkError::Unavailable(drive, Arc::from("request timed out"))))
     }
 
-    /// Cleans up at every interval, and after each scan, which may follow the last move off a drive.
+    /// Cleans up at every interval, and after each reconciliation scan, because a drive may just have been emptied.
     async fn clean_up_regularly(&self) {
         let (mut sweeper, mut scans) = (ManifestSweeper::default(), self.deps.status.watch_unavailable());
         loop {

@@ -70,7 +70,7 @@ impl Damage {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Conditions {
-    /// The drives none of whose chunks count.
+    /// The drives whose chunks all count as missing.
     pub failed: BTreeSet<DriveId>,
     pub damage: Damage,
     /// For each drive that shares a physical disk, the drive that stands for that disk.

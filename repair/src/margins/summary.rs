@@ -17,7 +17,7 @@ pub type Margins = BTreeMap<(ProfileId, Geometry), Margin>;
 pub struct Margin {
     /// Negative if a stripe may be unreadable already.
     pub drives: i32,
-    /// Physical disks. This and the following are `None` if the drives have been grouped differently since the last walk.
+    /// Physical disks. `disks`, `nodes` and `zones` are `None` if the drives were regrouped after the stripes were counted.
     pub disks: Option<usize>,
     pub nodes: Option<usize>,
     /// Also `None` if there is only one zone.
@@ -116,7 +116,7 @@ impl Group {
 }
 
 impl Margin {
-    /// The lower of each figure. One that is unknown in either stays unknown.
+    /// The minimum of each field. A field that is unknown in either margin stays unknown.
     #[must_use]
     pub fn least(self, other: Self) -> Self {
         Self {

@@ -35,7 +35,7 @@ pub struct GeometryPolicy {
     activated: Vec<WallTime>,
     /// When each other drive last changed state, newest first.
     deactivated: Vec<WallTime>,
-    /// The profiles that have a sufficient drive class.
+    /// The profiles whose drive class has enough drives and failure domains for their stripes.
     classes: BTreeMap<ProfileId, ClassDrives>,
     now: WallTime,
     critical_delay: Duration,
@@ -115,7 +115,7 @@ impl GeometryPolicy {
         row.positions.iter().any(|placed| self.detached.contains(&placed.drive))
     }
 
-    /// Adds the drive classes of the profiles. An intact stripe is never made wider than its class.
+    /// Adds the profiles' drive classes. An intact stripe is never widened to more chunks than its class has drives.
     pub fn with_classes(mut self, layout: &Layout, drives: &BTreeMap<DriveId, DriveRow>) -> Self {
         for &profile in self.others.keys().filter(|&&id| layout.drive_class(id).is_some() && !layout.lacks_drives(id)) {
             let own = drives.iter().filter(|(drive, _)| layout.belongs(profile, **drive));

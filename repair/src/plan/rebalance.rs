@@ -75,8 +75,8 @@ pub fn moves(
 
 /// Starts to exchange two chunks, if the right drives hold a stripe but a domain holds too many chunks of one local group.
 ///
-/// A drive holds one chunk of a stripe, so the first chunk waits on a spare drive. The next pass moves it to the drive that
-/// the second one has left.
+/// A drive may hold only one chunk of a stripe, so the first chunk moves to a spare drive. The next rebalancing pass moves it to
+/// the drive that the second chunk has left.
 fn swap(
     ring: &Ring,
     usable: &dyn Fn(DriveId) -> bool,

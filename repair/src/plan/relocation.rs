@@ -14,7 +14,7 @@ use crate::throttle::Urgency;
 /// Why positions move. The most urgent sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// They are missing, and the stripe tolerates `margin` further losses.
+    /// The positions are missing, and the stripe tolerates `margin` further losses.
     Rebuild {
         margin: u8,
     },

@@ -1,11 +1,12 @@
 //! Decides whether re-encoding has the space that it needs: [`limit`] for one plan, and [`forecast`] for all that a change of geometry
 //! would take. New chunks are written before garbage collection frees the old ones.
 //!
-//! While every drive has space beyond the clients' margin, any stripe may use it. Otherwise a stripe may borrow up to half of a
-//! margin, if it frees as much on that drive afterwards. So a nearly full disk can still be mirrored or widened.
+//! Each drive reserves a margin of free space for clients. While every drive has more than that, any stripe may use the excess.
+//! Otherwise a stripe may borrow up to half of a margin, if it frees as much on that drive afterwards. So a nearly full disk can
+//! still be mirrored or widened.
 //!
-//! Data without parity is more urgent. It may keep a part of a margin if all of it fits there, and does not wait for a drive that
-//! it can do without.
+//! Adding parity to data that has none is more urgent. It may permanently use part of the clients' margin if all such data fits,
+//! and it does not wait for a full drive that it can do without.
 
 use std::time::Duration;
 

@@ -38,7 +38,8 @@ use crate::execute::move_position::Mover;
 use crate::lease;
 use crate::plan::relocation::PositionMove;
 
-/// A pass that left work undone is repeated after this many times its duration. The recovery cannot be finished during a pass.
+/// An adoption pass that left work undone is repeated after this many times its duration. The recovery cannot be finished during
+/// a pass.
 const RETRY_BACKOFF_FACTOR: u32 = 4;
 
 #[derive(Clone)]
@@ -56,16 +57,16 @@ struct LastPass {
     /// The drives in use that responded when the pass began.
     responding: BTreeSet<DriveId>,
     retry_at: Option<Instant>,
-    /// The operator's last request for a scan, which also repeats the pass.
+    /// The log index of the operator's last request for a scan. A new request also repeats the adoption pass.
     requested: Option<LogIndex>,
 }
 
-/// What the stripes of one page are compared with.
+/// The state that the stripes in one page of the drives' chunk listings are compared with.
 struct PageContext {
-    /// Opened after the page was listed, so that it has every session that wrote a listed chunk in this generation.
+    /// Opened after the chunks were listed, so that it has every session that wrote a listed chunk in this generation.
     view: View,
     in_use: BTreeSet<DriveId>,
-    /// Those of `in_use` that have not failed in this pass.
+    /// The drives of `in_use` that have not failed in this adoption pass.
     listed: BTreeSet<DriveId>,
     mover: Mover,
 }
@@ -73,7 +74,7 @@ struct PageContext {
 /// The result for one stripe.
 #[derive(Default)]
 struct Finding {
-    /// Its unknown chunks on drives in use.
+    /// The stripe's chunks that no row references, on active or draining drives.
     chunks: Vec<ChunkStat>,
     /// The kind of the stripe's most valuable extent. `None` if its extents cannot be determined.
     kind: Option<ExtentKind>,
@@ -264,7 +265,8 @@ impl Adopter {
         Ok(())
     }
 
-    /// The extents of an unknown stripe that the rows locate in an unreadable one, each with that stripe, by profile.
+    /// The extents of the unknown `stripe` whose rows point to an unreadable stripe, each with the latter's id, grouped by
+    /// profile.
     async fn unreadable_extents(
         &self,
         context: &PageContext,
@@ -345,7 +347,7 @@ impl Adopter {
     }
 }
 
-/// The quarantined chunks of a stripe. For nearly all stripes there are none, which takes only cached rows to see.
+/// The quarantined chunks of a stripe. Nearly all stripes have none, and that case reads only cached rows.
 fn unknown_chunks(view: &View, found: &FoundStripe) -> Result<Vec<(DriveId, ChunkStat)>, RowError> {
     let (original, mut unknown) = (quarantine_reason(view, found.id.0)?, Vec::new());
     for &(drive, chunk) in &found.chunks {

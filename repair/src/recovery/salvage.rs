@@ -20,7 +20,7 @@ use super::unknown::{ExtentKind, UnknownStripe, classify, is_unknown};
 use crate::error::RepairError;
 use crate::scan::faults::FaultQueue;
 
-/// A page ends with the stripe that reaches this many entries, or this duration.
+/// A page of the salvage listing ends after the stripe that brings it to this many extents, or after `PAGE_TIME`.
 const PAGE_ENTRIES: usize = 1000;
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
@@ -52,7 +52,7 @@ pub struct ListedStripe {
     pub id: StripeId,
     /// The argument of [`Salvager::read`].
     pub positions: Vec<ChunkLocation>,
-    /// When the stripe was written, which is later than the objects if repair has rewritten them.
+    /// When the stripe was written. If repair has rewritten the objects, this is later than their upload.
     pub written: WallTime,
     pub entries: Vec<TocEntry>,
 }
@@ -76,7 +76,7 @@ impl Salvager {
         Self { client, drives, reader }
     }
 
-    /// Returns the next page. An empty page is not necessarily the last.
+    /// Returns the next page of stripes that can be salvaged. An empty page is not necessarily the last.
     pub async fn list(&self, cursor: Option<Cursor>) -> Result<Listing, RepairError> {
         let mut walk = cursor.as_ref().map_or_else(StripeWalk::default, |cursor| StripeWalk::after(cursor.after));
         for drive in cursor.into_iter().flat_map(|cursor| cursor.failed) {
@@ -98,7 +98,8 @@ impl Salvager {
         }
     }
 
-    /// Adds stripes to the listing. If that ends the page, returns the last one.
+    /// Adds the stripes of `page` to the listing. If the listing is full or the deadline passes, returns the last stripe
+    /// examined.
     async fn fill(
         &self,
         listing: &mut Listing,
@@ -145,7 +146,7 @@ impl Salvager {
         Ok(Some(ListedStripe { id: found.id, positions: placement.positions, written, entries }))
     }
 
-    /// The stripe with only its new extents, or `None` if it has none.
+    /// The stripe with only the extents that were first written after the recovered index, or `None` if it has none.
     async fn open(&self, view: &View, found: &FoundStripe) -> Result<Option<UnknownStripe>, RepairError> {
         if !is_unknown(view, found.id)? {
             return Ok(None);

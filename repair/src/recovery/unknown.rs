@@ -14,7 +14,7 @@ use crate::error::RepairError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ExtentKind {
     Backup,
-    /// It was written before the recovered index. It may have been deleted since.
+    /// A copy of an extent that was written before the recovered index. The extent may have been deleted since.
     Copy,
     New,
 }
@@ -36,7 +36,7 @@ pub(super) fn is_unknown(rows: &impl RowSource, stripe: StripeId) -> Result<bool
 #[derive(Debug)]
 pub(super) struct UnknownStripe {
     pub placement: StripePlacement,
-    /// All of them are within the stripe's data.
+    /// The table of contents. `open` has checked that every entry lies within the stripe's data.
     pub entries: Vec<TocEntry>,
 }
 

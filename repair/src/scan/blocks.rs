@@ -11,7 +11,7 @@ use std::ops::Range;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, StripeShape};
 use minicbor::{Decode, Encode};
 
-/// A survey reads this many blocks at once, and reads them one by one only if that fails.
+/// The search for bad blocks reads this many blocks at once, and reads them one by one only if that fails.
 const SURVEY_STEP_BLOCKS: u32 = 64;
 
 /// The blocks of one chunk that cannot be read, or fail verification.
@@ -85,13 +85,13 @@ pub struct Losses<'a> {
 }
 
 impl Losses<'_> {
-    /// Whether every chunk can be rebuilt, row by row.
+    /// Whether every chunk can be rebuilt: each row of blocks (those at the same offset in all chunks) is decodable.
     pub fn is_decodable(&self) -> bool {
         let mut rows = 0..self.shape.chunk_bytes.div_ceil(self.shape.block_bytes);
         rows.all(|row| self.shape.geometry.is_decodable(self.bad_positions(row)))
     }
 
-    /// Whether each block of this range of the data is intact, or can be decoded from its row.
+    /// Whether each block of this data range is intact, or can be decoded from the other chunks' blocks at the same offset.
     pub fn is_readable(&self, range: Range<u64>) -> bool {
         let block_bytes = self.shape.block_bytes;
         self.shape.chunk_ranges(range).all(|run| {

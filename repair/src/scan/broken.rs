@@ -139,7 +139,7 @@ impl ScanResult {
         }
     }
 
-    /// Reads a page of all extents. Returns the last one, unless the table has ended.
+    /// Examines one page of the extent table. Returns the last extent read, or `None` at the end of the table.
     pub(super) fn examine_extents(
         &mut self,
         rows: &impl RowSource,
@@ -168,7 +168,7 @@ impl ScanResult {
         Ok(page.last().filter(|_| page.len() == PAGE).map(|(id, _)| *id))
     }
 
-    /// After the last page, plans the rescues and counts each stripe by its worst extent.
+    /// Once all extent rows are examined, plans the rescues and counts each stripe by its worst extent.
     pub(super) fn plan_rescues(&mut self) {
         for (stripe, (row, contents)) in std::mem::take(&mut self.broken.examined) {
             let redundancy = &mut self.redundancy;

@@ -25,7 +25,7 @@ pub const ENTRIES_MAX: usize = 64 * 1024;
 
 pub type Position = (StripeId, u8);
 
-/// Damaged chunks with their bad blocks, which are `None` until a survey has found them.
+/// Damaged chunks with their bad blocks, which are `None` until `BadBlocks::survey` has located them.
 pub type DamagedChunks = BTreeMap<ChunkName, Option<Arc<BadBlocks>>>;
 
 #[derive(Debug, Default)]
@@ -117,7 +117,7 @@ impl DamageSet {
         self.survey_requested.notified().await;
     }
 
-    /// The positions whose survey was requested and has not finished.
+    /// The positions for which a search for bad blocks was requested and has not finished.
     pub(crate) fn to_survey(&self) -> Vec<Position> {
         self.state
             .lock()

@@ -31,7 +31,7 @@ pub struct GarbageSet {
 }
 
 impl GarbageSet {
-    /// The partition narrows until at most `capacity` chunks remain.
+    /// To stay within `capacity` chunks, the set shrinks to a partition of the chunks. `part` selects the partition.
     pub fn new(part: u64, capacity: usize) -> Self {
         Self { chunks: BTreeSet::new(), bits: 0, part, capacity, from: vec![Table::Garbage as u8] }
     }

@@ -201,7 +201,7 @@ impl Unavailable {
         missing.iter().copied().filter(is_supplied).collect()
     }
 
-    /// The bad blocks of a missing position, or `None` if its survey has not finished.
+    /// The bad blocks of a missing position, or `None` if they have not been located yet.
     pub(crate) fn bad_blocks(&self, id: StripeId, row: &StripeRow, position: u8) -> Option<&BadBlocks> {
         self.damaged.get(&row.chunk(id, position)?).map_or(Some(&BadBlocks::All), Option::as_deref)
     }

@@ -80,7 +80,7 @@ pub struct Tally {
     left: Amount,
     pub rate: RateEstimator,
     wait: Option<Wait>,
-    /// The chunks examined since a count last found new work for an idle job.
+    /// The chunks examined since the job last had no work left. Used for `percent_done`.
     examined: u64,
 }
 

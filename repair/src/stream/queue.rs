@@ -21,7 +21,7 @@ use crate::scan::damage::DamagedChunks;
 use crate::scan::{PAGE, drive_states, stripe_page};
 use crate::status::jobs::{Amount, Backlog, RepairJobKind};
 
-/// Stripes that are less urgent than the sweep are queued only below this length.
+/// A stripe that is less urgent than the sweep's level is queued only while the queue is shorter than this.
 pub const QUEUE_LENGTH_MAX: usize = 8 * PAGE;
 
 /// What is known about the drives and chunks.
@@ -76,7 +76,7 @@ impl Situation {
         Ok(found)
     }
 
-    /// The highest priority that the drives make possible, or `None` if no sweep is needed.
+    /// The most urgent priority that a stripe can have, given the drives' states. `None` if no sweep of the stripes is needed.
     fn first_level(&self) -> Option<Priority> {
         if !self.lost.is_empty() {
             let margin = self.tolerance.saturating_sub(self.lost.union(&self.unresponsive).count());
@@ -130,7 +130,7 @@ impl Situation {
     }
 }
 
-/// Of two stripes with equal priority, one that was looked up goes first.
+/// How a stripe was queued. At equal priority, one from `look_up` precedes one from a sweep of the stripe table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     Lookup,
@@ -167,7 +167,7 @@ impl WorkQueue {
         self.sweep.as_ref().is_some_and(|sweep| !is_urgent(sweep.level))
     }
 
-    /// Advances the cursor by one page. Each page may come from another view.
+    /// Advances the cursor by one page of stripe rows. Each call may use a different view of the metadata.
     pub fn read_page(&mut self, rows: &impl RowSource, situation: &Situation) -> Result<(), RowError> {
         let Some(sweep) = &mut self.sweep else { return Ok(()) };
         let page = stripe_page(rows, sweep.after)?;
@@ -187,7 +187,7 @@ impl WorkQueue {
         Ok(())
     }
 
-    /// Queues one stripe if it needs work. A rebuild then waits only for stripes that have no redundancy left.
+    /// Queues one stripe if it needs work. A rebuild's margin is capped at 1, so only stripes without redundancy go first.
     pub(super) fn look_up(
         &mut self,
         rows: &impl RowSource,

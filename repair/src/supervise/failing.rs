@@ -69,7 +69,7 @@ impl FailingDrives {
                     Err(fault) if !fault.is_full() => Condition::ReadOnly,
                     _ => Condition::Working,
                 },
-                // An error means that its node does not have the drive.
+                // `Err` means that the drive is absent from its node.
                 Ok(_) | Err(_) => Condition::Unreadable,
             };
             let works = condition == Condition::Working;

@@ -55,7 +55,7 @@ impl Headroom {
         self.is_low() || self.0.iter().any(|health| health.fullness() != Fullness::Normal)
     }
 
-    /// Whether drives are low on space, and fewer than `drives` are not.
+    /// Whether some drives are low on space, and fewer than `drives` have space to spare.
     pub(crate) fn is_exhausted(&self, drives: usize) -> bool {
         self.is_low() && self.0.iter().filter(|health| spare_bytes(health) > 0).count() < drives
     }

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Why another node's worker gave no report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WorkerError {
-    /// The node is this one, or it declined the batch. The local worker can write to any drive.
+    /// The node is the local one, or declined the batch. Run the batch on the local worker, which can write to any drive.
     RunLocally,
     /// The outcome is unknown.
     Failed(String),
@@ -52,8 +52,8 @@ pub trait RepairPeers: Send + Sync + Debug {
     fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool>;
 }
 
-/// Polls the other nodes while this daemon is the leader. Each poll passes on the result of the previous one, so that
-/// a node without clients of its own also yields.
+/// On the repair leader, asks the other nodes whether they have clients. Each poll passes on the previous result, so that a node
+/// without clients of its own also throttles its repair work.
 pub(crate) async fn poll_clients(
     peers: Arc<dyn RepairPeers>,
     limiter: Arc<RateLimiter>,

@@ -1,6 +1,6 @@
 //! Which rewrites of intact data must wait for more urgent work.
 //!
-//! Urgent work renews its claim as it proceeds. Work that is stuck, such as a rebuild without a free drive, thus delays nothing.
+//! Urgent work has precedence only while it makes progress. Stuck work, such as a rebuild without a free drive, delays nothing.
 
 use std::time::Duration;
 
@@ -29,7 +29,8 @@ impl Precedence {
         *self.full_class.lock() = Some((Instant::now(), bucket));
     }
 
-    /// A bucket does not wait for its own claim, because its walk would then not reach the rest of the urgent data.
+    /// Why a rewrite must wait, if it must. The bucket with the urgent data never waits, or its job would not reach the rest of
+    /// that data.
     pub fn wait_reason(&self, bucket: Option<BucketId>) -> Option<&'static str> {
         match *self.full_class.lock() {
             Some((at, urgent)) if at.elapsed() < CLAIM_DURATION => (Some(urgent) != bucket).then_some(FULL_CLASS_FIRST),

@@ -73,7 +73,7 @@ impl External {
         external
     }
 
-    /// The backup as it is now, which no daemon writes to.
+    /// A copy of the backup as it is now. No daemon writes to the copy.
     pub fn copy(&self, cluster: &TestCluster) -> Self {
         Self::on(cluster, FaultyFs::from_snapshot(4, FaultPlan::default(), self.files.snapshot()))
     }
@@ -367,7 +367,7 @@ fn hold_of_a_failing_backup_is_released_and_taken_again() {
 fn idle_cluster_writes_nothing_and_a_busy_one_keeps_few_files() {
     run(async |cluster| {
         let external = External::enable(cluster, 0).await;
-        // The renewals of an idle hour must fit into a segment, as they do in production.
+        // The session renewals of an idle hour must fit into one log segment of the backup, as they do in production.
         let daemons = Daemons::start(cluster, &external, BackupConfig { file_bytes: 1 << 20, ..CONFIG }).await;
         write_for(cluster, 60).await;
         assert!(external.names("log-").await.len() < 20 && external.names("base-").await.len() == 1);

@@ -135,7 +135,7 @@ fn small_stripes_are_merged() {
 fn small_stripes_stay_bounded_under_steady_writes() {
     run(async |cluster| {
         let deps = cluster.deps().await;
-        // No regular scan falls into the test.
+        // With the default intervals, no regular scan is due during the test.
         let daemon = RepairDaemon::start(deps, RepairConfig::default());
         let mut most = 0;
         for number in 0..4 * MANY_SMALL_STRIPES {

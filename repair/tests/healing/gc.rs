@@ -67,7 +67,7 @@ async fn make_garbage(cluster: &mut TestCluster) {
     tokio::time::sleep(GC_TIMEOUT).await;
 }
 
-/// A drive with a fault reports that it is not writable, and would otherwise be declared lost.
+/// Turns off `auto_heal`, because a drive with a fault reports that it is not writable, and would be declared lost.
 async fn daemon_that_keeps_drives(cluster: &TestCluster) -> Daemon {
     let (deps, config) = (cluster.deps().await, RepairConfig { auto_heal: false, ..RepairConfig::for_dev() });
     Daemon { status: deps.status.clone(), daemon: RepairDaemon::start(deps, config) }

@@ -14,7 +14,7 @@ use futures::future::{BoxFuture, pending};
 
 use crate::cluster::{TestCluster, run};
 
-/// A drive, whether it reports that it is writable, and the index from which it still lists its chunks.
+/// A hung drive: its id, whether it reports that it is writable, and a store that still lists its chunks, if any.
 #[derive(Debug)]
 struct Hanging(DriveId, Result<(), &'static str>, Option<Arc<dyn ChunkStore>>);
 

@@ -36,7 +36,7 @@ const NO_WINDOW: HistorySettings = HistorySettings { window: 0, guaranteed: 0, l
 
 const DAY: u64 = 86_400;
 
-/// The objects of the cluster's bucket at an index.
+/// The objects of the cluster's bucket at a log index.
 pub struct State {
     index: LogIndex,
     objects: BTreeMap<String, Bytes>,
@@ -359,7 +359,7 @@ fn schedule_keeps_its_newest_snapshots_and_deletes_no_others() {
         };
         let names = || {
             let snapshots = query::snapshots(&cluster.client.read_stale(), cluster.bucket).unwrap();
-            // Without the seconds, which depend on the next log entry.
+            // Cut the seconds off each name, because they depend on the time of the next log entry.
             snapshots.into_iter().map(|(_, name, _)| name.chars().take(18).collect()).collect::<Vec<String>>()
         };
         configure(cluster, schedule(2, true)).await;

@@ -93,8 +93,8 @@ async fn listing_reads(cluster: &TestCluster, expected: usize) -> u64 {
     reads_during(cluster, list).await
 }
 
-/// All sizes are divided, so that the tree has the shape of five million stripes and the simulated disks fit into memory. There is
-/// no block cache.
+/// All sizes are scaled down, so that the LSM tree has the shape that five million stripes would give it, and the simulated disks
+/// fit into memory. There is no block cache.
 #[test]
 fn idle_node_frees_and_stops_reading_the_rows_of_deleted_stripes() {
     let divisor = if std::env::var_os("CAIRN_LONG").is_some() { 10 } else { 250 };

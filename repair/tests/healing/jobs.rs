@@ -220,7 +220,7 @@ fn idle_jobs_write_no_log_entries() {
             entries.push(cluster.client.applied_index().0 - before);
         }
         assert!(node.status().steps >= PAGES as u64);
-        // The sessions are renewed in both periods. One job that wrote in each interval would add 120 entries.
+        // Session renewals add log entries in both periods. A job that wrote at every interval would add 120 more.
         assert!(entries[1] <= entries[0] + 2 && entries[0] < 120, "{entries:?}");
         node.daemon.stop().await;
     });

@@ -36,13 +36,13 @@ pub struct Machine {
     inbound: Mutex<()>,
     /// Chunks sent or received.
     pub carried: AtomicU64,
-    /// Counts the reads that its worker has in flight.
+    /// Counts the reads that this node's worker has in flight.
     reads: Semaphore,
     pub reads_max: AtomicU64,
     pub dead: CancellationToken,
-    /// Its worker starts each batch only after the leader has given up.
+    /// If set, this node's worker starts each batch only after the repair leader has given up on it.
     pub is_late: AtomicBool,
-    /// Its worker reaches no other node's drive.
+    /// If set, this node's worker cannot reach the drives of other nodes.
     pub is_cut_off: AtomicBool,
 }
 
@@ -87,7 +87,7 @@ impl Network {
             return Err(WorkerError::RunLocally);
         }
         let machine = self.0[&node].0.clone();
-        // The node does not notice if the leader gives up.
+        // Spawn the work, so that it continues if the repair leader gives up on it.
         let running = tokio::spawn(machine.dead.clone().run_until_cancelled_owned(async move {
             if machine.is_late.load(Relaxed) {
                 sleep(2 * cairn_repair::execute::dispatch::BATCH_TIMEOUT).await;

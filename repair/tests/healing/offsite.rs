@@ -36,7 +36,7 @@ use crate::tiers::COLD;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Several blocks of a pack, so that the first one is not read with the table of contents.
+/// Spans several blocks of a pack, so that reading the pack's table of contents does not read the first block.
 const OBJECT_BYTES: u64 = 200 * KIB;
 
 /// The external backup and all daemons. The backup on the drives is off, so all stripes hold objects.
@@ -84,7 +84,7 @@ impl Backup {
         self.external.repository.list_packs(None).await.unwrap().into_iter().map(|pack| pack.file).collect()
     }
 
-    /// Compares the copy of each object with what was written.
+    /// Compares each object's copy in the external backup with what was written.
     async fn read_copies(&self, cluster: &TestCluster) {
         for (key, expected) in &cluster.objects {
             let start = u64::from(extent(cluster, key).packed().unwrap().offset);
@@ -192,7 +192,7 @@ fn compaction_recoding_and_fork_upload_no_pack() {
     });
 }
 
-/// Makes a cut of the existing objects and "kept", which is then deleted while the target is down.
+/// Writes "kept", waits until a backup cut (a pending restore point) includes it, and deletes it while the backup is unmounted.
 async fn keep_for_cut(cluster: &mut TestCluster, backup: &Backup) {
     put(cluster, "kept").await;
     until(cluster, "a cut is made", || ledger(cluster).cut.is_some_and(|cut| cut.pending_bytes > 0)).await;

@@ -73,7 +73,7 @@ fn referenced(cluster: &TestCluster) -> BTreeSet<(DriveId, ChunkName)> {
     chunks
 }
 
-/// What garbage collection does ten minutes later.
+/// Deletes all unreferenced chunks now, as garbage collection would do ten minutes later.
 fn delete_garbage(cluster: &TestCluster) {
     for (drive, name) in &stored(cluster) - &referenced(cluster) {
         cluster.drives.drive(drive).lose(name);

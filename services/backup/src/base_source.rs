@@ -1,7 +1,7 @@
 //! Chooses the member whose checkpoint becomes the next base.
 //!
-//! Runs differ between members, so a new repair leader would have to upload all of its own. Instead it fetches the new runs from
-//! the member whose earlier ones the backup has.
+//! LSM runs differ between members, so a new repair leader would have to upload all of its own. Instead it fetches only the new
+//! runs from the member whose earlier runs are already in the backup.
 
 use cairn_core::{LogIndex, NodeId};
 use cairn_metadata::export::{Base, MetadataSource, SourceError};

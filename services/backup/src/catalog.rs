@@ -1,4 +1,4 @@
-//! The files of a backup, and what follows from their names: which points can be restored, and which files are obsolete. Pure.
+//! The files of a backup, and what their names imply: which log indexes can be restored, and which files are obsolete. Pure.
 //!
 //! ```text
 //! timeline 0      base A ==== segments ==== base B ==== segments ====|  gap  | base C ==== segments
@@ -38,7 +38,7 @@ pub struct Catalog {
     pub(crate) outdated: BTreeMap<BaseName, bool>,
     /// The listed bases whose own file could not be read.
     pub(crate) unread_bases: Vec<FileName>,
-    /// Why the other bases cannot be used.
+    /// Why each base that is not in `bases` cannot be used.
     pub problems: Vec<String>,
 }
 
@@ -113,7 +113,7 @@ impl Catalog {
         !self.files.keys().any(|name| matches!(name, FileName::Base(_) | FileName::Claim(_)))
     }
 
-    /// Leaves only the history that an operator has chosen.
+    /// Returns a copy of the catalog with only the timeline that an operator has chosen.
     pub fn choose(&self, timeline: LogIndex) -> Result<Self, BackupError> {
         if self.newest_base(timeline).is_none() {
             let problem = format!("the backup has no usable timeline {}", timeline.0);
@@ -197,7 +197,7 @@ impl Catalog {
         }
     }
 
-    /// The first block from `block` on with which no piece begins, or `None` if the rest of the run is present.
+    /// Follows a run's pieces from `block` on, and returns the first missing block. `None` if the rest is present.
     pub(crate) fn missing_block(&self, run: RunName, mut block: u32) -> Option<u32> {
         while let Some(piece) = self.piece(run, block) {
             block = piece.next?;
@@ -205,8 +205,8 @@ impl Catalog {
         Some(block)
     }
 
-    /// Chooses the base from which to replay. If the backup had reached further than its files now allow, the latest point
-    /// is refused, so that less is restored only on request.
+    /// Chooses the base from which to replay. A restore to the latest point is refused if some files lie beyond a gap in the
+    /// backup, so that an older state is restored only on request.
     pub(crate) fn select(&self, target: RestoreTarget) -> Result<BaseName, BackupError> {
         let timeline = self.newest_timeline().ok_or(BackupError::Empty)?;
         let is_at_end = |base: &BaseName| {

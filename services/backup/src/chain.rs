@@ -12,7 +12,7 @@ use minicbor::{Decode, Encode};
 use crate::error::BackupError;
 use crate::name::{FileName, SegmentName, Timeline};
 
-/// Without a link, it is encoded like [`Entries`].
+/// A segment without a `link` has the same encoding as [`Entries`].
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct Segment {
     #[n(0)]

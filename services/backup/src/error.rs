@@ -86,7 +86,7 @@ impl BackupError {
         if matches!(self, Self::Displaced(_)) { BackupFailureKind::Displaced } else { BackupFailureKind::Temporary }
     }
 
-    /// Whether one file is unusable, as opposed to the whole backup or the way to it.
+    /// Whether the error concerns one unusable file, rather than the whole backup or the access to its store.
     pub fn is_damage(&self) -> bool {
         matches!(
             self,

@@ -9,7 +9,7 @@ use cairn_state_machine::rows::pack::PackFile;
 /// The file that marks a location as the backup of one cluster under one key.
 pub const LABEL_NAME: &str = "cairn-backup";
 
-/// The names of claims and rivals begin with this.
+/// The name prefix of the claim files and the rival files.
 pub(crate) const OWNER_PREFIX: &str = "owner-";
 pub(crate) const POINT_PREFIX: &str = "point-";
 
@@ -94,11 +94,11 @@ pub(crate) struct ClaimName {
     pub hold: LogIndex,
 }
 
-/// Left by a copy of the cluster that found the timeline claimed by another.
+/// The name of a file that a copy of the cluster writes when another copy has already claimed the timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RivalName {
     pub timeline: Timeline,
-    /// The newest point that this copy had backed up.
+    /// The newest log index that the refused copy had backed up.
     pub last: LogIndex,
 }
 

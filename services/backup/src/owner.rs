@@ -6,8 +6,8 @@
 //! choose what to write -> commit a random token -> write the next claim -> list: are all newest claims ours? -> write
 //! ```
 //!
-//! A copy from before the commit lacks the token, and stops. A copy from after it also has everything that is written under
-//! the claim. Of two copies that claim at once, at least one lists the claim of the other, so no conditional write is needed.
+//! A clone made before the token's commit lacks the token, and stops. A clone made after it also has all that is written under
+//! the claim. If two copies claim at once, at least one sees the other's claim, so no conditional write is needed.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub fn current_timeline(rows: &impl RowSource, backup: &BackupRow) -> Result<Log
     Ok(backup.owner.as_ref().map_or(rollback, |owner| owner.timeline.max(rollback)))
 }
 
-/// The claims and rivals in a location.
+/// The claim files and rival files in a backup location.
 #[derive(Debug, Default)]
 pub struct Ownership {
     claims: BTreeSet<ClaimName>,
@@ -50,8 +50,8 @@ impl Ownership {
         self.claims.iter().rev().take_while(move |claim| Some(rank(claim)) == self.claims.last().map(rank))
     }
 
-    /// Whether a cluster may write. A finished recovery into `generation`, like a change of owner, supersedes all earlier timelines.
-    /// Read `row` after the listing, so that it has every token that this cluster has written.
+    /// Whether a cluster may write. A finished recovery into `generation`, like a change of owner, supersedes all earlier
+    /// timelines. Read `row` after listing the claims, so that `row` has every token that this cluster has written.
     pub fn admits(&self, row: &BackupRow, generation: LogIndex) -> bool {
         let owner = row.owner.clone().unwrap_or_default();
         self.newest()

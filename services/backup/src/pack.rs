@@ -5,8 +5,8 @@
 //! file       64 KiB of the contents | tag (16) | 64 KiB | tag (16) | ...
 //! ```
 //!
-//! Each block is encrypted and authenticated on its own, so a range costs one request. The key depends on a keyed hash of the contents,
-//! so not even a cloned machine uses it for other bytes, and the number of a block can be its nonce.
+//! Each block is encrypted and authenticated on its own, so reading a range takes one request. A pack's key depends on a keyed
+//! hash of its contents, so not even a cloned machine reuses the key for other bytes. The block number can thus be the nonce.
 
 use std::ops::Range;
 
@@ -120,7 +120,7 @@ impl PackCodec {
         let cipher = self.cipher(file);
         let mut buffer = Vec::from(stored);
         for (count, start) in (0..buffer.len()).step_by(STORED_BLOCK_BYTES as usize).enumerate() {
-            // The plaintext moves forward over the tags of the earlier blocks.
+            // Decrypt in place, and shift the plaintext towards the start to close the gaps left by earlier blocks' tags.
             let gap = count * TAG_BYTES as usize;
             let end = buffer.len().min(start + STORED_BLOCK_BYTES as usize);
             let block = range.start / BLOCK_BYTES + count as u64;
@@ -129,7 +129,7 @@ impl PackCodec {
         }
         let skipped = (range.start % BLOCK_BYTES) as usize;
         let wanted = skipped..skipped + (range.end - range.start) as usize;
-        // A short range must not keep whole blocks in memory.
+        // Copy a short range, because a slice would keep the whole blocks in memory.
         Ok(if wanted.len() < BLOCK_BYTES as usize {
             Bytes::copy_from_slice(&buffer[wanted])
         } else {

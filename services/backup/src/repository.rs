@@ -25,7 +25,7 @@ use crate::name::{
 use crate::owner::Ownership;
 use crate::store::{BackupStore, FILE_BYTES_MAX, StoreError};
 
-/// For one file, or one batch of deletions.
+/// The timeout of a store call for one file, or for one batch of deletions.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
@@ -73,7 +73,7 @@ impl Verification {
 }
 
 impl Repository {
-    /// An external backup has a key; the one on the cluster's drives has none.
+    /// `key` is set for an external backup. The backup on the cluster's own drives is not encrypted.
     pub fn new(store: Arc<dyn BackupStore>, cluster: ClusterId, key: Option<BackupKey>) -> Self {
         Self { store, envelope: Envelope { cluster, key } }
     }
@@ -129,14 +129,14 @@ impl Repository {
         Ok(Catalog { files: self.files(POINT_PREFIX).await?, ..Catalog::default() }.point_files().collect())
     }
 
-    /// Deletes the marks of the copies that were refused in the newest timeline. One that still runs writes its mark again.
+    /// Deletes the rival files of the newest timeline. A refused copy of the cluster that still runs writes its file again.
     pub async fn dismiss_rivals(&self, ownership: &Ownership) -> Result<(), BackupError> {
         let rivals = ownership.rivals.iter().filter(|rival| ownership.newest().any(|it| it.timeline == rival.timeline));
         let names: Vec<FileName> = rivals.copied().map(FileName::Rival).collect();
         self.delete(&names).await
     }
 
-    /// Lists the files, and reads the label and the bases.
+    /// Lists the backup's files, and reads its label file and its bases.
     pub async fn catalog(&self) -> Result<Catalog, BackupError> {
         self.catalog_without(&BTreeSet::new()).await
     }
@@ -367,7 +367,7 @@ impl RestorePoint {
         self.timeline
     }
 
-    /// Data that was deleted up to this index may have been freed. Only claims record it.
+    /// Data that was deleted up to this index may have been freed. `None` if the timeline has no claim file.
     pub fn hold(&self) -> Option<LogIndex> {
         self.catalog.ownership().hold(self.timeline)
     }

@@ -5,9 +5,9 @@
 //! each round: check the owner -> ship new entries -> upload a base, if due -> report, which moves the hold -> delete obsolete files
 //! ```
 //!
-//! The **hold** keeps garbage collection from deleting chunks that a restore may need. It moves only after the files that make
-//! those chunks unnecessary have been read back. A failing backup never affects writes: its hold is released if drives
-//! are low on space.
+//! The **hold** keeps garbage collection from deleting chunks that a restore may need. The hold advances only after the backup
+//! files that make those chunks unnecessary have been read back. A failing backup never affects writes: its hold is released if
+//! drives are low on space.
 
 mod round;
 
@@ -82,7 +82,7 @@ pub type OpenExternal = Arc<dyn Fn(&BackupDestination) -> Result<Repository, Bac
 pub struct BackupDeps {
     pub jobs: Jobs,
     pub node: MetadataNode,
-    /// Its client must have the session of this node's repair daemon.
+    /// The placer's metadata client must use the session of this node's repair daemon.
     pub stripes: Arc<StripePlacer>,
     pub entropy: Arc<dyn Entropy>,
     pub cluster: ClusterId,
@@ -104,7 +104,7 @@ impl BackupDaemon {
         Self::start_with_scan(deps, config, None)
     }
 
-    /// Also replaces the files on the drives that `scan` finds lost.
+    /// Starts the shippers. In the backup on the drives, they also replace the files that `scan` finds lost.
     pub fn start_with_scan(deps: &BackupDeps, config: BackupConfig, scan: Option<&Arc<dyn RedundancyScan>>) -> Self {
         let runner = cairn_metadata_jobs::runner(&deps.jobs, &deps.stripes.client);
         for target in BackupTarget::ALL {
@@ -162,7 +162,7 @@ struct Shipper {
     foreign_claim: Option<ClaimName>,
 }
 
-/// What a round needs from the rows.
+/// What one round of shipping needs from the metadata rows.
 struct Assignment {
     clock: ClockRow,
     /// The quorum-confirmed time when `clock` was read.
@@ -195,7 +195,7 @@ impl Shipper {
                     self.cx.report(&Step::Idle);
                     continue;
                 }
-                // The round reads the rows again, and reports the error.
+                // Ignore the error here: the next round of shipping reads the rows again, and reports it.
                 Err(_) => configured,
             };
             if Instant::now() >= due || settings != configured {
@@ -433,7 +433,8 @@ impl Shipper {
     }
 }
 
-/// Completes when a round must end because drives are low on space: it may be stuck, and it keeps garbage and replaced runs.
+/// Completes when a long round of shipping must end because drives are low on space. The round may be stuck, and it keeps garbage
+/// and replaced runs from being freed.
 async fn space_is_needed(client: &Client) {
     tokio::time::sleep(LOW_SPACE_ROUND_MAX).await;
     while !client.is_reclaim_urgent() {

@@ -53,7 +53,7 @@ pub trait BackupStore: Send + Sync + Debug {
     /// The name and size of every file, in any order. Files that a backup would not have written may be omitted.
     fn list(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>>;
 
-    /// The same for the names that begin with `prefix`.
+    /// Like [`Self::list`], for the names that begin with `prefix`.
     fn list_prefix(&self, prefix: &'static str) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
         Box::pin(
             async move { Ok(self.list().await?.into_iter().filter(|(name, _)| name.starts_with(prefix)).collect()) },
@@ -71,13 +71,13 @@ pub trait BackupStore: Send + Sync + Debug {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListedPack {
     pub file: PackFile,
-    /// Whether a delete marker hides it. It can be read for as long as it is locked.
+    /// Whether a delete marker hides the pack. A hidden pack stays readable until its Object Lock ends.
     pub is_deleted: bool,
 }
 
 /// What a store needs to hold packs. They are written and deleted like other files, but are not part of [`BackupStore::list`].
 pub trait ExternalStore: Send + Sync {
-    /// It may return fewer bytes, or fail, if the file is too short.
+    /// Reads a range of a file. If the file is too short, the call may return fewer bytes or fail.
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>>;
 
     /// The next packs after this name. The page is empty only at the end.

@@ -39,13 +39,13 @@ impl Backoff {
     }
 }
 
-/// While it is open, a target gets one request at a time, with backoff, however many workers are waiting.
+/// A circuit breaker. While it is open, a target gets one request at a time, with backoff, however many workers wait.
 #[derive(Debug)]
 pub struct Breaker {
     consecutive_failures: AtomicU32,
     /// The backoff between probes, and the time of the next one.
     schedule: Mutex<(Backoff, Instant)>,
-    /// Workers take turns, so one whose requests always fail cannot keep the breaker open for the others.
+    /// Workers send probes in turn, so a worker whose requests always fail cannot keep the breaker open for the others.
     probe: tokio::sync::Mutex<()>,
 }
 

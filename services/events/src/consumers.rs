@@ -1,4 +1,4 @@
-//! The two kinds of consumers of the change feed, as transfers.
+//! Implements `Transfer` for the two consumers of the change feed: notifications and replication.
 
 use cairn_core::BucketId;
 use cairn_metadata::{Client, View};

@@ -33,7 +33,7 @@ const ERROR_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// How long events accumulate after a batch that was not full.
 const LINGER: Duration = Duration::from_millis(50);
 
-/// How often an idle worker looks for what adds no change row: a gap, or the deletion of the bucket.
+/// How often an idle worker checks for a gap in the feed or the bucket's deletion. Neither adds a change row.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns when the consumer is gone, or when another worker has moved its cursor.
@@ -65,7 +65,7 @@ struct Worker<'a> {
     id: (BucketId, String),
     /// Distinguishes this consumer from a later one with the same id.
     created: VersionId,
-    /// What has not been reported yet. Its `to` is the position.
+    /// The progress that is not yet in the consumer's row. `to` is the worker's position in the change feed.
     progress: watch::Sender<ConsumerProgress>,
 }
 
@@ -109,7 +109,7 @@ impl Worker<'_> {
         }
     }
 
-    /// Sends what follows the position. `limit` shrinks until a refused event is alone in its batch, and then grows again.
+    /// Sends the next batch of events. `limit` shrinks until a refused event is alone in its batch, and then grows again.
     async fn attempt(&self, limit: &mut usize) -> Result<Next, WorkerError> {
         let _slot = self.target.slots.acquire(self.share, 1).await;
         let ((bucket, name), position) = (&self.id, self.progress.borrow().to);
@@ -127,7 +127,7 @@ impl Worker<'_> {
             Pending::Gap { next } => {
                 let record = self.format(&row).gap(next, self.deps.clock.wall());
                 match self.publish(&row, &[Message { id: format!("{name}.{bucket}.{next}.gap"), record }]).await {
-                    // The row shows the gap even if the target refuses the event.
+                    // Record the gap in the consumer's row even if the target refuses the gap event.
                     Ok(()) | Err(TargetError::Refused(_)) => {
                         self.progress.send_modify(|it| (it.to, it.gap) = (next, true))
                     }

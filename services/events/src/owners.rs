@@ -1,4 +1,4 @@
-//! Which node replicates or migrates a bucket (ADR 0129). Every node computes the same from its own rows and from gossip.
+//! Which node replicates or migrates a bucket (ADR 0129). Every node computes the same owner from its rows and gossip.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -36,7 +36,7 @@ impl Owners {
         Ok(owners)
     }
 
-    /// Rendezvous hashing, so that only the buckets of a node move when it comes or goes.
+    /// Whether this node owns the bucket. With rendezvous hashing, a node that joins or leaves moves only its own buckets.
     pub fn is_local(&self, name: &str, target: &TargetRow, bucket: BucketId) -> bool {
         let mut work = blake3::Hasher::new();
         work.update(name.as_bytes());

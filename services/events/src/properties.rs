@@ -11,7 +11,7 @@ pub struct Properties {
     pub headers: ContentHeaders,
     /// Sorted by name, without `x-amz-meta-`.
     pub metadata: Vec<(String, String)>,
-    /// A server reports it only to credentials that may read retention and legal holds.
+    /// A server reports the lock only to credentials that may read retention and legal holds.
     pub lock: VersionLock,
 }
 

@@ -66,7 +66,7 @@ struct Worker<'a> {
     share: Share,
     remote: RemoteBucket,
     id: (BucketId, String),
-    /// The position of the rules that the worker has started with.
+    /// The log position at which this worker's replication rules were set.
     configured: VersionId,
     reporter: Reporter,
     plan: Plan,
@@ -217,7 +217,7 @@ impl Worker<'_> {
         Ok(pending)
     }
 
-    /// Retries failures and runs comparisons, when the row, a rollback or the time of the last comparison calls for them.
+    /// Retries failed keys and runs comparisons: on a request in the consumer's row, after a rollback, and daily.
     async fn serve_requests(&self) -> Result<(), WorkerError> {
         let mut next_daily_check = Instant::now();
         loop {
@@ -277,7 +277,7 @@ impl Drop for KeyGuard<'_> {
     }
 }
 
-/// The cursor may pass a change that is left out, because a later one of its key remains in the feed.
+/// Keeps only the last change of each key. The cursor may pass an omitted change, because the later one is still in the feed.
 fn steps_of(changes: Vec<(VersionId, ChangeRow)>, next: VersionId) -> Vec<Step> {
     let last: BTreeMap<_, _> = changes.iter().map(|(position, it)| ((&it.key, only_fills(it)), position)).collect();
     let kept = changes.iter().filter(|(position, it)| last[&(&it.key, only_fills(it))] == position);

@@ -10,7 +10,7 @@ const URL_BYTES_MAX: usize = 1024;
 const BATCH_SIZE_DEFAULT: u16 = 100;
 const BATCH_SIZE_MAX: u16 = 1000;
 
-/// Its JSON is what a target's row holds in encrypted form.
+/// A target's row stores these settings as encrypted JSON.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TargetSettings {

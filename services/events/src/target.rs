@@ -235,7 +235,7 @@ impl Targets {
     }
 }
 
-/// Encrypted settings cannot be moved to another name or address.
+/// Binds encrypted settings to a target's name and address, so that they cannot be moved to another target.
 fn binding(name: &str, address: &str) -> Vec<u8> {
     format!("{name}\0{address}").into()
 }

@@ -1,8 +1,8 @@
 //! How many keys of one bucket are transferred at a time (ADR 0129).
 //!
-//! A window has a fixed number of places for any key, and extra places for small ones. Those hide the latency of a distant target,
-//! and are borrowed from a pool that all windows of the node share. A window never waits for that pool, so a target that hangs
-//! cannot stop another one.
+//! Each key in transfer takes one place in its bucket's window. A window has a fixed number of places for any object, and extra
+//! places for small objects, to hide the latency of a distant target. Extra places come from a pool that all windows of the node
+//! share. A window never waits for that pool, so a target that hangs cannot stop another one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use futures::FutureExt;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The memory for which one permit stands. A request without data takes one, for the buffers of its connection.
+/// The bytes of memory per permit. A request without data takes one permit, for the buffers of its connection.
 pub const PERMIT_BYTES: u64 = 256 << 10;
 
-/// Each place can take a connection at the target.
+/// The most keys in transfer in one window. Each can take a connection at the target.
 const PLACES_MAX: usize = 256;
 
 /// A window grows to the size that allows 8,000 requests a second at the target's latency.
@@ -58,7 +58,7 @@ struct State {
     extra: usize,
 }
 
-/// Dropping it frees the place, and adjusts the window by the time that the key has taken.
+/// One key's slot in a window. Dropping it frees the slot, and resizes the window by how long the key took.
 #[derive(Debug)]
 #[must_use]
 pub struct Place {

@@ -1,4 +1,4 @@
-//! Plans the steps of rewinds and forks. A step only names keys, and the state machine reads their rows when it applies it.
+//! Plans the steps of rewinds and forks. A step only names keys; the state machine reads their rows when it applies the step.
 //!
 //! The cursor in the job's row is text, and empty at the start:
 //!
@@ -21,10 +21,10 @@ use cairn_state_machine::{Row, RowError};
 /// proposal.
 const KEYS_PER_STEP: usize = 500;
 
-/// The operations for a page, and the cursor after it unless it is the last.
+/// The operations for a page of keys, and the cursor of the next page, if there is one.
 type Page = (Vec<HistoryChange>, Option<String>);
 
-/// The next proposal of the job that writes to a bucket. Empty if it has ended or must wait for space or a recovery.
+/// The next proposal of a bucket's rewind or fork. Empty if the job has ended or must wait for space or a recovery.
 pub(super) fn next_step(view: &View, bucket: BucketId) -> Result<Vec<HistoryChange>, RowError> {
     let Some(job) = JobRow::get(view, &bucket)?.filter(|job| job.state == JobState::Running) else {
         return Ok(Vec::new());
@@ -47,7 +47,8 @@ fn invalid_cursor(bucket: BucketId) -> RowError {
     damaged(&JobRow::key(&bucket), "job cursor")
 }
 
-/// The first pass frees space and the second uses it, so a quota refuses a key only if the result would exceed it.
+/// Reverts the keys that shrink in a first pass and the rest in a second, so a quota refuses a key only if the final size exceeds
+/// it.
 fn rewind_page(view: &View, bucket: BucketId, job: &JobRow, prefix: &str, cursor: &str) -> Result<Page, RowError> {
     let (pass, start) = cursor.split_at_checked(1).unwrap_or(("-", ""));
     let start_after = (!start.is_empty()).then(|| start.parse()).transpose().map_err(|_| invalid_cursor(bucket))?;

@@ -26,7 +26,8 @@ use crate::schedule::Schedules;
 const JOB_INTERVAL: Duration = Duration::from_millis(150);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A scan yields after this many rows. Each such page also adds an interval, so scans take a bounded share of the time.
+/// A scan for due tasks yields after this many rows. Each full page also delays the next scan by one interval, which bounds the
+/// time spent scanning.
 const SCAN_PAGE_ROWS: usize = 512;
 
 /// With two operations in a proposal, expiry keeps up with clients that fill every log entry.
@@ -65,7 +66,7 @@ pub(crate) enum Queue {
 #[derive(Debug, Default)]
 struct Due {
     tasks: BTreeSet<Task>,
-    /// Whether history must yield to a lack of space.
+    /// Whether history must be released early because space is low.
     low_on_space: bool,
     full_pages: u32,
 }
@@ -208,7 +209,7 @@ impl HistoryWorker {
         Ok(due)
     }
 
-    /// History cannot be brought back, so one full drive is no reason to release it while the others can take whole stripes.
+    /// Released history is gone for good, so one full drive does not count while the other drives can take whole stripes.
     fn is_low_on_space(&self) -> Result<bool, RepairError> {
         let positions = self.context.stripes.topology.layout()?.geometry(ProfileId::STANDARD).positions();
         Ok(self.client().is_full() || self.context.lacks_space(ProfileId::STANDARD, positions)?)

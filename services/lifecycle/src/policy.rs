@@ -1,4 +1,4 @@
-//! The buckets that are due, and the rules and the time that apply to one page of a bucket.
+//! Finds the buckets whose lifecycle rules are due, and reads the rules and the time for each page of a bucket's walk.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -5,9 +5,10 @@
 //!                                                      -> a new view finds none left -> Transition: the class changes
 //! ```
 //!
-//! A version thus reports its new class only when all its data has that profile. One whose shared extents would lose redundancy
-//! keeps its class, and is examined again the next day. One in a degraded stripe is examined again when the drives change.
-//! A transition to an instant access class that has no profile moves nothing, and only changes the name that the version reports.
+//! A version thus reports its new class only when all its data has that profile. A version whose shared extents would lose
+//! redundancy keeps its class, and is examined again the next day. A version in a degraded stripe is examined again when the
+//! drives change. A transition to an instant access class that has no profile moves nothing, and only changes the name that the
+//! version reports.
 
 mod interrupted;
 mod remote;
@@ -47,7 +48,7 @@ const SETTINGS_CHANGED: &str = "the settings of the bucket have changed, and are
 /// Bounds the keys that a step has in memory.
 const STEP_PAGES_MAX: usize = 256;
 
-/// A step takes no further page once it has this much data for each rewrite in flight.
+/// A step reads no further page of versions once it has this much data to move for each rewrite in flight.
 const STEP_BYTES_PER_SLOT: u64 = 256 * MIB;
 
 pub(crate) struct Transition {
@@ -201,7 +202,7 @@ impl Transition {
         Self { context, offsite, skipped: SkippedExtents::default(), pages_per_step: 1 }
     }
 
-    /// A page of small objects fills less than one stripe, so a step that has found work takes several.
+    /// A page of small versions fills less than one stripe, so a step that has found work reads several pages.
     async fn move_pages(
         &mut self,
         cx: &Context,

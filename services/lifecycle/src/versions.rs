@@ -122,8 +122,8 @@ impl VersionCursor {
         Ok(page)
     }
 
-    /// Corrects what the cursor remembers when a page begins within a key, at `next`. Clients may have deleted its newer versions
-    /// since the last page.
+    /// Recounts a key's newer versions when a page begins in the middle of that key, at `next`. Clients may have deleted some of
+    /// them since the last page.
     fn recount(
         &mut self,
         rows: &impl RowSource,

@@ -1,4 +1,4 @@
-//! Compares the versions of one key at the source with those that are here. Copying and verification both use the result.
+//! Compares a key's versions at the source with its versions in this cluster. Copying and verification both use the result.
 //!
 //! ```text
 //! source   v5  v4  v3  v2  v1      newest first
@@ -55,7 +55,7 @@ pub struct Difference<'a> {
     pub beneath: Vec<(usize, &'a Listed)>,
     /// Imported versions that the source no longer has, newest first.
     pub extra: Vec<VersionId>,
-    /// Whether the source has a version that cannot be inserted, because its place is taken.
+    /// Whether the source has a version that cannot be inserted, because its position among the local versions is taken.
     has_conflict: bool,
     /// Source versions that are taken to predate a client's change only because of their dates. Each pair is the version's time
     /// by the source's clock, and the latest time that is no conflict by the cluster's clock.
@@ -69,7 +69,7 @@ pub struct Difference<'a> {
 impl Difference<'_> {
     /// `clock_lag` is the number of milliseconds by which the source's clock may be behind.
     pub fn finding(&self, source: &[Listed], local: &LocalKey, clock_lag: u64) -> Option<Finding> {
-        // AWS and Cairn list whole seconds, so such a version may have been written at the end of its second.
+        // AWS and Cairn list whole seconds, so a version without milliseconds may have been written up to 999 ms later.
         let latest = |time: WallTime| time.0.saturating_add(if time == whole_seconds(time) { 999 } else { 0 });
         let is_late = self.superseded.iter().any(|(time, limit)| latest(*time).saturating_add(clock_lag) > limit.0);
         match self.above.len() + self.beneath.len() + self.extra.len() + usize::from(self.has_conflict) {
@@ -170,7 +170,7 @@ struct Matches {
     rest_rank: usize,
 }
 
-/// Finds each import among the source's versions, in order. Those that are not there become `difference.extra`.
+/// Finds each imported version among the source's versions, in order. Unmatched ones go to `difference.extra`.
 fn match_imports(
     migration: &MigrationRow,
     source: &[Listed],

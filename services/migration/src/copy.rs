@@ -1,7 +1,7 @@
 //! Copies the data of one version through the object store's ordinary write paths, and verifies it against its ETag.
 //!
-//! A multipart object is copied with the source's part boundaries, as an upload of its own. Its parts are copied in parallel
-//! and retried one by one. A later worker resumes the upload if the ETag can verify the parts that it finds.
+//! A multipart object is copied as a local multipart upload with the source's part boundaries. Its parts are copied in parallel
+//! and retried one by one. A later worker resumes that upload if the source's ETag can verify the parts already copied.
 
 use core::ops::Range;
 
@@ -287,7 +287,7 @@ impl Importer {
             let entry =
                 move |size, etag: Etag, checksum| NewEntry::Part { upload, number, size, md5: etag.md5, checksum };
             let stored = self.objects.put(&mut Authorized, body, to, entry).await?;
-            // A client that may write to the bucket could have replaced the part.
+            // Check the part's row, because a client with write access to the bucket could have replaced the part.
             let row = query::upload_part(&self.client.read().await?, upload, number)?;
             let row = row.filter(|row| row.md5 == stored.etag.md5).ok_or(ImportError::Changed)?;
             Ok((CompletedPart { number, version: row.version }, stored.etag, stored.checksum))
@@ -302,7 +302,7 @@ impl Importer {
         (etag, checksum): (Etag, Option<Checksum>),
         import: Import,
     ) -> Result<Outcome, ImportError> {
-        // A manifest belongs to a session, so each attempt builds its own.
+        // A pending manifest belongs to one metadata session, so each attempt builds a new manifest.
         self.retry(|| async {
             let (mut manifest, mut outcome) = (PendingManifest::begin(&self.client), Outcome::Done);
             let pages = parts.chunks(MANIFEST_PAGE_PARTS_MAX).map(|page| manifest.next_parts(upload, page.to_vec()));

@@ -1,4 +1,4 @@
-//! The listing of a source of files. It keeps its position in the directories between pages, so each is read once.
+//! Lists a migration source that consists of files. It keeps its position between pages, so each directory is read once.
 
 use std::collections::VecDeque;
 

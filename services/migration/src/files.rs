@@ -30,7 +30,7 @@ pub trait OpenDrives: Debug + Send + Sync {
     fn open(&self, address: &str) -> Result<Arc<Drives>, Error>;
 }
 
-/// Access to all targets of files. Clones share their threads.
+/// Access to all migration targets that consist of files. Clones share their threads.
 #[derive(Debug, Clone)]
 pub struct Files {
     drives: Arc<dyn OpenDrives>,

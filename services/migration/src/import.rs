@@ -226,7 +226,7 @@ impl Importer {
         })
     }
 
-    /// Removes versions from the oldest on, so that the newest one stays the same.
+    /// Removes the `extra` versions oldest first, so that `newest` is still the key's newest version at each removal.
     async fn remove(
         &self,
         key: &ObjectKey,
@@ -240,7 +240,7 @@ impl Importer {
                 head => Ok(head.map(|_| true)?),
             }
         };
-        // MinIO does not list `a/b` while it has an object `a`.
+        // Check that an unlisted key is really gone: MinIO does not list `a/b` while it has an object `a`.
         if is_unlisted && self.retry(exists).await? {
             return Err(ImportError::Refused("the source has the object, but does not list it".into()));
         }
@@ -269,7 +269,7 @@ impl Importer {
         }
     }
 
-    /// Repeats a step through outages. A source that lists its bucket but keeps failing the step fails only this key.
+    /// Retries a step through outages. If the source can list its bucket but the step keeps failing, only this key fails.
     pub(crate) async fn retry<T, F: Future<Output = Result<T, ImportError>>>(
         &self,
         mut step: impl FnMut() -> F,
@@ -294,7 +294,7 @@ impl Importer {
         }
     }
 
-    /// Waits until the source lists its bucket. Returns whether it failed to at first.
+    /// Waits until the source's bucket can be listed. Returns whether the first attempt failed.
     async fn wait_for_source(&self) -> bool {
         let mut was_down = false;
         loop {
@@ -309,7 +309,7 @@ impl Importer {
         }
     }
 
-    /// The next key of a listing, which is retried however it fails.
+    /// The next key of the source's listing. Every kind of error is retried.
     pub(crate) async fn next_key(&self, keys: &mut SourceKeys) -> Option<SourceKey> {
         let (mut backoff, mut has_failed) = (Backoff::new(self.entropy.clone()), false);
         loop {

@@ -45,7 +45,7 @@ use crate::{compare, copy};
 /// The keys of one bucket that are copied or compared at a time, whatever their size and the latency.
 const FIXED_PLACES: usize = 64;
 
-/// How far the job runs ahead of a key that takes long.
+/// How many keys the job may run ahead of a slow key.
 const AHEAD_KEYS_MAX: usize = 10_000;
 
 const LOCAL_PAGE_KEYS: usize = 1000;
@@ -55,7 +55,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the message of a lasting outage is updated.
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A copy from files that takes longer than this counts them, to show its progress.
+/// If a copy from files takes longer than this, the job counts the source's files so that it can show its progress.
 const COUNT_DELAY: Duration = Duration::from_secs(5);
 
 const NO_SPACE: &str = "the copy is paused, because the next object would leave the drives less free space than \
@@ -155,12 +155,12 @@ struct Pass {
     report: MigrationReportRow,
     saved: (MigrationRow, MigrationReportRow),
     saved_at: Instant,
-    /// The cursor, or a later key that is not valid here.
+    /// The same as the cursor, or a later source key that is not a valid key in Cairn.
     last_key: String,
 }
 
 impl Pass {
-    /// Also returns if another operation has changed the row.
+    /// Runs the pass over all keys. Returns early if another operation has changed the migration's row.
     async fn run(mut self, deps: &Deps, window: Arc<Window>, space: Arc<SpaceBudget>) -> Result<(), WorkerError> {
         let importer = self.importer.clone();
         let Some(clock_lag) = self.measure_clock_lag(deps).await? else { return Ok(()) };
@@ -277,14 +277,14 @@ impl Pass {
         match (findings.binary_search_by(|(other, _)| other.cmp(&key)), finding) {
             (Ok(at), None) => drop(findings.remove(at)),
             (Ok(at), Some(finding)) if is_remark || !findings[at].1.is_difference() => findings[at].1 = finding,
-            // Remarks must leave room for the failures.
+            // Add no remark once the list of findings is half full, so that room is left for failures.
             (Err(_), _) if is_remark && findings.len() >= FINDINGS_MAX / 2 => {}
             (Err(at), Some(finding)) if findings.len() < FINDINGS_MAX => findings.insert(at, (key, finding)),
             _ => {}
         }
     }
 
-    /// Records the progress, if there is any. Returns whether the row is still this pass's.
+    /// Records the progress, if there is any. Returns false if another operation has changed the migration's row.
     async fn save(&mut self, is_complete: bool) -> Result<bool, WorkerError> {
         let client = &self.importer.client;
         let bucket = self.importer.bucket;

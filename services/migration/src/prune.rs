@@ -231,7 +231,7 @@ impl Round<'_> {
         result
     }
 
-    /// Fails with `Conflict` if another operation has changed the row.
+    /// Fails with `Conflict` if another operation has changed the `PruneRow`.
     async fn save(&mut self, progress: PruneProgress, is_complete: bool) -> Result<(), WorkerError> {
         if progress == self.row.progress && !is_complete {
             return Ok(());

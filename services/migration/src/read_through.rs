@@ -152,7 +152,7 @@ impl ReadThrough {
         Self { deps, files, targets: Mutex::default(), imports: Mutex::default(), permits, stop }
     }
 
-    /// The caller has seen the migration in a view of this node, so the local rows are recent enough.
+    /// A stale read is enough: the caller has already seen the migration in a view of this node.
     fn open(&self, bucket: BucketId) -> Result<Importer, RemoteError> {
         let (view, ended) = (self.deps.client.read_stale(), || failed("the migration has ended"));
         let migration = MigrationRow::get(&view, &bucket).map_err(failed)?.ok_or_else(ended)?;
@@ -165,7 +165,7 @@ impl ReadThrough {
         let target = match open {
             Some(target) => target,
             None => {
-                // The bandwidth limit is for the job. Clients must not wait for it.
+                // Ignore the target's bandwidth limit. It is meant for the migration job, and must not delay clients.
                 let unlimited = TargetRow { bandwidth: None, ..row.clone() };
                 let target = Arc::new(self.deps.targets.open(name, &unlimited).map_err(failed)?);
                 let mut targets = self.targets.lock();

@@ -37,7 +37,7 @@ impl S3Keys {
         Ok(keys.next().await?.filter(|versions| versions[0].key == key).unwrap_or_default())
     }
 
-    /// At most [`RANKS_MAX`] versions and one more. After an error, the call can be repeated.
+    /// The next key's versions, at most [`RANKS_MAX`] + 1 of them. After an error, the call can be repeated.
     pub async fn next(&mut self) -> Result<Option<Vec<Listed>>, S3Error> {
         // The first key is complete once another one follows it.
         while !self.has_ended && self.entries.front().map(|it| &it.key) == self.entries.back().map(|it| &it.key) {

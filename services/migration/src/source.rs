@@ -1,4 +1,5 @@
-//! The bucket that a migration copies. Both kinds report their failures as an [`S3Error`], which says what the caller should do.
+//! The bucket that a migration copies. S3 and file sources both report failures as an [`S3Error`], which says what the caller
+//! should do.
 
 use core::ops::Range;
 

@@ -23,7 +23,7 @@ pub trait Storage: Debug + Send + Sync {
     fn require_redundancy(&self, stripes: BTreeSet<StripeId>) -> BoxFuture<'_, Result<(), TargetError>>;
 }
 
-/// Divides the spare space among the keys that a node copies, so that none is begun that cannot be completed.
+/// Divides the spare space among the keys that a node copies, so that a copy begins only if it has room to finish.
 #[derive(Debug)]
 pub(crate) struct SpaceBudget {
     storage: Arc<dyn Storage>,

@@ -1,6 +1,6 @@
 //! Adds the versions that are still in a source of files to a page of ListObjectVersions.
 //!
-//! Each gets the position that its import will give it, so a marker stays valid while the copy passes it.
+//! Each version is listed at the position that its import will give it, so a listing marker stays valid after the import.
 
 use core::cmp::Reverse;
 
@@ -104,7 +104,7 @@ pub(crate) async fn extend(
     Ok(VersionPage { entries, next })
 }
 
-/// Those of a key's versions that will be imported beneath the ones in the view.
+/// The source's versions of a key that are still to be imported, as older versions than those in `view`.
 async fn uncopied(importer: &Importer, view: &View, versions: &[Listed]) -> Result<Vec<VersionEntry>, ImportError> {
     let migration = &importer.migration;
     let key = versions.first().and_then(|version| ObjectKey::new(version.key.as_str()).ok());

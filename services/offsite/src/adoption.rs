@@ -1,4 +1,4 @@
-//! Lets the rows of a recovery use the packs that were written after their index.
+//! Lets recovered metadata use the packs that were written after the recovered log index.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ pub struct PointData {
 }
 
 impl PointData {
-    /// `rows` are those at the index of the point.
+    /// `rows` must be the metadata at the log index of the restore point.
     pub async fn read(
         repository: &Repository,
         point: DataPoint,
@@ -79,7 +79,7 @@ impl PointData {
 }
 
 impl Copies {
-    /// Adopts each unknown pack that has an extent without a usable copy. Returns whether there was one.
+    /// Adopts each pack that has no row and holds an extent without a usable copy. Returns whether any was adopted.
     pub(crate) async fn adopt_unknown(&self) -> Result<bool, BackupError> {
         let (mut has_adopted, mut after) = (false, None);
         loop {

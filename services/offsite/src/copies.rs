@@ -58,7 +58,7 @@ impl Copies {
             && ownership.admits(&backup, generation))
     }
 
-    /// Whether waiting for the shipper is of any use.
+    /// Whether the shipper is writing to this backup, so that waiting for it can succeed.
     pub(crate) fn is_being_written(&self) -> bool {
         self.backup.progress.failure.is_none() && self.backup.options().as_of.is_none()
     }
@@ -145,7 +145,7 @@ pub(crate) fn unless_damaged<T>(result: Result<T, BackupError>) -> Result<Option
     }
 }
 
-/// The changes that add a pack, with the copies in it.
+/// The metadata changes that record a new pack and the extent copies in it.
 pub(crate) fn addition(
     file: PackFile,
     toc: &PackToc,

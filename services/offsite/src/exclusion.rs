@@ -1,7 +1,8 @@
 //! Keeps the data of excluded buckets out of the packs (ADR 0148).
 //!
-//! An extent is skipped if it was written to an excluded bucket, which its stripe's table of contents shows. Another bucket may share
-//! it from before the exclusion, so a sweep ends with a walk of the other buckets' versions. Later copies share nothing.
+//! An extent is skipped if its stripe's table of contents shows that it was written to an excluded bucket. Another bucket may
+//! share the extent from before the exclusion, so the uploader's sweep ends with a walk of the other buckets' versions. Objects
+//! that are copied after the exclusion share no extents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -82,9 +83,10 @@ impl Offsite {
         Ok(extents.extract_if(.., |(id, _)| excluded.contains(id)).map(|(id, _)| id).collect())
     }
 
-    /// Uploads what the other buckets lack, if any are excluded. Returns whether they have everything then.
+    /// If any bucket is excluded, uploads the other buckets' extents that lack a copy. Returns whether those buckets are then
+    /// fully backed up.
     ///
-    /// It reads one view throughout, because a rename could move a version behind its position.
+    /// The walk reads one view throughout, because a rename could move a version to a key that the walk has passed.
     pub(crate) async fn upload_shared(&self, copies: &Copies) -> Result<bool, BackupError> {
         let view = &copies.view().await?.into_rows_only();
         let excluded = BucketBackup::Excluded.buckets(view)?;

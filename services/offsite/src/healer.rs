@@ -25,7 +25,7 @@ use crate::transfer::{Offsite, while_allowed};
 
 const PACKS_PER_STEP: usize = 32;
 
-/// How long to wait for space. Each attempt reads from the location.
+/// How many intervals to wait when the drives lack space. Each attempt reads from the external backup.
 const BLOCKED_INTERVALS: u32 = 6;
 
 /// How often a recovery lists the packs: every ten minutes by default.
@@ -46,9 +46,9 @@ struct Losses {
 
 pub(crate) struct Healer {
     offsite: Arc<Offsite>,
-    /// As of the start of the last pass.
+    /// The losses at the start of the last healing pass.
     losses: Option<Losses>,
-    /// The position of the pass in progress.
+    /// The last extent that the current healing pass has visited.
     after: Option<ExtentId>,
     started: Instant,
     healed_bytes: u64,

@@ -1,4 +1,4 @@
-//! Compares the packs that the location lists with their rows, one page at a time.
+//! Compares the listing of packs in the external backup with the pack rows, one page at a time.
 
 use cairn_backup::store::StoreError;
 use cairn_backup::{BackupError, Repository, pack_name};
@@ -44,7 +44,7 @@ impl Page {
             page.next = packs.last().map(|pack| pack.file.id);
             listed.retain(|pack| Some(pack.file.id) <= page.next);
         }
-        // Packs that are left from an earlier key cannot be read.
+        // Ignore the packs that were written with an earlier backup key: they cannot be read.
         let codec = repository.pack_codec()?;
         listed.retain(|pack| codec.has_key_of(&pack.file));
         for pack in &packs {

@@ -1,7 +1,8 @@
 //! The job that keeps every file of the backup under Object Lock for at least the configured time ahead.
 //!
-//! In multiples of that time: a file is locked for 1.5 when it is written or renewed. A pass renews those with less than 1.3 left, and
-//! begins when some may have only 1.1. All dates are those of the location, because a lock cannot be shortened after a wrong clock.
+//! If that time is T, a file is locked for 1.5 T when it is written or renewed. A renewal pass begins when some files may have
+//! only 1.1 T left, and renews those with less than 1.3 T. All dates come from the backup server's clock, because a lock that a
+//! wrong clock made too long cannot be shortened.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The job that deletes dead packs. Once a day it also compares the listing with the rows, reads a sample, and rewrites wasteful packs.
+//! The job that deletes dead packs. Once a day it also compares the listed packs with their rows, reads a sample, and rewrites
+//! wasteful packs.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -49,7 +50,7 @@ pub(crate) struct Maintenance {
     next_collection: Instant,
     /// What the last collection depended on.
     collected: Option<Retention>,
-    /// The last loss after which the remote extents were evacuated.
+    /// The ledger's `last_loss` when remote extents were last moved out of lost packs.
     evacuated: Option<LogIndex>,
 }
 
@@ -70,7 +71,7 @@ impl Retention {
             .map(|(horizon, points)| Self { dead_before: due.min(LogIndex(horizon.0 + 1)), points }))
     }
 
-    /// Whether the packs of this point are kept.
+    /// Whether the packs of this restore point are kept.
     fn covers(&self, point: &DataPoint) -> bool {
         point.timeline != self.points.timeline || point.index.0 + 1 >= self.dead_before.0
     }
@@ -141,7 +142,7 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Moves the intact remote extents out of lost packs. If all data is backed up, the sweep does that.
+    /// Moves the intact remote extents out of lost packs. If all object data is backed up, the uploader does this instead.
     async fn evacuate_remote(&mut self, copies: &Copies) -> Result<(), BackupError> {
         let ledger = self.offsite.ledger()?;
         let is_due = !ledger.is_enabled && ledger.totals.lost_remote_bytes > 0 && copies.has_shipped(LogIndex(0));
@@ -180,7 +181,8 @@ impl Maintenance {
             let dead: Vec<PackFile> =
                 packs.iter().filter(|pack| retention.releases(pack, found_before)).map(|pack| pack.file).collect();
             for batch in dead.chunks(DELETE_BATCH) {
-                // A rollback of the location can bring back an expired point, which needs its packs until it expires again.
+                // A rollback of the backup location can bring back an expired restore point. Keep its packs until it expires
+                // again.
                 let has_returned = copies.repository.point_files().await?.iter().any(|point| !retention.covers(point));
                 if has_returned || !copies.is_sole_owner(retention.points.timeline).await? {
                     return Ok(());

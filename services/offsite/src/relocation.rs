@@ -31,7 +31,7 @@ pub struct RelocationCheck {
 }
 
 impl RelocationCheck {
-    /// Reads more of the packs with remote data or, with `reads_all`, with any live data. Returns the size of those that remain.
+    /// Reads more of the packs that hold remote data or, with `reads_all`, any live data. Returns the size of the unread packs.
     pub async fn step(
         &mut self,
         location: &str,

@@ -169,7 +169,7 @@ fn span(run: &[TocEntry]) -> Range<u64> {
     run[0].offset..last.offset + last.length
 }
 
-/// `data` is the [`span`] of the run.
+/// Splits `data`, the bytes of the [`span`] of these entries, into their extents.
 fn split(run: &[TocEntry], data: &Bytes) -> Extents {
     let slice = |entry: &TocEntry| data.slice((entry.offset - run[0].offset) as usize..).slice(..entry.length as usize);
     run.iter().map(|entry| (entry.clone(), slice(entry))).collect()

@@ -4,8 +4,9 @@
 //! cut at S -> the shipper writes the log up to S -> upload the queue up to S -> the shipper writes the point -> next cut
 //! ```
 //!
-//! Data that is written and deleted between two cuts is never uploaded, so a slow uplink yields fewer points instead of a growing
-//! backlog. Between the pages of the queue, a **sweep** of all extents uploads those that predate the backup, or whose pack is lost.
+//! Data that is written and deleted between two cuts is never uploaded, so a slow uplink yields fewer restore points instead of a
+//! growing backlog. Between pages of the upload queue, a **sweep** of all extents uploads those that predate the backup, or whose
+//! pack is lost.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ pub(crate) struct Uploader {
     offsite: Arc<Offsite>,
     /// The values of `configured` and `last_loss` when the whole listing was last compared with the rows.
     compared: Option<(LogIndex, Option<LogIndex>)>,
-    /// The packs after this one are compared before the next cut.
+    /// Before the next cut, the listed packs after this id are compared with their rows.
     recent_after: Option<WriteId>,
     next_cut: Instant,
     /// When the recent packs are next compared, even if no cut is due.
@@ -88,7 +89,8 @@ fn must_drain(offsite: &Offsite, ledger: &CopyLedgerRow) -> bool {
     if ledger.is_enabled { ledger.kept_bytes > 0 && is_given_up } else { ledger.queued_bytes > 0 }
 }
 
-/// Completes when the drives need the space of the kept extents, or the settings have changed. An upload may take minutes.
+/// Completes when an upload, which may take minutes, must stop: the drives need the space of the extents that a cut keeps, or the
+/// settings have changed.
 async fn interruption(offsite: &Offsite, copies: &Copies) -> Result<(), RowError> {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -173,7 +175,7 @@ impl Uploader {
     /// Compares the newest and the oldest packs with the rows: a rollback of the location removes the newest first, and an
     /// expiration rule the oldest. The newest are those since the last live pack of the previous call.
     async fn compare_recent(&mut self, copies: &Copies) -> Result<(), BackupError> {
-        // Nothing may be uploaded to a location that was emptied, even before the shipper has noticed that.
+        // Probe first, so that nothing is uploaded to an emptied backup location, even if the shipper has not noticed yet.
         copies.repository.probe().await?;
         if self.recent_after.is_some() && self.offsite.ledger()?.sweep.is_none() {
             copies.compare_page(None, false).await?;
@@ -209,7 +211,7 @@ impl Uploader {
         is_outdated && ledger.kept_bytes == 0 && Instant::now() >= self.next_cut
     }
 
-    /// A tenth of the capacity, and at most half of the free space.
+    /// The limit on deleted data that a cut keeps: a tenth of the capacity, and at most half of the free space.
     fn kept_bytes_max(&self) -> Result<u64, RowError> {
         let stripes = &self.offsite.context.stripes;
         let layout = stripes.topology.layout()?;

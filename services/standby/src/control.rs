@@ -65,7 +65,7 @@ pub struct FollowPlan {
     pub missing_master_keys: Vec<String>,
     /// This node's master keys that the primary lacks.
     pub unshared_master_keys: Vec<String>,
-    /// The buckets that will get a snapshot, each with some of its changed keys if those are known.
+    /// The buckets with unsent changes, which will get a snapshot. Each has some of its changed keys, if those are known.
     pub unsent: BTreeMap<String, BTreeSet<String>>,
 }
 

@@ -1,4 +1,4 @@
-//! Why a command or a round has failed. The messages appear in `cairn standby status`.
+//! Why a standby command or the sync of a bucket has failed. The messages appear in `cairn standby status`.
 
 use core::fmt::Display;
 

@@ -1,4 +1,4 @@
-//! One pass of a standby: poll, copy the identities, and run a round for each bucket that differs.
+//! One pass of a standby: poll the primary, copy the identities, and sync each bucket that differs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -88,7 +88,7 @@ impl Follower {
         self.standby.abandon_manifests().await
     }
 
-    /// The new token is committed before anything of the update is used.
+    /// Polls the primary for an update. The new token in the response is committed before the update is used.
     async fn poll(&mut self) -> Result<Option<Update>> {
         let site = paired_site(&self.standby.view().await?)?;
         if (site.state, site.tokens.epoch) != (self.site.state, self.site.tokens.epoch) {

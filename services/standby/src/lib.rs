@@ -62,7 +62,7 @@ pub struct Deps {
     pub transport: Option<Arc<dyn S3Transport>>,
     /// The memory for transfers. It is the budget for client uploads, which is unused at a standby.
     pub transfer_bytes: u64,
-    /// Whether the last verdict said that this site may be unable to read some of its data.
+    /// Whether the last health verdict said that this site may be unable to read some of its data.
     pub is_unreadable: Arc<AtomicBool>,
 }
 
@@ -124,7 +124,7 @@ impl Standby {
     }
 }
 
-/// A restore drill must never be taken for the site that it was restored from.
+/// Treats a restore drill as unpaired, so that it never acts as the site that it was restored from.
 fn paired_site(view: &View) -> Result<Site> {
     let site = if RecoveryRow::is_drill(view)? { None } else { Site::read(view)? };
     site.ok_or_else(|| error::refused("this site is not paired; see `cairn standby --help`"))

@@ -135,7 +135,7 @@ impl Standby {
         }
     }
 
-    /// Must be called for every message, before anything else is done with it.
+    /// Acts on the other site's role and lag. Call it for every message, before anything else is done with the message.
     pub(crate) async fn observe(&self, peer: &Header, is_response: bool) -> Result<()> {
         let view = self.view().await?;
         let (site, before) = (paired_site(&view)?, PeerRow::require(&view, &())?.report);
@@ -147,7 +147,7 @@ impl Standby {
             self.change([StandbyChange::Role(None, event)]).await?;
             tracing::warn!(role = ?next.role, term = next.term, "a message from the other site has changed the role of this one");
         } else if !is_response {
-            // A request may be a replay, so it says nothing about the present lag.
+            // Ignore the lag in a request, because the request may be a replay.
         } else if site.state.role.sends() && peer.state.role == SiteRole::Fenced {
             self.report_problem("the other site is fenced; run `cairn standby follow` there").await?;
         } else if site.state.role.sends() && peer.state.role.receives() && site.tokens.agree_with(&peer.tokens) {

@@ -42,7 +42,7 @@ pub(crate) fn tracking(view: &View, bucket: BucketId) -> Result<Tracking> {
     HistoryRow::get(view, &bucket)?.and_then(|history| history.tracking).ok_or_else(versions::expired)
 }
 
-/// The newer of a bucket's own base and the one that the other site has for it.
+/// Each site records the indexes at which the bucket was equal at both (a `Base`). Returns the newer record.
 pub(crate) fn newest_base(site: &Site, tracking: &Tracking, of_peer: Option<&Base>) -> Option<Base> {
     let own = tracking.base.filter(|_| tracking.epoch == Some(site.tokens.epoch));
     own.into_iter().chain(of_peer.copied()).max_by_key(|base| (base.local, base.peer))

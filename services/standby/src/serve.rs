@@ -38,7 +38,7 @@ impl AsRef<[u8]> for Reserved {
 }
 
 impl Standby {
-    /// Whether the body of a request is worth reading.
+    /// Whether a request has the pair's pass in its headers. If not, its body need not be read.
     pub fn admits(&self, headers: &HeaderMap) -> bool {
         let pass = headers.get(PASS_HEADER).and_then(|pass| blake3::Hash::from_hex(pass).ok());
         pass.is_some_and(|pass| self.link(&self.deps.client.read_stale()).is_ok_and(|link| link.key.pass() == pass))

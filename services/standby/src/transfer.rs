@@ -128,7 +128,7 @@ impl Round {
         }
     }
 
-    /// Whether an id that this site knows may stand for other data at the primary.
+    /// Whether the sites have diverged, so that an id known here may name other data at the primary.
     fn distrusts_ids(&self) -> bool {
         self.site.tokens.has_diverged && !self.site.is_primary()
     }

@@ -18,7 +18,7 @@ use super::ClientArgs;
 
 use crate::output::{self, Table, Text};
 
-/// The size of the objects for workloads that transfer none.
+/// The object size for workloads that transfer no object data.
 const UNREAD_OBJECT_BYTES: u64 = 1024;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]

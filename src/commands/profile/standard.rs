@@ -119,7 +119,7 @@ pub async fn offer(client: &Client, args: &OfferArgs, json: bool) -> anyhow::Res
     Ok(Offer { better_profile: Some(change), profile_changed: true })
 }
 
-/// Returns a log index that the requested scan will have reached.
+/// Requests a repair scan, and returns a log index that the scan will have reached.
 async fn request_scan(client: &Client) -> anyhow::Result<u64> {
     let index = client.call(endpoints::GET_STATUS, &Empty {}).await?.metadata.applied_index;
     client.call(endpoints::CONTROL_REPAIR, &RepairCommand::Run).await?;

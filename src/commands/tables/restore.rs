@@ -47,7 +47,7 @@ impl RestoreArgs {
     /// The command that restores the same tables to `moment`.
     fn command(&self, moment: &str) -> String {
         let bucket = &self.bucket;
-        // A backtick in the name would end the command, and leave it without the connection options.
+        // Escape backticks in the name. One would end the quoted command early, so it would get no connection options.
         let name = self.table.as_ref().map(|id| quote(&id.to_string()).replace('`', r"'$'\x60''"));
         let table = name.map(|name| format!(" --table {name}")).unwrap_or_default();
         format!("`cairn tables restore {bucket} --to {moment}{table}`")

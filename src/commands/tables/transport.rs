@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A PUT is a copy, which may have to rewrite a file of several gigabytes.
+/// Each PUT is a server-side copy, which may have to rewrite a file of several gigabytes.
 const PUT_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// A page of a diff has 1,000 keys, and JSON escaping can turn each byte of a key into six.

@@ -257,7 +257,7 @@ async fn list(kind: ConsumerKind, ListArgs { bucket, connection }: ListArgs) -> 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Adds the requirements for targets to a rejection of a rule. S3 has only the code InvalidArgument for these.
+/// Adds advice about targets to a rejected rule. S3 reports an unsuitable target only as InvalidArgument.
 fn with_advice(error: ClientError, kind: ConsumerKind) -> anyhow::Error {
     if !error.has_s3_code("InvalidArgument") {
         return error.into();

@@ -30,7 +30,7 @@ pub struct StatusArgs {
     connection: ConnectionArgs,
 }
 
-/// All pages, with the index of the first.
+/// Fetches all pages of consumers and merges them. The result has the log index of the first page.
 async fn list(
     client: &Client,
     mut request: ListConsumersRequest,

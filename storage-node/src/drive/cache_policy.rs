@@ -6,8 +6,8 @@
 //! | was read recently | through the page cache | direct, and the cache is filled later |
 //! | was put into the page cache | from there | from there |
 //!
-//! Filling the page cache takes longer than a direct read from flash, and adds nothing to the time that a hard disk needs. The page
-//! cache cannot be asked what it has, because a miss starts to fill it.
+//! Filling the page cache takes longer than a direct read from flash, but adds no time to a read from a hard disk. The policy
+//! tracks what is cached by itself, because probing the page cache starts to fill it on a miss.
 
 use std::collections::HashMap;
 use std::ops::Range;

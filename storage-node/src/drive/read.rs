@@ -288,7 +288,7 @@ impl DriveInner {
             read => read,
         };
         let Record { mut header, body } = read.map_err(|error| self.read_error(name, location, &error))?;
-        // The cached header must not keep the data's buffer alive.
+        // Copy the header, so that the cache entry does not keep the buffer with the chunk's data alive.
         header.header = Bytes::copy_from_slice(&header.header);
         let entry = CachedHead { location, head: self.verified_head(name, &header)? };
         self.heads.insert(name, entry.clone());

@@ -1,13 +1,15 @@
-//! Frees the space of deleted chunks where holes may not, by copying the other chunks out of their segment (ADR 0149).
+//! Frees the space of deleted chunks where hole punching may not, by copying the live chunks out of their segment (ADR 0149).
 //!
 //! ```text
 //! lock name -> read and verify -> append the copy (write, sync) -> read it back -> index -> delete the old record
 //! ```
 //!
-//! The journal removes a segment with its last record. A crash leaves at most both records, and the next start keeps the later one.
+//! The journal removes a segment when its last record is deleted. A crash may leave both the old record and its copy; the next
+//! start then keeps the copy.
 //!
-//! Rewriting gains nothing where the holes have worked, and loses space where a snapshot keeps the old segment. So each round
-//! is also a probe: it is followed by a larger one if the free space has grown, and otherwise by a growing pause.
+//! Rewriting gains nothing where hole punching has worked, and loses space where a filesystem snapshot keeps the old segment. So
+//! each round of rewriting is also a test: if the free space has grown, the next round is larger; otherwise a growing pause
+//! follows.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -160,7 +162,7 @@ impl SegmentRewriter {
             let started = Instant::now();
             // In a task of its own, so that a stop cannot leave a copy that is missing from the index.
             records = drive.join_result(tokio::spawn(drive.clone().move_batch(records, self.sink.clone())).await)??;
-            // Clients get at least half of the disk's time.
+            // Pause for as long as the batch took, so that clients get at least half of the disk's time.
             sleep(started.elapsed()).await;
         }
         let left = drive.reader().sparse_segments().into_iter().find(|segment| segment.ordinal == ordinal);

@@ -20,7 +20,7 @@ use crate::verify::record_name;
 /// A healthy disk writes one group, at most 64 MiB, in far less time.
 const WRITE_HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The room that a drive must find before it accepts chunks again, after it has met a quota.
+/// The space that a drive must find before it accepts chunks again, after it has hit a filesystem quota.
 const QUOTA_ROOM_BYTES: u64 = 32 << 20;
 
 impl DriveInner {

@@ -145,7 +145,7 @@ fn names_change_in_the_original_before_a_swap_is_noticed() {
     files.create(&path.join("log/new")).unwrap();
     fs::write(files.system_path(&path.join("index/new")), "").unwrap();
     fixture.shell("test -e disk/$CLOSED; test ! -e old/$CLOSED; test -e old/log/new");
-    // The portable fallback has no path that follows an open directory.
+    // In the portable fallback, `system_path` does not follow a directory that was moved while it was open.
     fixture.shell(if cairn_platform::is_portable() { "test -e disk/index/new" } else { "test -e old/index/new" });
     assert!(is_detached(&files.sync_dir(&fixture.dir.log()).unwrap_err()));
 }

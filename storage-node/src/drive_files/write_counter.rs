@@ -1,7 +1,8 @@
-//! Detects an older copy of a drive that is written over its files, which keeps their identities.
+//! Detects that a drive's files were overwritten in place with an older copy, which leaves their identities unchanged.
 //!
-//! The length of the lock file counts the checks before which the drive was written, so a copy brings an earlier count with it.
-//! A length needs no block on a full disk, cannot be damaged like content, and is not changed by `chown` or `touch`.
+//! The lock file's length is a counter. Each check of the drive increments it if the drive was written since the last check, so
+//! an older copy has an earlier count. A length needs no block on a full disk, cannot be damaged like content, and is not changed
+//! by `chown` or `touch`.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,7 +41,7 @@ impl WriteCounter {
         Ok(count.is_some_and(|count| count != found))
     }
 
-    /// Changes nothing on an idle drive, so that its disk can sleep.
+    /// Increments the count if the drive was written. An idle drive is not touched, so that its disk can sleep.
     pub fn advance(&self) -> io::Result<()> {
         let Some(file) = self.lock_file.upgrade() else { return Ok(()) };
         let mut count = self.count.lock();

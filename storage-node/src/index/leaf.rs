@@ -18,7 +18,7 @@ type Fields = [u64; 7];
 /// Set if the write id is the stripe's id, as for every chunk that was never moved. The last two fields are then omitted.
 const FIRST_WRITE: u8 = 0x80;
 
-/// The number of entries in one byte, and the entries. The first one is relative to a name that the caller passes as `base`.
+/// One byte with the number of entries, then the entries. The first entry is encoded relative to the caller's `base` name.
 #[derive(Debug)]
 pub(super) struct Leaf(Box<[u8]>);
 

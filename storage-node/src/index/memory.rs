@@ -14,7 +14,7 @@ use super::{ChunkIndex, IndexError};
 /// Leaves are kept small, because a put of a new name usually decodes a whole leaf twice.
 const LEAF_ENTRIES_MAX: usize = 24;
 
-/// Each leaf costs about 120 bytes in the tree and the allocator, so a smaller one is merged with its predecessor.
+/// A leaf with fewer entries is merged with its predecessor, because each leaf has about 120 bytes of overhead.
 const LEAF_ENTRIES_MIN: usize = 11;
 
 const LOWEST_WRITE: WriteId = WriteId { session: SessionId(0), counter: 0 };
@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    /// The tree's node at half its capacity, and the allocator's header and rounding.
+    /// A leaf's share of a half-full B-tree node, plus the allocator's header and rounding.
     const LEAF_OVERHEAD_BYTES: usize = 140;
 
     #[test]

@@ -19,7 +19,7 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The delay after the drive fails to list its chunks. That failure is reported elsewhere.
 const FAILURE_RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// A drive's scrubber, and the rewriting of its segments where that is needed. They run until this is stopped or dropped.
+/// A drive's scrubber and, where needed, its segment rewriter. Both run until this handle is stopped or dropped.
 #[derive(Debug)]
 pub struct Scrub {
     runner: Runner,

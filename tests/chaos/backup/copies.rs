@@ -1,4 +1,4 @@
-//! Drills, clones and repeated recoveries that share one external backup, and points whose data is gone.
+//! Drills, clones and repeated recoveries that share one external backup, and restore points whose data is gone.
 
 use std::path::PathBuf;
 
@@ -138,7 +138,7 @@ async fn repeated_recovery_does_not_return_the_first_attempt() {
     expect(site.testbed.run("real", &format!("{scan} --timeline 0")), 0, "up to index");
 }
 
-/// The clone writes first. Production is already running, and has listed the location.
+/// The clone writes to the backup first, when the production server is already running and has listed the backup.
 async fn lose_the_location_to_a_clone() -> (Site, Server, Server) {
     let (mut site, real) = Site::new("1d").await;
     real.stop();

@@ -254,7 +254,7 @@ async fn small_objects_share_requests_and_local_moves_upload_nothing() {
     let s3 = site.s3();
     s3.make_bucket("small").await.ok();
     site.back_up("--data");
-    // The outage puts all objects into one round, however slowly they are written.
+    // Stop MinIO, so that all objects are later uploaded in one backup round, however slowly they are written.
     target.minio.kill();
     let put = async |number: u32| drop(s3.put("small", &number.to_string(), numbered(number, 4096)).await.ok());
     stream::iter(0..10_000).for_each_concurrent(32, put).await;
@@ -301,7 +301,7 @@ async fn small_objects_share_requests_and_local_moves_upload_nothing() {
         assert_eq!(response.ok(), numbered(77, 100));
     };
     let requests = target.requests(READER, read).await;
-    // The server also reads the label regularly, to report whether the location responds.
+    // Ignore the backup's label file, which the server reads regularly to report whether the location responds.
     assert_eq!(requests.iter().filter(|it| !it.ends_with(cairn_backup::LABEL_NAME)).count(), 1, "{requests:?}");
 }
 

@@ -68,7 +68,7 @@ fn external(server: &Server) -> BackupStatus {
     status(server).remove(1)
 }
 
-/// Waits until the location has the metadata, whatever the state of the object data. Returns its index.
+/// Waits until the external backup has the last metadata change, and returns that change's index. Ignores object data.
 fn shipped(server: &Server) -> u64 {
     let (text, _) = server.cli(&["backup", "status", "--json"]);
     let index = serde_json::from_str::<serde_json::Value>(&text).unwrap()["last_change_index"].as_u64().unwrap();

@@ -127,7 +127,7 @@ fn malformed_locations_are_refused() {
     assert_eq!(Location::parse("file:///mnt//backup/./", None).unwrap().to_string(), "/mnt/backup");
 }
 
-/// A labeled directory on a simulated disk of 1 GiB.
+/// A backup directory with its label file, on a simulated disk of 1 GiB.
 async fn simulated(mode: WriterMode) -> (Arc<dyn BackupStore>, FaultyFs, Arc<ManualClock>) {
     let files = FaultyFs::new(1, FaultPlan { capacity_bytes: 1024 * MIB, ..FaultPlan::default() });
     let clock = ManualClock::at(WallTime(0));

@@ -28,7 +28,7 @@ pub const CLIENTS_PER_NODE: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(12);
 const ROUND_LENGTH: Duration = Duration::from_secs(10);
 
-/// Earlier rounds are still read. Beyond this number a random one is deleted, so some data outlives many faults.
+/// How many rounds (sets of keys) are kept and read. Beyond that a random round is deleted, so some data outlives many faults.
 const ROUNDS_KEPT: usize = 24;
 
 /// Upper bounds of object sizes, and their weights: inline, packed, in a stripe of its own, and in two parts.
@@ -82,7 +82,7 @@ impl Workload {
         self.progress.finished.load(Ordering::Relaxed)
     }
 
-    /// Starts new rounds, and checks and deletes old ones.
+    /// Starts new rounds, each with its own keys, and checks and deletes old rounds.
     async fn rotate(&self, sessions: &[Session<'_>], generator: &mut StdRng) {
         for number in (1..).take_while(|_| !self.is_finished()) {
             tokio::time::sleep(ROUND_LENGTH).await;
@@ -223,7 +223,7 @@ impl Session<'_> {
                 result = retried;
             }
         }
-        // One failed condition rejects all members, including those whose own conditions hold.
+        // One failed condition rejects all writes of the commit, including those whose own conditions hold.
         let of_members = result.clone().map_err(|failure| match failure {
             Failure::Condition => Failure::Rejected(String::new()),
             other => other,

@@ -123,7 +123,7 @@ impl Injector<'_> {
                 some.iter().for_each(|&node| self.nodes.signal(node, Signal::STOP));
                 (Injected::Paused(some.into()), format!("{some:?}"))
             }
-            // One node only: the cluster trusts a time on which a majority of its voters agree.
+            // Change the clock of only one node, because the cluster trusts a time on which a majority of its voters agree.
             Fault::Clock => {
                 let seconds = CLOCK_JUMPS.choose(generator).unwrap() * if generator.random() { 1 } else { -1 };
                 self.nodes.set_clock(order[0], seconds);
@@ -168,7 +168,7 @@ impl Injector<'_> {
 /// Overwrites a byte or a page of a file's data with random bytes.
 fn corrupt(path: &Path, generator: &mut StdRng) -> io::Result<String> {
     let file = File::options().write(true).open(path)?;
-    // Most of a preallocated file is a hole.
+    // Find the ranges that hold data, because most of a preallocated file is a hole.
     let (mut data, mut end) = (Vec::new(), 0);
     while let Ok(start) = seek(&file, SeekFrom::Data(end)) {
         end = seek(&file, SeekFrom::Hole(start)).unwrap_or(start + 1).max(start + 1);

@@ -114,7 +114,7 @@ impl Nodes {
         }
     }
 
-    /// A panic in a task does not end its process.
+    /// Searches the logs, because a panic in a task that is not essential does not end its process.
     pub fn assert_none_panicked(&self) {
         for node in 1..=self.count {
             let log = fs::read_to_string(self.log(node)).unwrap();

@@ -1,8 +1,8 @@
 //! The checkers. The workload moves to a new set of keys every few seconds, so that each history stays short.
 //!
-//! A round has registers, which clients read, write and delete, and accounts, between which they move amounts with
-//! atomic commits. A listing counts as a read of every key, so the linearizability check covers list-after-write. An
-//! account's balance is in its size, so one listing shows whether a commit was applied in part.
+//! Each set of keys is a round. It has registers, which clients read, write and delete, and accounts, between which they move
+//! amounts with atomic commits. A listing counts as a read of every key, so the linearizability check covers list-after-write. An
+//! account's balance is encoded in its object's size, so one listing shows whether a commit was applied in part.
 
 use cairn_harness::History;
 use cairn_harness::history::{OpResult, OperationId, Request};

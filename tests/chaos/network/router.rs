@@ -29,7 +29,7 @@ pub enum Effect {
     Loss(u32),
     /// Drops the packets to the peer port, as a firewall does. Connections in the other direction keep working.
     Firewall,
-    /// Delays each packet by between three quarters of this and all of it, which also reorders them.
+    /// Delays each packet by 75 to 100 % of this duration, which also reorders packets.
     Delay(Duration),
 }
 

@@ -89,7 +89,7 @@ impl Writer<'_> {
         serde_json::from_str(&cli(self.server, &format!("{line} --json")).await).unwrap()
     }
 
-    /// Stores an object, and expects its bytes, its ETag and these headers. Returns the target of its version.
+    /// Stores an object, and records its bytes, ETag and these headers as an expected read. Returns the version's path and query.
     async fn object(&mut self, path: &str, size: usize, headers: &[(&str, &str)]) -> String {
         let body = contents(self.expected.reads.len() as u8, size);
         let response = self.send("PUT", path, headers, body.clone()).await;

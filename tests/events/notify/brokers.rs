@@ -39,7 +39,7 @@ impl Process {
     }
 }
 
-/// On a loopback address of its own, no other test can take a port while its server is down.
+/// A separate loopback address, so that no other test can take a broker's port while the broker is down.
 fn private_address() -> SocketAddr {
     let [b, c, d] = rand::random::<[u8; 3]>();
     TcpListener::bind((Ipv4Addr::new(127, b.clamp(1, 254), c, d), 0)).unwrap().local_addr().unwrap()
@@ -148,7 +148,7 @@ async fn server_that_is_no_broker_is_refused() {
     let (_home, _server, s3) = start();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    // An endless line for NATS, and the length of a huge response for Kafka.
+    // The NATS client reads these bytes as an endless line, and the Kafka client as the length of a huge response.
     std::thread::spawn(move || {
         listener.incoming().flatten().for_each(|mut stream| drop(stream.write_all(&vec![b'x'; 1 << 17])));
     });

@@ -25,7 +25,7 @@ async fn every_event_arrives_in_order_while_nodes_and_targets_are_killed() {
 
     let clients = RefCell::new(cluster.nodes().iter().map(|node| cluster.s3(node)).collect::<Vec<_>>());
     let (acknowledged, is_done) = (Cell::new(0), Cell::new(false));
-    // A key is written until that is acknowledged, so it has at least one event.
+    // Retry each key until its PUT is acknowledged, so that every key has at least one event.
     let write = async {
         while !is_done.get() {
             for number in 0..3 {

@@ -51,7 +51,7 @@ impl Proxy {
     }
 }
 
-/// The first request with [`DELAYED_BODY`] is kept, and its connection is closed.
+/// Holds back the first request with [`DELAYED_BODY`], and closes that request's connection.
 async fn forward(mut client: TcpStream, state: Arc<Mutex<State>>) -> std::io::Result<()> {
     let upstream = state.lock().unwrap().upstream.clone();
     let mut server = TcpStream::connect(&upstream).await?;

@@ -1,4 +1,4 @@
-//! A source that is restored to an earlier point.
+//! Replication from a source that is restored to an earlier log index.
 
 use std::process::Command;
 
@@ -14,7 +14,7 @@ impl Site {
         (response.status() != Some(404)).then(|| String::from_utf8(response.ok().to_vec()).unwrap())
     }
 
-    /// Returns to a log index, from the external backup. The recovery is left unfinished.
+    /// Restores the site to log index `index` from the external backup. The recovery is left unfinished.
     fn restore(self, index: u64) -> Self {
         let (launch, _) = self.server.stop();
         let mut command = Command::new(&launch.program);
@@ -38,7 +38,7 @@ async fn restore_the_source(is_replica_versioned: bool) {
     }
     site.replicate_to("copy", &format!("{}/data", proxy.endpoint), &replica.bucket, "").await;
     tokio::join!(site.catch_up(0), site.cli("backup status --wait", 0));
-    // This delete is still in the feed at the point to which the site returns.
+    // Block replication, so that this delete is still undelivered at the log index to which the site is restored.
     proxy.redirect(UNREACHABLE);
     site.bucket.delete("recreated").await;
     let consumers = site.server.s3().request("GET", "/.cairn/v1/consumers", "", &[], "".into()).await.ok();
@@ -70,7 +70,7 @@ async fn restore_the_source(is_replica_versioned: bool) {
         assert_eq!(replica.text(key).await.as_deref(), Some("only copy"), "{key}");
     }
 
-    // The advice: copy back what is needed, and discard the rest.
+    // Do what an operator is advised to: copy the needed objects back to the source, and let `--repair` discard the rest.
     site.bucket.put("overwritten", "only copy", &[]).await;
     site.verify(" --repair --yes", 0).await;
     site.catch_up(0).await;

@@ -25,12 +25,12 @@ pub const SMALL: usize = 5000;
 pub const LARGE: usize = (1 << 20) + 70_001;
 pub const MULTIPART: usize = PART_BYTES + 100_000;
 
-/// The name of an object shows whether it has SSE-C.
+/// The SSE-C headers for an object whose path contains `sse-c`, and otherwise no headers.
 pub fn customer_key(path: &str) -> Headers<'static> {
     if path.contains("sse-c") { &CUSTOMER_KEY } else { &[] }
 }
 
-/// Each size gives other bytes. They can be compressed to about half.
+/// Random bytes that are seeded by `size`, and that compress to about half.
 pub fn body(size: usize) -> Bytes {
     let random = seed::bytes(&mut Seed(size as u64).generator(), size.div_ceil(2));
     Bytes::from(Vec::from_iter(random.chunks(1000).flat_map(|chunk| [chunk, chunk])).concat()).slice(..size)
@@ -86,7 +86,7 @@ pub async fn add_objects(site: &Site) {
             .sum::<u64>()
     };
     assert!(stored("plain/large.txt") < stored("plain/large") * 9 / 10, "MinIO did not compress");
-    // As keys, these sort differently than as directories.
+    // The S3 order of these keys differs from the order of a directory walk.
     for (size, key) in ["dir/", "dir-a", "dir.b/c", "dir/a", "dir/sub/b", "dir0", "größe +%&=?.bin"].iter().enumerate()
     {
         put(&format!("/plain/{key}"), size, &[]).await;
@@ -102,7 +102,7 @@ pub async fn add_objects(site: &Site) {
         ("x-amz-tagging", "team=a%20b&year=2024"),
     ];
     put("/plain/headers", 10, &headers).await;
-    // This rewrites the shard index in `xl.meta`, but not the shards.
+    // A copy of an object onto itself rewrites the shard index in `xl.meta`, but not the shards.
     put("/plain/self-copy", LARGE, &[]).await;
     put("/plain/self-copy", 0, &[("x-amz-copy-source", "/plain/self-copy"), ("x-amz-metadata-directive", "REPLACE")])
         .await;

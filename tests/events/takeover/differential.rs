@@ -19,7 +19,7 @@ const BUCKETS: [&str; 3] = ["/unversioned", "/versioned", "/toggled"];
 const KEYS: [&str; 6] = ["a", "b.txt", "dir-", "dir/c", "dir/d.txt", "dir/sub/e"];
 const KILLS: usize = 4;
 
-/// Returns `None` once MinIO is down. It may refuse an operation, for example on a key that does not exist.
+/// Runs a random operation, which MinIO may refuse, such as on a missing key. Returns `None` once MinIO is down.
 async fn operate(s3: &S3, bucket: &str, random: &mut StdRng) -> Option<hyper::Response<Bytes>> {
     let request = async |method, path: &str, query: &str, body: String| {
         s3.exchange(method, path, query, &[], body.into()).await.ok()

@@ -50,7 +50,7 @@ async fn plain_tree_is_migrated_and_only_equal_files_are_pruned() {
     assert_eq!(cli(&server, "migrate verify data --repair --wait").await.1, 3);
     s3.request("GET", "/data/late", "versionId=null", &[], "".into()).await.ok();
 
-    // With the same size and time, only the bytes show this change.
+    // Change a file but keep its size and modification time, so that only a comparison of the bytes detects it.
     let modified = file("altered").metadata().unwrap().modified().unwrap();
     fs::write(file("altered"), vec![0; LARGE]).unwrap();
     fs::File::open(file("altered")).unwrap().set_modified(modified).unwrap();
@@ -155,7 +155,7 @@ async fn take_over_full(disk: &Path, disk_bytes: u64, drives: usize) {
 
     assert_eq!(cli(&server, "migrate prune data --yes").await.1, 0);
     for _ in 0..4 {
-        // Keys are pruned in order, so the kill comes just after the first deletion of a batch.
+        // Keys are pruned in order. Wait until the first remaining file is gone, to kill the server early in a batch.
         let next = files(&site.drives[0].join("data")).remove(0);
         let deadline = Instant::now() + Duration::from_secs(120);
         while next.exists() {

@@ -19,7 +19,7 @@ const OBJECTS: (&str, &str) = ("list-type", "2");
 
 const FULL_PAGE: usize = 1000;
 
-/// From the description of a request to a part of its response.
+/// Maps the description of a request to one part of its response, such as a header or the hash of the body.
 type Facts = BTreeMap<String, String>;
 
 #[derive(PartialEq)]
@@ -161,7 +161,7 @@ async fn read(s3: &S3, method: &str, path: &str, query: &str, range: Option<&str
     if response.status().is_success() {
         facts.insert(format!("{request} body"), blake3::hash(response.body()).to_string());
         for (name, value) in response.headers() {
-            // MinIO omits the version id `null`, and puts a prefix before the name of a key.
+            // Ignore two differences: MinIO omits the version id `null`, and puts `arn:aws:kms:` before a KMS key's name.
             if value != "null" && HEADERS.split(' ').any(|start| name.as_str().starts_with(start)) {
                 facts.insert(format!("{request} {name}"), value.to_str().unwrap().replace("arn:aws:kms:", ""));
             }
@@ -170,7 +170,7 @@ async fn read(s3: &S3, method: &str, path: &str, query: &str, range: Option<&str
     facts
 }
 
-/// Reads each version by its id, and each key without one, also those that are deleted.
+/// Reads each version by its id, and each key without a version id, including deleted keys.
 async fn objects(s3: &S3) -> Facts {
     let mut facts = Facts::new();
     for bucket in buckets(s3).await {

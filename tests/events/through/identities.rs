@@ -120,7 +120,7 @@ async fn imported_keys_have_the_access_that_they_had_in_minio() {
     assert_eq!(outcomes[0], outcomes[1]);
     assert_eq!(outcomes[1].len(), 16, "{:?}", outcomes[1]);
 
-    // A service account that gets a policy becomes a user, and takes its key with it.
+    // A service account that gets a policy becomes a user, and keeps its access key.
     let (stopped, edit) = (client(server.endpoint(), "stopped"), "user svcacct edit minio stopped --policy scoped");
     let add = "user svcacct add minio alice --access-key moved --secret-key moved-secret";
     for (commands, expected) in [(add, 200), ("user svcacct edit minio moved --policy scoped", 403), (edit, 403)] {
@@ -191,7 +191,7 @@ async fn translated_policies_deny_what_minio_denied() {
             ("yuri", "PUT /plain/top acl=", 403),
             ("yuri", "PUT /plain acl=", 403),
             ("xena", "PUT /plain/hr/a acl=", 403),
-            // The bucket policy neither denies nor allows anything to users.
+            // The bucket policy affects only anonymous requests: it neither denies nor allows anything to users.
             ("xena", "GET /plain/hr/a", 200),
             ("nina", "GET /plain/hr/a", 403),
         ] {
@@ -216,7 +216,7 @@ fn import_key(id: &str, secret: &str) -> Value {
     json!({"import_key": {"access_key": id, "secret_key": secret}})
 }
 
-/// Returns the command that applies this text.
+/// Returns the `cairn apply` command for a file that contains `text`.
 fn apply_command(dir: &Path, text: &str) -> String {
     std::fs::write(dir.join("setup.toml"), text).unwrap();
     format!("apply {}", dir.join("setup.toml").display())

@@ -35,7 +35,7 @@ static SEARCH: LazyLock<Mutex<Search>> = LazyLock::new(Mutex::default);
 /// The length of the shortest input for each kind of failure.
 static FAILURES: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
 
-/// A new file in the directory that a variable names, if it is set.
+/// The path for a new file in the directory that the environment variable names, or `None` if it is unset.
 fn file_in(variable: &str, key: &[u8]) -> Option<PathBuf> {
     let name = format!("{}-{}", TARGET.name, &blake3::hash(key).to_hex()[..12]);
     Some(PathBuf::from(std::env::var_os(variable)?).join(name))

@@ -38,7 +38,7 @@ pub fn chunk_samples() -> Vec<Vec<u8>> {
     [Geometry::new(4, 2), Geometry::lrc(4, 2, 2)].map(|geometry| header(geometry.unwrap()).encode().into()).into()
 }
 
-/// The input is a table of contents without its checksum.
+/// The input is a stripe's table of contents without its checksum.
 pub fn stripe(input: &[u8]) -> bool {
     let Some((entries, trailer)) = input.split_last_chunk::<48>() else { return false };
     let mut trailer = *trailer;
@@ -66,7 +66,7 @@ pub fn stripe_samples() -> Vec<Vec<u8>> {
     vec![[&entries[..], b"cairntoc\x01\0\0\0\0\0\0\x02", &[0; 8], &WRITE.to_bytes(), &[0; 8]].concat()]
 }
 
-/// The checksums of the JSON files cover the decoded fields, so they are the last thing that is checked.
+/// The input needs no valid checksum to reach the JSON parsers, because that checksum is checked after decoding.
 pub fn drive(input: &[u8]) -> bool {
     let identity = DriveIdentity::decode(input);
     let identity = identity.map(|identity| assert_eq!(DriveIdentity::decode(&identity.encode()), Ok(identity)));
@@ -87,7 +87,7 @@ pub fn drive_samples() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The input is the sequence number and the entries of the reserve's table.
+/// The input is the sequence number and the entries of the table in a drive's reserve file.
 pub fn reserve(input: &[u8]) -> bool {
     let Some((sequence, entries)) = input.split_first_chunk::<8>() else { return false };
     let table = [&b"CAIRNRSV"[..], &1u64.to_be_bytes(), sequence, &entries.len().to_be_bytes(), entries].concat();
@@ -160,7 +160,8 @@ static JOURNAL: LazyLock<Vec<(String, Vec<u8>)>> = LazyLock::new(|| {
     files_in(&disk, &dir())
 });
 
-/// The file and the offset of each structure, and of the entries of each footer and the frames of the index file.
+/// The places in [`JOURNAL`] that an input can change, as file number and offset: each on-disk structure, the entries of each
+/// footer, and the frames of the index file.
 static STRUCTURES: LazyLock<Vec<(usize, usize)>> = LazyLock::new(|| {
     let offsets = |bytes: &[u8]| {
         let starts = (0..bytes.len()).step_by(32).filter(|&at| bytes[at..].starts_with(b"CAIRN"));

@@ -25,7 +25,7 @@ use super::data::open_journal;
 use super::server::FIXTURE;
 use super::{SEPARATOR, checksum, dir, disk_with, read, replace, simulate, split};
 
-/// `start` counts the earlier starts of the log. Each must draw another epoch id.
+/// `start` counts the earlier starts of the log. It seeds the entropy, so that each start draws a new epoch id.
 async fn open_log(disk: &FaultyFs, start: u64) -> Result<(OpLog, Recovered), OpLogError> {
     let drives = vec![LogDrive { id: DriveId(1), dir: dir(), files: disk.shared() }];
     let identity = LogIdentity { cluster: ClusterId(1), node: NodeId(2), voter: VoterId(3) };
@@ -304,7 +304,7 @@ pub fn backup(input: &[u8]) -> bool {
     simulate(run).is_ok()
 }
 
-/// A backup of the fixture's first entries without a checkpoint, and one of its early checkpoint.
+/// Two backups: the fixture's first log entries without a checkpoint, and the fixture's early checkpoint.
 pub fn backup_samples() -> Vec<Vec<u8>> {
     let base = |base: &cairn_metadata::export::Base| {
         let name = format!("base-{:015}-{:015}-{:013}", 0, base.next.0, base.time.0);

@@ -35,7 +35,7 @@ const NEXT_INPUT: &[u8] = b"\n=== next input ===\n";
 
 pub struct Target {
     pub name: &'static str,
-    /// The page in docs/formats that describes its input.
+    /// The page in docs/formats that describes the target's input.
     pub format: Option<&'static str>,
     /// Returns whether the input was accepted, and panics if a property does not hold.
     pub run: fn(&[u8]) -> bool,
@@ -99,13 +99,13 @@ impl Target {
         self.continue_with(input)
     }
 
-    /// Runs an input on the node that the previous one has left, and discards the node after a failure.
+    /// Runs an input without resetting the node after the previous input. Discards the node after a failure.
     fn continue_with(&self, input: &[u8]) -> Result<bool, String> {
         let result = split(input, NEXT_INPUT).into_iter().try_fold(true, |all, input| Ok(self.observe(input)? && all));
         result.inspect_err(|_| server::discard())
     }
 
-    /// A panic is a failure also if a task or a request handler has caught it.
+    /// Runs one input. A panic counts as a failure even if a task or a request handler has caught it.
     fn observe(&self, input: &[u8]) -> Result<bool, String> {
         static HOOK: Once = Once::new();
         HOOK.call_once(|| {

@@ -52,7 +52,8 @@ fn mac(sender: &str, [hello, welcome]: [&[u8]; 2]) -> impl Fn(u8, &[u8]) -> [u8;
     move |domain, content| blake3::keyed_hash(&key, &[&[domain], &[0; 16][..], content].concat()).into()
 }
 
-/// An HTTP message. Its lengths are computed, unless the input has them after the first eight bytes of the preamble.
+/// Builds an RPC message inside HTTP. The header and body lengths are computed, unless `preamble` supplies them after its first
+/// eight bytes.
 fn message(line: &str, mac: impl Fn(u8, &[u8]) -> [u8; 32], [preamble, head, body]: [&[u8]; 3]) -> Vec<u8> {
     let length = |bytes: &[u8]| (bytes.len() as u32).to_be_bytes();
     let (kind, mut body) = (preamble.first(), body.to_vec());

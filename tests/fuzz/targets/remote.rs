@@ -27,7 +27,7 @@ thread_local! {
     static RESPONSES: RefCell<Option<Vec<u8>>> = const { RefCell::new(None) };
 }
 
-/// An S3 server that responds with the current input, or otherwise with the sample.
+/// An S3 server that takes its responses from the current fuzz input, or from the first sample if none is set.
 #[derive(Debug)]
 pub struct Remote;
 
@@ -88,7 +88,7 @@ pub fn s3(input: &[u8]) -> bool {
     responding_with(input, || !simulate(calls).contains(&false))
 }
 
-/// The node migrates a bucket from the server, and serves what it reads and imports.
+/// The node migrates a bucket from [`Remote`], and serves the objects that it reads and imports.
 pub fn migration(input: &[u8]) -> bool {
     let is_accepted = responding_with(input, || super::requests::run(&sample_file("migration")[0]));
     // Every input needs an empty bucket.

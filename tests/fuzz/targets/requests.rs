@@ -88,7 +88,7 @@ fn is_xml_text(element: &Element) -> bool {
     element.content.chars().all(is_valid) && element.children.iter().all(is_xml_text)
 }
 
-/// After a configuration was stored, the server must accept the document that it returns for it.
+/// If `request` stored a bucket configuration, reads the document back and checks that a PUT of it is accepted.
 async fn put_back(session: &mut Session<'_>, request: &[u8]) {
     let (head, body) = cut(request, b"\n\n");
     let Some(target) = head.strip_prefix(b"PUT /data?").filter(|_| body.starts_with(b"<")) else { return };

@@ -79,7 +79,7 @@ impl Session<'_> {
         };
         tokio::select! { biased; () = serve => {}, received = receive => received? }
         let text = String::from_utf8_lossy(&response).trim_start_matches("HTTP/1.1 100 Continue\r\n\r\n").to_owned();
-        // In reverse, so that the first element with a name takes effect.
+        // Scan in reverse, so that if several XML elements have the same name, the first one sets the variable.
         for (element, value) in text.rsplit('<').filter_map(|rest| rest.split_once('>')) {
             let name = VARIABLES.into_iter().find(|name| *name == element);
             self.variables.extend(name.map(|name| (name, value.replace("&quot;", "\""))));

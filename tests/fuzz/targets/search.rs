@@ -1,4 +1,5 @@
-//! Runs the inputs of a search. Starting a node costs as much as dozens of requests, so consecutive inputs share a changed node.
+//! Runs the inputs that the fuzzer generates. Starting a node costs as much as dozens of requests, so consecutive inputs share a
+//! node even after they have changed its state.
 
 use super::{NEXT_INPUT, Target, server};
 
@@ -9,7 +10,7 @@ const SHARING_INPUTS_MAX: usize = 64;
 #[derive(Debug)]
 pub struct Failure {
     pub message: String,
-    /// The input for [`Target::check`]. It includes the earlier inputs if the last one does not fail without them.
+    /// Reproduces the failure in [`Target::check`]. Includes the earlier inputs if the last one does not fail alone.
     pub input: Vec<u8>,
 }
 

@@ -53,7 +53,7 @@ pub struct Fixture {
     pub bucket: BucketId,
     pub entries: Vec<Vec<u8>>,
     pub batches: Vec<(LogIndex, Batch)>,
-    /// A checkpoint from before the requests, and the file of its run.
+    /// A checkpoint from before the fixture's requests, and the file of its LSM run.
     pub checkpoint: (Base, Bytes),
 }
 
@@ -92,7 +92,7 @@ pub struct Server {
     pub node: NodeRuntime,
     pub network: SimulatedNetwork,
     pub clock: Arc<dyn Clock>,
-    /// The term and the last change at the start.
+    /// The Raft term and the log index of the last change, as of the server's start.
     initial: (u64, LogIndex),
     /// The term and the last change after the latest input whose changes were kept.
     kept: Cell<Option<(u64, LogIndex)>>,
@@ -115,7 +115,8 @@ pub fn discard() {
     drop(IDLE.take().map(ManuallyDrop::into_inner));
 }
 
-/// Runs one input. If that changes the server without calling [`Server::keep_changes`], the next one starts from the fixture.
+/// Runs one input. If the input changes the server without calling [`Server::keep_changes`], the next input starts from the
+/// fixture.
 pub fn with_server<T>(input: impl AsyncFnOnce(&Server) -> T) -> T {
     let (runtime, server) = IDLE.take().map(ManuallyDrop::into_inner).unwrap_or_else(|| {
         let (runtime, disk) =

@@ -8,7 +8,7 @@ use super::{SEPARATOR, parts, split};
 
 const ENVIRONMENT: Environment = Environment { now_ms: 1_000_000, random: [7; 16], location: "s3://lake/t" };
 
-/// The first part is a file or a create request, and the others are commits or transactions.
+/// The input's first part is a metadata file or a create request. The other parts are commits or transactions.
 pub fn metadata(input: &[u8]) -> bool {
     [Kind::Table, Kind::View].into_iter().any(|kind| commit_all(kind, &split(input, SEPARATOR)).is_some())
 }

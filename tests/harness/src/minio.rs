@@ -18,7 +18,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Default)]
 pub struct MinioOptions {
-    /// One directory, or a pattern such as `/disk{1...4}` for each pool. A relative path is temporary.
+    /// One directory, or a pattern such as `/disk{1...4}` per pool. Relative paths are in a temporary directory.
     pub pools: Vec<PathBuf>,
     pub env: Vec<(&'static str, &'static str)>,
     /// MinIO accepts SSE-C only over TLS.

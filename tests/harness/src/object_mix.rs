@@ -12,7 +12,7 @@ pub const MASTER_KEYS: &str = "first AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8
 /// Enough small stripes for compaction to merge them.
 const SMALL_STRIPES: u8 = 20;
 
-/// A request is repeated this often while the server is unavailable.
+/// The maximum number of attempts of a request while the server is unavailable.
 const ATTEMPTS: u32 = 240;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 

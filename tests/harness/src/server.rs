@@ -17,8 +17,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The variable and value that put off the backup on the drives, whose stripes would upset exact counts. A test that needs it
-/// passes `--backup-interval-seconds`, which overrides them.
+/// An environment setting that postpones the metadata backup to the drives, whose stripes would upset exact counts. A test that
+/// needs the backup overrides it with `--backup-interval-seconds`.
 pub const RARE_BACKUPS: (&str, &str) = ("CAIRN_BACKUP_INTERVAL_SECONDS", "86400");
 
 #[derive(Debug, Clone)]

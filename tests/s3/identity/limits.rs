@@ -12,7 +12,7 @@ fn rate_limits_and_quotas() {
 
 #[test]
 fn tenant_that_attacks_every_pool_does_not_disturb_another_account() {
-    // The longer interval lets the log buffers fill.
+    // In the long suite, a 60-second interval lets the buffers of bucket logging fill.
     let interval = if cairn_harness::long() { "60" } else { "1" };
     super::script_with("hostile_tenant.py", &["--memory", "1GiB", "--bucket-logging-seconds", interval]);
 }

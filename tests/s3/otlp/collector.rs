@@ -41,7 +41,7 @@ impl Collector {
         let received = Arc::clone(&collector.received);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                // A server may be killed in the middle of a request.
+                // Ignore errors, because the Cairn server may be killed while it sends a request.
                 drop(receive(stream, status, &received));
             }
         });

@@ -37,7 +37,7 @@ pub async fn run_at(endpoint: &str, key: &Credentials, line: &str) -> (i32, Stri
 }
 
 impl Warehouse {
-    /// The tables are in the namespace `sales`. The history has no window, so only snapshots keep the past.
+    /// Creates the tables in the namespace `sales`. The history window is zero, so only bucket snapshots keep the past.
     pub async fn with_tables(names: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let server = fresh(&dir).start();
@@ -89,7 +89,7 @@ impl Warehouse {
         serde_json::from_str(&output).unwrap()
     }
 
-    /// Checks the exit code of a command and a part of its output, and returns all of that.
+    /// Checks that a command exits with `code` and prints `part`. Returns the whole output.
     pub async fn expect(&self, line: &str, code: i32, part: &str) -> String {
         let (actual, output) = run_at(self.server.endpoint(), &self.server.credentials(), line).await;
         assert!(actual == code && output.contains(part), "{line} ended with {actual}: {output}");
@@ -163,7 +163,7 @@ impl Warehouse {
         tables
     }
 
-    /// Takes a snapshot of the bucket, and returns what it keeps.
+    /// Takes a snapshot of the bucket, and returns the tables as of that snapshot.
     pub async fn snapshot(&self, name: &str) -> Tables {
         self.json(&format!("snapshot add lake {name}"));
         self.tables().await

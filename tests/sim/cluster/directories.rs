@@ -1,6 +1,6 @@
-//! Faults that change what the path of a machine's first drive names while its node runs, and the operator's response.
+//! Faults that put another directory at the path of a running machine's first drive, and the operator's response.
 //!
-//! They destroy no acknowledged data, unless the node acknowledges a write that the path does not lead to.
+//! These faults destroy no acknowledged data, unless the node acknowledges a write to a file that is no longer at that path.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use super::{POLL_INTERVAL, SERVE_TIMEOUT, World, bootstrapped, run};
 const ASIDE: &str = "/aside";
 
 impl World {
-    /// Errors during a start can cost a node its log, so these faults count against the budget like disk errors.
+    /// Errors during a start can destroy a node's log. So if other faults can also destroy logs, this chooses only one machine,
+    /// whose failure the cluster still tolerates.
     pub(super) fn machines_to_detach(&self) -> Vec<&Machine> {
         let may_destroy_logs = self.faults.borrow().may_destroy_logs;
         let numbers = if may_destroy_logs { vec![self.machine_to_risk().number] } else { self.one_or_all_machines() };

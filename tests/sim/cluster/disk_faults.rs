@@ -25,11 +25,11 @@ const DAMAGED_DISKS_MAX: usize = 2;
 /// Longer than it takes to declare a drive lost.
 const REPAIR_START_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A node forgets the findings of a scrub when it restarts, so the operator repeats it.
+/// A node forgets the findings of a scrub when it restarts, so the scrub is repeated at this interval.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Machine {
-    /// Changes a part of the first disk's plan, so that different faults add up.
+    /// Changes a part of the first disk's fault plan and keeps the rest, so that different faults add up.
     fn change_plan(&self, change: impl FnOnce(&mut FaultPlan)) {
         let mut plan = self.disk().plan();
         change(&mut plan);
@@ -58,7 +58,7 @@ impl World {
         machine
     }
 
-    /// One machine, or in one of three cases all.
+    /// One random machine, or all machines with a probability of 1/3.
     pub(super) fn one_or_all_machines(&self) -> Vec<usize> {
         let is_all = self.draw(|rng| rng.random_ratio(1, 3));
         if is_all { (0..self.machines.len()).collect() } else { vec![self.random_machine().number] }
@@ -94,7 +94,7 @@ impl World {
         self.faults.borrow_mut().filling.extend(numbers);
     }
 
-    /// Takes a share of the free space, so that a disk spends some time between any two thresholds.
+    /// Removes 1/8 of each filling disk's free space, so that it spends some time between any two fullness thresholds.
     pub(super) fn continue_filling(&self) {
         for machine in self.faults.borrow().filling.iter().map(|&number| &self.machines[number]) {
             let used = machine.used_bytes();
@@ -124,7 +124,7 @@ impl World {
         until
     }
 
-    /// These count as damage, because recovery truncates or deletes what it finds to be invalid.
+    /// Injects stale or misdirected reads. They can lose data, because recovery truncates or deletes what seems invalid.
     pub(super) fn false_reads(&self, kind: FaultKind) {
         let (machine, chance) = (self.machine_to_damage(), *self.draw(|rng| [0.003, 0.03, 0.3].choose(rng)).unwrap());
         self.note(&format!("the disk of machine {}: {kind:?} with probability {chance}", machine.number));
@@ -155,8 +155,8 @@ impl World {
         }
     }
 
-    /// A full disk keeps `member.json` in the reserve. If bit rot has hit it there, the operator erases the drive, as
-    /// docs/reliability.md says. The machines must be off.
+    /// A full disk keeps `member.json` in its reserve file. If bit rot has corrupted that record, the operator erases the drive,
+    /// as docs/reliability.md says. The machines must be off.
     pub(super) fn erase_drives_with_corrupt_member_record(&self) {
         for machine in self.faults.borrow().corrupt_reserves.iter().map(|&number| &self.machines[number]) {
             let record = DriveDir::open(machine.disk().shared(), Path::new(DRIVE)).and_then(|dir| dir.member_record());
@@ -190,7 +190,7 @@ impl World {
         }
     }
 
-    /// Cuts the power of the one machine that loses its whole disk in this run. Returns `None` if there was one already.
+    /// Chooses the machine that loses its whole disk, and cuts its power. Returns `None` if a disk was already lost.
     fn machine_to_lose(&self) -> Option<&Rc<Machine>> {
         if self.faults.borrow().has_lost_a_disk {
             return None;
@@ -215,7 +215,7 @@ impl World {
         true
     }
 
-    /// The final checks need machine 0 and five voters. Returns whether a machine was lost.
+    /// Returns whether a machine was lost for good. Machine 0 and five voters always remain, for the final checks.
     pub(super) fn lose_a_machine(&self) -> bool {
         let Some(machine) = self.machine_to_lose() else { return false };
         let has_spare = self.machines.len() == 6 || self.faults.borrow().has_spare_member;
@@ -233,7 +233,7 @@ impl World {
             loop {
                 let is_scrub_due = Instant::now() >= scrub_at;
                 if is_scrub_due && started.elapsed() >= SCRUB_INTERVAL {
-                    // The drains may have left no drive to rebuild onto.
+                    // Reactivate the drained drives, because the injected drains may have left no drive to rebuild onto.
                     self.within(SERVE_TIMEOUT, "all drives are active again", self.reactivate_drives()).await;
                 }
                 let attempt = async {

@@ -11,7 +11,7 @@ use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 #[derive(Debug)]
 struct Disk {
     files: FaultyFs,
-    /// Whether the machine's power failures affect it. They do not affect a dead or remote disk.
+    /// Whether the machine's power failures affect this disk. False for a dead or remote disk.
     is_attached: bool,
 }
 

@@ -32,7 +32,7 @@ async fn fail_and_replace_drives(world: &World) {
     for machine in [of_three, of_three, of_two] {
         candidates.push((machine, add_drive(world, machine, None).await));
     }
-    // A third machine gets a cache, or enough metadata drives for its log and a spare.
+    // A third machine gets one metadata drive as a cache, or three: enough for its log and a spare.
     let with_flash = &world.machines[(first + 2) % MACHINES];
     let flash = add_metadata_drives(world, with_flash, world.draw(|rng| if rng.random() { 1 } else { 3 })).await;
     for failure in 0..DRIVE_FAILURES {

@@ -37,7 +37,7 @@ pub enum FaultKind {
     /// Reads, writes and syncs fail at random.
     DiskErrors,
     FullDisk,
-    /// One wall clock steps, or in every third run all of them.
+    /// One machine's wall clock steps. In every third simulation, all wall clocks do.
     ClockJump,
     /// A machine restarts with an empty disk.
     LostDisk,
@@ -59,11 +59,11 @@ pub enum FaultKind {
     RotDuringRepair,
     /// A machine never returns.
     LostMachine,
-    /// The key service refuses or ignores one machine or all. Only a run that uses the service adds this kind.
+    /// The key service refuses or ignores one machine or all. Only for simulations that use the key service.
     KeyServiceOutage,
-    /// Reads and writes at the location of the external backup fail. Only a run that uses the location adds this kind.
+    /// Reads and writes of the external backup fail. Only for simulations that use the backup location.
     BackupOutage,
-    /// One of several drives of a machine hangs. Only a run with such machines adds this kind.
+    /// One of several drives of a machine hangs. Only for simulations whose machines have several drives.
     HungDrive,
 }
 
@@ -114,18 +114,18 @@ impl FaultMix {
 /// What the faults so far have done. Machines are given by number.
 #[derive(Debug, Default)]
 pub struct FaultState {
-    /// The kinds that are in effect, and their ends if these are known.
+    /// The fault kinds that are in effect, each with its end time if that is known.
     active: BTreeMap<FaultKind, Option<Instant>>,
     /// The machines that may have lost data.
     pub damaged: BTreeSet<usize>,
-    /// The machines whose open directories have been deleted. Until they restart, they can read only the runs that are open.
+    /// The machines whose open directories have been deleted. Until they restart, they can read only already open LSM runs.
     pub replaced: BTreeSet<usize>,
-    /// The machines whose present disks count against what the cluster tolerates.
+    /// The machines whose current disks count toward the number of failures that the cluster tolerates.
     pub at_risk: Vec<usize>,
-    /// Whether the run has kinds of faults that can destroy a node's log.
+    /// Whether this simulation's fault mix can destroy a node's log.
     pub may_destroy_logs: bool,
     pub has_lost_a_disk: bool,
-    /// Whether a member may be lost for good although the run has storage-only nodes.
+    /// Whether a Raft member may be lost for good although the cluster has storage-only nodes.
     pub has_spare_member: bool,
     /// A drive that returned errors stays failed until an operator restarts its node.
     pub needs_restart: BTreeSet<usize>,
@@ -144,7 +144,7 @@ fn network_faults(rng: &mut StdRng) -> Faults {
 }
 
 impl World {
-    /// Draws a mix and a configuration, which takes effect when a machine starts.
+    /// Draws a fault mix, and whether the machines use small buffers from their next start on.
     pub(super) fn draw_mix(&self) -> FaultMix {
         let (mix, has_small_buffers) = self.draw(|rng| (FaultMix::draw(rng), rng.random()));
         self.note(&format!("{mix:?}, small buffers: {has_small_buffers}"));
@@ -194,7 +194,8 @@ impl World {
         &self.machines[number]
     }
 
-    /// Returns when faults of this kind cease to have an effect, or `None` if they last. `end` is the value so far.
+    /// Injects a fault. Returns the time at which faults of this kind stop having an effect, or `None` if they persist. `end` is
+    /// the previous such time.
     async fn fault(&self, kind: FaultKind, end: Option<Instant>) -> Option<Instant> {
         match kind {
             Network => {

@@ -36,14 +36,14 @@ const MEMBERS: usize = 5;
 const MACHINES_WITH_STORAGE_ONLY: usize = 7;
 const TABLE_CLIENTS: usize = 3;
 
-/// Jobs whose work is left unfinished for a disaster.
+/// Jobs that are paused, so that they have unfinished work when the disaster strikes.
 const PAUSED_JOBS: [&str; 7] =
     ["rewind-and-fork", "migration", "replication", "notification", "transition", "profile-change", "history"];
 
 /// The time before the first fault, in which the client applies several features to the objects.
 const WARM_UP: Duration = Duration::from_secs(8);
 
-/// Rows of about 1.5 KiB that fill the oldest level of the metadata.
+/// The number of objects, with rows of about 1.5 KiB, that fill the oldest level of the LSM tree.
 const FILLER_OBJECTS: usize = 100;
 
 pub fn simulate(seed: u64) -> Vec<String> {
@@ -57,7 +57,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
     let scenario = async |world: &World| {
         let mix = Box::pin(start(world, &kinds, members)).await;
         let mut model = ModelClient::new(world, generator);
-        // Pairing is refused during an upgrade or a migration, so the standby then makes its first copy at the end.
+        // Pairing is refused during an upgrade or a migration, so those seeds pair the standby only at the end.
         let pairs_first = has(Kind::Standby) && ![Kind::Upgrade, Kind::Migration, Kind::Cutover].into_iter().any(has);
         let standby = if pairs_first { Some(Box::pin(standby::pair(world)).await) } else { None };
         let upgrades_last = has(Kind::Upgrade) && world.draw(|rng| rng.random_ratio(1, 3));
@@ -127,7 +127,7 @@ pub(super) async fn audit(world: &World) {
     assert_eq!(cairn_state_machine::check::check(&view).unwrap(), []);
 }
 
-/// Configures and starts the machines. Returns the faults for them.
+/// Configures and starts the machines. Returns the mix of faults to inject.
 async fn start(world: &World, kinds: &[Kind], members: usize) -> FaultMix {
     let has = |kind| kinds.contains(&kind);
     let has_location = has(Kind::Backup) || has(Kind::RemoteClass);

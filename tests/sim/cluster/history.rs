@@ -37,10 +37,10 @@ const PAUSE: Duration = Duration::from_millis(400);
 const SETTINGS: HistorySettings = HistorySettings { window: 3, guaranteed: 3, limit: None, schedule: None };
 const FEED_SECONDS: u64 = 8;
 
-/// An account is an empty object whose ETag is its balance. One with a balance of zero is deleted.
+/// Simulated bank accounts. Each is an empty object whose ETag is its balance, and is deleted at a balance of zero.
 const ACCOUNTS: [&str; 3] = ["accounts/a", "accounts/b", "accounts/c"];
 
-/// Every transfer and rewind writes this key, so that a delayed transfer is rejected.
+/// Every transfer and rewind writes this key. Transfers are conditional on its revision, so a delayed one fails.
 const FENCE: &str = "fence";
 
 const FORK: &str = "fork";
@@ -77,7 +77,7 @@ fn bucket_id(view: &View, name: &str) -> Result<Option<BucketId>, RowError> {
     Ok(query::bucket_by_name(view, &BucketName::new(name).unwrap())?.map(|(id, _)| id))
 }
 
-/// An atomic group that moves one unit from account `from` to the next. If `is_rejected`, its middle member fails.
+/// An atomic group that moves one unit from account `from` to the next. If `is_rejected`, its middle operation fails.
 fn transfer(
     bucket: BucketId,
     present: &Listing,
@@ -100,7 +100,7 @@ fn transfer(
 
 pub struct HistoryClient {
     rng: StdRng,
-    /// The cursor in the feed, and the result of replaying it.
+    /// The cursor in the change feed, and the listing that results from replaying the feed up to that cursor.
     replica: Option<(VersionId, Listing)>,
     /// The listing in each view in which no rewind was running.
     seen: BTreeMap<LogIndex, Listing>,
@@ -250,7 +250,7 @@ impl HistoryClient {
         Ok(true)
     }
 
-    /// Starts from the present at first, and after an outage that was longer than the feed's retention.
+    /// Applies the change feed to `self.replica`. Starts from `present` on the first call, or if the cursor has expired.
     fn replay_feed(&mut self, view: &View, bucket: BucketId, present: &Listing) -> Result<(), RowError> {
         if let Some((cursor, mut replica)) = self.replica.clone() {
             let request = ChangesRequest { bucket, after: Some(cursor), prefix: "", limit: usize::MAX };

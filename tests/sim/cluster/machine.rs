@@ -94,9 +94,9 @@ pub struct Machine {
     pub latency: Latency,
     /// A lost machine cannot be started.
     pub is_lost: Cell<bool>,
-    /// From the next start on, a short run flushes, merges, purges the log and misses the caches.
+    /// From the next start on, even a short simulation flushes, compacts, purges the log and misses the caches.
     pub has_small_buffers: Cell<bool>,
-    /// From the next start on, a few hundred rows form several levels of many runs, with a manifest.
+    /// From the next start on, a few hundred rows form several LSM levels of many runs, with a manifest.
     pub has_small_runs: Cell<bool>,
     pub key_service: KeyServiceLink,
     /// The name of the default key in `key_service`. Takes effect at the next start.
@@ -339,7 +339,7 @@ impl Machine {
         self.env.trace.note(&format!("machine {} serves", self.number));
         let s3 = Client { gateway: node_runtime.gateway().clone(), credentials: node_runtime.credentials().clone() };
         let (log, metadata) = (node_runtime.client().clone(), node_runtime.metadata().clone());
-        // An injected read error leaves the list empty.
+        // After an injected read error, continue with an empty list of drives.
         let registered = cairn_repair::scan::drive_states(&log.read_stale()).unwrap_or_default();
         let own = registered.into_iter().filter(|(_, row)| row.node == node_runtime.node());
         let drives =

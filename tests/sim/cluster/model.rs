@@ -6,9 +6,9 @@
 //!     +------------------------------ a possible state -------------------------+
 //! ```
 //!
-//! Meanwhile it changes [`settings`]. It takes its objects along into a [`fork`], or into a migration; [`remote`] connects that and
-//! replication to the same cluster. [`events`] checks notifications, and [`pairs`] records which features have met.
-//! [`deletion`] undeletes buckets and purges history. [`listings`] is a simulation of its own, with many keys.
+//! Meanwhile the client changes [`settings`], and moves on to a [`fork`] or a migrated copy of its bucket. [`remote`] points
+//! migration and replication at the same cluster. [`events`] checks notifications, and [`pairs`] records which features have
+//! acted on the same object. [`deletion`] undeletes buckets and purges history. [`listings`] is a separate simulation.
 
 mod checker;
 mod deletion;
@@ -46,24 +46,25 @@ use super::workload::REQUEST_TIMEOUT;
 use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
 use crate::coverage;
 
-/// The possible states multiply with each write that may still take effect. After this many, the client goes on in a new bucket.
+/// Each write that may still take effect multiplies the possible states. At this many such writes, the client switches to a new
+/// bucket.
 const UNDECIDED_MAX: usize = 4;
 
 /// Beyond this many possible states, the client also moves to a new bucket. Background jobs multiply the states while no listing
 /// succeeds.
 const POSSIBILITIES_MAX: usize = 32;
 
-/// Rounds that fill the source of a migration.
+/// The number of rounds of random requests that fill the source bucket before a migration starts.
 const SOURCE_ROUNDS: usize = 16;
 
-/// The average number of turns between two forks, two migrations, and so on.
+/// The average number of calls of `ModelClient::turn` between two forks. Migrations and the like use a fraction of it.
 const TURNS_PER_MOVE: u32 = 30;
 
 /// When the client gives up on a request.
 #[derive(Debug, Clone, Copy)]
 enum Deadline {
     Time(Duration),
-    /// It disconnects after other tasks have had this many turns, which take no simulated time.
+    /// The client disconnects after yielding to other tasks this many times, which takes no simulated time.
     Turns(u32),
 }
 
@@ -277,7 +278,7 @@ impl<'w> ModelClient<'w> {
         }
     }
 
-    /// More writes would only add unknown outcomes.
+    /// Repeats a read until its outcome is known. Without a quorum, more writes would only add unknown outcomes.
     async fn wait_for_quorum(&mut self) {
         while !self.round(vec![Request::ListUploads], false).await.is_empty() {
             sleep(POLL_INTERVAL).await;

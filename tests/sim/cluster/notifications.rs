@@ -1,5 +1,5 @@
-//! A subscriber of the workload's bucket. The nodes' own workers deliver its events to an unreliable webhook, which must receive
-//! every change in order, or a gap before the next one (invariant 26).
+//! A subscriber of the workload's bucket. The nodes' own workers deliver the bucket's events to an unreliable webhook. It must
+//! receive every change in order, or a gap event in place of the missing changes (invariant 26).
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -44,9 +44,9 @@ pub struct Webhook(Mutex<WebhookState>);
 #[derive(Debug)]
 struct WebhookState {
     rng: StdRng,
-    /// In every other run, the webhook is down until there is a gap or the faults are over.
+    /// In half of the simulations, the webhook is down until undelivered changes expire (a gap) or the faults end.
     is_down: bool,
-    /// Each position as it arrived, and whether it is the end of a gap.
+    /// The feed position of each event in order of arrival, and whether that position is the end of a gap.
     received: Vec<(VersionId, bool)>,
     records: Vec<serde_json::Value>,
 }

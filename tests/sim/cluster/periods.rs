@@ -1,6 +1,6 @@
 //! Steps the clocks, and checks by the true time that no lock, lifecycle rule or history period ends early.
 //!
-//! A majority that is ahead cannot be detected, so the checker lets it end whatever its own reading has passed.
+//! Cairn cannot detect that a majority of the clocks is ahead, so a period may end early once a majority has passed its end.
 
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
 async fn create_buckets(node: &RunningNode) -> (BucketId, BucketId) {
     let create = |name, lock| Operation::CreateBucket {
         name: BucketName::new(name).unwrap(),
-        // A tenant, so that the checkers cover the ledger of its history.
+        // A tenant owns the buckets, so that the checkers also cover the ledger of a tenant's history.
         owner: "100000000001".into(),
         lock,
         acl: None,

@@ -44,7 +44,7 @@ enum Disaster {
     LostQuorum,
     /// All metadata is gone. The external backup is from before deletes, compaction and a drain.
     StaleBackup,
-    /// All metadata is gone, and so are m drives.
+    /// All metadata is gone, and so are as many drives as a stripe has parity chunks.
     OnlyDrives,
 }
 
@@ -66,7 +66,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
         }
         world.note(&format!("{disaster:?} after {mix:?}"));
         let mut model = Box::pin(world.run_with_workload(world.inject_faults(&mix))).await;
-        // A power cut that was scheduled may still be pending.
+        // Cancel any scheduled power cut that is still pending.
         world.machines.iter().for_each(|machine| machine.disk().stop_faults());
         world
             .within(5 * REPAIR_TIMEOUT, "the disaster is recovered", Box::pin(strike_and_recover(world, disaster)))
@@ -168,7 +168,7 @@ fn is_counted(report: &Value) -> bool {
 }
 
 pub(super) async fn finish(machine: &Machine, force: bool) {
-    // The token changes whenever the report does.
+    // The confirmation token changes whenever the recovery report does, so retry with a fresh token.
     loop {
         let request = json!({"token": until(machine, "recovery", is_counted).await["token"], "force": force});
         if admin_status(machine, "POST", "recovery/finish", request).await.0 == 200 {
@@ -178,7 +178,7 @@ pub(super) async fn finish(machine: &Machine, force: bool) {
     }
 }
 
-/// Runs the offline command. The power fails during the first attempts.
+/// Runs the offline recovery command. The power fails during the first attempts.
 async fn recover(world: &World, machine: &Machine, disaster: Disaster) {
     let attempts = world.draw(|rng| [Some(rng.random_range(0..30)), Some(rng.random_range(20..90)), None]);
     for writes in attempts {

@@ -170,7 +170,7 @@ pub fn epoch_record_rots() {
     run_scenario(5, scenario);
 }
 
-/// One start reads zeros in place of the newest segment of the log, so the next start finds two histories.
+/// One start reads zeros in place of the newest log segment, so the next start finds two diverging log histories.
 pub fn log_segment_is_misread_once() {
     let scenario = async |world: &World| {
         world.form().await;
@@ -214,7 +214,8 @@ pub fn voter_is_lost_in_a_blackout() {
     run_scenario(6, scenario);
 }
 
-/// DeleteBucket finds an upload in an otherwise empty bucket, and a client aborts that upload at each moment of the request.
+/// DeleteBucket finds a multipart upload in an otherwise empty bucket, while a client aborts that upload. The test repeats this
+/// with different timings.
 pub fn bucket_deletion_races_with_abort() {
     let scenario = async |world: &World| {
         world.form().await;

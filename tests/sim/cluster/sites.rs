@@ -132,7 +132,7 @@ pub fn latencies() {
     run(1, MACHINES, Some(bootstrapped(MACHINES)), scenario);
 }
 
-/// The leader stays where all nodes reach it.
+/// Leadership must not move to the preferred zone while some nodes cannot reach that zone.
 pub fn preferred_zone_with_a_broken_link() {
     let scenario = async |world: &World| {
         let leader = spread(world, 0).await;
@@ -261,10 +261,10 @@ pub fn stale_rows_decide_no_put() {
     run(2, MACHINES, Some(bootstrapped(MACHINES)), scenario);
 }
 
-/// A node that has not received the changes of a key must treat it as if it had.
+/// A node that has not yet received the changes to an access key must authenticate requests as if it had.
 pub fn stale_rows_refuse_no_key() {
     let scenario = async |world: &World| {
-        // Each node compares the expiry time with its own clock.
+        // Synchronize the clocks, because each node compares a key's expiry time with its own clock.
         world.machines.iter().for_each(|machine| machine.clock.set_offset(0));
         let leader = spread(world, 0).await;
         let (current, lagging) = (client(world, leader).await, client(world, 1).await);

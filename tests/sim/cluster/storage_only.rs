@@ -44,7 +44,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
     run(seed, MACHINES, None, scenario).0
 }
 
-/// Five nodes collect their own garbage, and the leader also that of the sixth. Its status counts all of it.
+/// Five nodes collect their own garbage, and the leader also collects the sixth node's. The leader's status counts all of it.
 pub fn garbage_collection() {
     const OBJECTS: u64 = 8;
     const OBJECT_BYTES: u64 = 2 << 20;
@@ -80,7 +80,7 @@ pub fn rebuild_on_every_node() {
         world.machines[5..].iter().for_each(|machine| machine.storage_only.set(true));
         world.form().await;
         world.within(REPAIR_TIMEOUT, "all serve", world.wait_until_serving()).await;
-        // The gateway polls the health of new drives every second.
+        // Wait until the gateway has polled the health of the new drives, which it does every second.
         sleep(Duration::from_secs(3)).await;
         let running = world.machines[0].wait_until_running().await;
         let (body, path) = (Bytes::from(vec![7; 300_000]), |number| format!("/{BUCKET}/{number}"));

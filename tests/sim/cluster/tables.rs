@@ -90,7 +90,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
     run(seed, 5, Some(bootstrapped(5)), scenario).0
 }
 
-/// Runs the clients until the world's deadline. Returns the objects in the end.
+/// Runs the clients until the world's deadline, checks the history, and returns the warehouse's final objects.
 pub(super) async fn run_and_check(world: &World, bucket: BucketId, client_count: usize) -> Warehouse {
     let clients = Clients { world, commits: RefCell::default(), moments: RefCell::default() };
     join_all((0..client_count).map(|_| clients.run())).await;
@@ -128,7 +128,7 @@ struct Clients<'a> {
     world: &'a World,
     /// The commit at position `n` adds the snapshot with id `n`.
     commits: RefCell<Vec<Commit>>,
-    /// The indexes to which a restore can return.
+    /// The log indexes to which the tables can be restored.
     moments: RefCell<Vec<LogIndex>>,
 }
 
@@ -195,7 +195,7 @@ impl Clients<'_> {
         result.map(drop)
     }
 
-    /// Like `cairn tables purge`. The directory may belong to a table that is being created or restored.
+    /// Purges a random dropped directory, like `cairn tables purge`. Its table may be in the middle of a create or a restore.
     async fn purge(&self, connection: &Connection) -> Result<(), Status> {
         let catalog = connection.catalog(WAREHOUSE);
         let dropped = catalog.dropped_directories().await?;
@@ -203,7 +203,7 @@ impl Clients<'_> {
         Ok(())
     }
 
-    /// Returns to a recent moment, whose tables may still be being purged.
+    /// Restores to a random recent log index. A purge of the tables from that time may still be running.
     async fn restore(&self, connection: &Connection, name: Option<&str>) -> Result<(), Status> {
         let age = self.world.draw(|rng| rng.random_range(0..12));
         let past = alias(*self.moments.borrow().iter().nth_back(age).ok_or(Status(404))?);
@@ -222,7 +222,7 @@ fn snapshot_file() -> Bytes {
     Data(vec![(0, 100_000)]).bytes()
 }
 
-/// Writes the file of a snapshot, and returns the change that adds it.
+/// Writes the file of an Iceberg snapshot, and returns the table change that adds the snapshot.
 async fn prepare(connection: &Connection, action: Action, name: &str, snapshot: u64) -> Result<Value, Status> {
     let is_staged = matches!(action, CreateStaged);
     let table = if is_staged {

@@ -1,7 +1,7 @@
 //! Compares the margins in a node's verdict with an exhaustive search over the stripes and the voters' logs.
 //!
-//! A fault counts as observed if it lasted for the whole request: a drive is lost in the rows or refuses writes on the requested
-//! node, or a machine is off. A stripe counts if its row did not change during the request.
+//! The verdict must reflect a fault that lasted for the whole status request: a drive is lost in the rows or refuses writes on
+//! the queried node, or a machine is off. A stripe counts only if its row did not change during the request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,10 +24,10 @@ use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node without a quorum must not keep the checker from the others.
+/// A node without a quorum must not block the checks of the other nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The margins of the data in drives and in nodes, and the same of the metadata.
+/// How many more drive failures and node failures the data survives, and then the same two for the metadata.
 type Margins = [Option<i32>; 4];
 
 struct Sample {
@@ -37,7 +37,7 @@ struct Sample {
     refusing: BTreeSet<DriveId>,
     /// For each machine, see [`Machine::off_since_boot`].
     off: Vec<Option<u64>>,
-    /// For each machine that serves, the copies of its log.
+    /// For each machine that serves, the number of copies of its log.
     copies: Vec<Option<u8>>,
 }
 
@@ -63,7 +63,7 @@ impl Sample {
     }
 }
 
-/// One less than the cost of the cheapest fatal subset of `0..count`.
+/// The number of failures that is always survived: one less than the cost of the cheapest fatal subset of `0..count`.
 fn survived(count: usize, cost_if_fatal: impl Fn(&[usize]) -> Option<usize>) -> Option<i32> {
     let subsets = (0..1u32 << count).map(|set| (0..count).filter(|at| set >> at & 1 == 1).collect::<Vec<_>>());
     subsets.filter_map(|subset| cost_if_fatal(&subset)).min().map(|cost| cost as i32 - 1)
@@ -75,7 +75,7 @@ async fn check(world: &World, machine: &Machine) -> Option<(Margins, Margins)> {
     let before = Sample::take(world, &running).ok()?;
     let status = timeout(REQUEST_TIMEOUT, world.status(&running)).await.ok()??;
     let status: ClusterStatus = serde_json::from_value(status).unwrap();
-    // During a recovery, the stripes of the old backup do not count.
+    // Skip the check during a recovery, because the verdict then ignores the stripes of the old backup.
     if running.power.is_off() || status.unfinished_recovery().is_some() {
         return None;
     }

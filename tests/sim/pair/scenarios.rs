@@ -87,7 +87,7 @@ impl Pair {
         ok(&self.client(A), &format!("PUT /locked/{key}"), &COMPLIANCE, "a record").await;
     }
 
-    /// Changes or drops the responses of A, as someone who has the pair's key.
+    /// Changes or drops the responses of site A, like an attacker who has the key that the two sites share.
     fn forge(&self, mut change: impl FnMut(Request, Response) -> Option<Response> + Send + 'static) {
         let token = base64::engine::general_purpose::URL_SAFE_NO_PAD
             .decode(self.token.strip_prefix("cairn-standby-").unwrap())
@@ -160,7 +160,7 @@ fn interrupted_round_is_never_shown_and_is_undone() {
         assert_eq!(versions(&b, "first").await, before);
         ok(&b, "PUT /first/b", &[], "").await;
 
-        // The locked version is now only in the snapshot.
+        // After the failback, the locked version exists only in the snapshot of A's unsent changes.
         pair.fail_back().await;
         let (own, unsent) = (pair.sites[A].own(), pair.sites[A].status().await.unsent.remove(1));
         assert_eq!(get(&a, &format!("/{}/a", unsent.alias)).await.unwrap(), "a record");
@@ -402,7 +402,7 @@ fn round_is_undone_for_a_key_with_more_versions_than_a_response_holds() {
         ok(&a, "PUT /locked/z", &[], "data").await;
         pair.forge(|request, response| (!matches!(request, Request::Extents { .. })).then_some(response));
         pair.cut(false);
-        // The second attempt at the round needs all versions of the key.
+        // The standby's second attempt to sync the bucket needs all versions of the key `hot`.
         pair.assert_problem("too many versions").await;
         pair.fail_over().await;
         ok(&b, "PUT /locked/new", &[], "").await;

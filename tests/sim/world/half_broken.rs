@@ -68,7 +68,8 @@ impl Machine {
         self.disks.disk_for(&disk(number)).unwrap()
     }
 
-    /// Starts the server, runs `work` and cuts the power. If the log fails, which only `work` can allow, the server stops instead.
+    /// Starts the server, runs `work` and cuts the power. If `work` leaves disk faults enabled, the log may fail, and the server
+    /// is shut down instead.
     fn boot(&mut self, work: impl AsyncFnOnce(&mut Self, &Client)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
@@ -152,7 +153,7 @@ impl Machine {
         pages
     }
 
-    /// Damages a block in the middle of the object with this rank, and returns its key.
+    /// Damages a block in the middle of the `rank`-th object on disk `number`, and returns the object's key.
     fn damage_object(&self, number: u64, rank: usize, is_unreadable: bool) -> String {
         let (key, body) = self.objects.iter().nth(rank).unwrap();
         let found = self.pages(number).into_iter().find_map(|(path, offset, page)| {
@@ -286,7 +287,7 @@ fn simulate(seed: u64) -> Vec<String> {
     machine.boot(async |machine, client| {
         assert_eq!(machine.check_unreadable(client).await, unreadable, "after a restart");
         if let Some(stranded) = status(client).await.drives.iter().find(|drive| drive.stranded) {
-            // A disk that is attached cannot be abandoned.
+            // Unmount the disks first, because an attached disk cannot be abandoned.
             (1..=lost).for_each(|number| machine.disks.unmount(&disk(number)));
             post(client, "drives/abandon", json!({ "drive": stranded.id })).await;
         }

@@ -221,7 +221,7 @@ fn six_disks_keep_their_rates() {
 
 #[test]
 fn twelve_disks_keep_their_rates() {
-    // The target of 0.7 is missed here: see docs/design/measurements.md.
+    // With twelve disks, reads miss the target of 0.7 of the sequential rate: see docs/design/measurements.md.
     run_loads(8, 12, 0.6);
 }
 

@@ -1,4 +1,4 @@
-//! Alerts: messages about changes of the verdict. The URL of an alert can be set, but never read.
+//! Alerts: messages that are sent when the data safety verdict changes. An alert's URL can be set, but never read.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub enum AlertFormat {
     Slack,
     /// Plain text.
     Ntfy,
-    /// No messages, but a GET every minute while all is well.
+    /// Sends no messages. Instead, the URL gets a GET request every minute while all is well.
     Heartbeat,
 }
 
@@ -57,7 +57,7 @@ pub struct AlertRequest {
     pub name: String,
 }
 
-/// Sets when a protection counts as lapsed.
+/// Sets the threshold beyond which a protection, such as the backup or the scrub, counts as lapsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ThresholdRequest {
@@ -72,7 +72,7 @@ pub struct ThresholdRequest {
 pub struct Alert {
     /// Its name.
     pub name: String,
-    /// Null if its settings cannot be decrypted.
+    /// The message format; null if the alert's settings cannot be decrypted.
     pub format: Option<AlertFormat>,
     /// Why the last attempt to reach the receiver failed.
     pub error: Option<String>,
@@ -83,6 +83,6 @@ pub struct Alert {
 pub struct Alerts {
     /// In the order of their names.
     pub alerts: Vec<Alert>,
-    /// In seconds, by the name of the protection.
+    /// The threshold in seconds beyond which each protection counts as lapsed, by the protection's name.
     pub thresholds: BTreeMap<String, u64>,
 }

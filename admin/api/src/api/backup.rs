@@ -56,7 +56,7 @@ pub struct EnableExternalRequest {
     pub window_seconds: u64,
     /// Required for an `s3://` location.
     pub s3: Option<S3Access>,
-    /// Whether object data is backed up too. By default it is in a new backup, and an existing one keeps its setting.
+    /// Whether object data is backed up too. The default is true for a new backup; an existing one keeps its setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<bool>,
     /// The upload limit for object data, or 0 for no limit. If omitted, the current limit stays.
@@ -66,7 +66,7 @@ pub struct EnableExternalRequest {
     /// stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock_seconds: Option<u64>,
-    /// Whether to begin a new backup if the present location has lost all its files.
+    /// Whether to begin a new backup if the current backup location has lost all its files.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub start_over: bool,
 }
@@ -92,7 +92,7 @@ pub struct EnabledExternal {
     pub window_seconds: u64,
     /// The nodes that are down, and whose access to the directory could therefore not be checked.
     pub unchecked_nodes: Vec<String>,
-    /// Whether the location is only read, because of a restore.
+    /// Whether the cluster only reads the backup location, because of a restore.
     pub read_only: bool,
     /// Whether the backup is suspended until this cluster takes over the location, which is an outdated copy or has another
     /// writer.
@@ -127,13 +127,13 @@ pub struct BackupStatus {
     pub window_seconds: Option<u64>,
     /// The newest point that can be restored; null until the first backup is complete.
     pub last: Option<BackupPoint>,
-    /// The age of that point. It grows while the cluster is idle, because nothing needs a backup then.
+    /// The age of `last`. It grows while the cluster is idle, because nothing needs a backup then.
     pub age_seconds: Option<u64>,
-    /// Whether it is enabled and lacks a committed change.
+    /// Whether the backup is enabled, and some committed change is not in it yet.
     pub pending: bool,
     /// Garbage collection keeps all data that a restore to this or a later log index needs.
     pub hold_index: Option<u64>,
-    /// Whether garbage collection has stopped waiting for it, so that a restore may lack data that was deleted since.
+    /// Whether garbage collection has stopped waiting for this backup, so that a restore may lack deleted data.
     pub hold_released: bool,
     /// Null unless the latest attempt failed.
     pub failure: Option<BackupFailure>,
@@ -141,17 +141,17 @@ pub struct BackupStatus {
     pub upload: Option<BackupProgress>,
     /// Whether writes to the backup are paused, because a recovery is unfinished or `as_of_ms` is set.
     pub paused: bool,
-    /// After `cairn restore --as-of`: the time as of which the location is read, in milliseconds since the Unix epoch.
+    /// After `cairn restore --as-of`: the backup is read as it was at this time, in milliseconds since the Unix epoch.
     pub as_of_ms: Option<u64>,
-    /// Whether nothing is written because another copy of the cluster has written to the location.
+    /// Whether the backup has stopped because another copy of the cluster has written to the backup location.
     pub displaced: bool,
-    /// If another copy of the cluster was refused at the location, the log index at which its backup ends.
+    /// If another copy of the cluster was refused at the backup location, the log index where that copy's backup ends.
     pub rival_index: Option<u64>,
     /// If data was freed before it left the restore window, the oldest log index that still has all its data.
     pub shortened_to_index: Option<u64>,
     /// Null unless the backup has or receives object data.
     pub data: Option<DataBackupStatus>,
-    /// Null unless its files are under Object Lock.
+    /// The state of Object Lock; null unless the backup's files are locked.
     pub lock: Option<BackupLock>,
     /// Whether the backup has been behind or failing for longer than its threshold.
     #[serde(default)]
@@ -175,15 +175,15 @@ pub struct DataBackupStatus {
     /// The newest point that can be restored onto new drives with all its data. Null until there is such a point, and after a
     /// backup file is lost.
     pub complete_point: Option<BackupPoint>,
-    /// The age of that point. It grows while the cluster is idle.
+    /// The age of `complete_point`. It grows while the cluster is idle.
     pub age_seconds: Option<u64>,
     /// How long the cluster has run since the oldest change that is in no complete point, or since the backup began to fail.
     pub behind_seconds: u64,
     /// The data that awaits its upload. An estimate while `sweeping`.
     pub backlog_bytes: u64,
-    /// Whether data is being uploaded that predates the backup, or whose copy was lost.
+    /// Whether the backup is uploading data that was written before it began, or whose backup copy was lost.
     pub sweeping: bool,
-    /// Whether the location has not had a complete point yet.
+    /// Whether the backup location has never had a complete restore point.
     #[serde(default)]
     pub first_upload: bool,
     /// Deleted data that the drives keep until it is uploaded.
@@ -198,7 +198,7 @@ pub struct DataBackupStatus {
     pub deleted_bytes: u64,
     /// The data in remote storage classes, which has no other copy.
     pub remote_bytes: u64,
-    /// The data whose file is missing or damaged.
+    /// The size of the data whose backup file is missing or damaged.
     pub lost_bytes: u64,
     /// The part of `lost_bytes` that is in remote storage classes.
     pub lost_remote_bytes: u64,
@@ -222,7 +222,7 @@ pub struct BackupLock {
 /// This cluster owns the location of its external backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TakenOver {
-    /// The timeline that it begins; null if it was the owner already, and continues its timeline.
+    /// The backup timeline that this cluster begins; null if it already owned the location and keeps its timeline.
     pub timeline: Option<u64>,
 }
 
@@ -289,7 +289,7 @@ pub struct BackupRange {
 pub struct StartVerificationRequest {
     /// The backup.
     pub target: BackupTarget,
-    /// How many of the files with object data to read, in parts per million. By default, only their listing is checked.
+    /// The fraction of the object data files to read, in parts per million. By default they are only listed, not read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sample_ppm: Option<u64>,
 }
@@ -307,7 +307,7 @@ pub struct VerificationRequest {
 /// A running or finished verification, which reads and authenticates every metadata file and a sample of the data files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupVerification {
-    /// It is valid only on the node that started the verification.
+    /// The verification's id, which is valid only on the node that started it.
     pub id: u64,
     /// Which backup is verified.
     pub target: BackupTarget,
@@ -319,7 +319,8 @@ pub struct BackupVerification {
     pub packs: Option<u64>,
     /// The bytes read so far.
     pub progress: BackupProgress,
-    /// If it has finished with none and without a failure, every file is intact and the newest point can be restored.
+    /// The problems found. If the verification has finished without problems and without a `failure`, every file is intact and
+    /// the newest point can be restored.
     pub problems: Vec<String>,
     /// Why it could not be completed.
     pub failure: Option<String>,

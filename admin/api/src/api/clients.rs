@@ -43,10 +43,10 @@ pub struct ClientsRequest {
     pub by: ClientGroup,
 }
 
-/// The traffic of all nodes during a sample.
+/// The traffic of all nodes during a two-second sample.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Clients {
-    /// The busiest groups of each node, by name. `-` has the requests without a user or a bucket.
+    /// Each node's busiest users, buckets or addresses. Requests without a user or a bucket are counted under `-`.
     pub groups: BTreeMap<String, ClientTraffic>,
     /// The requests that have been running longest, oldest first.
     pub running: Vec<RunningRequest>,
@@ -63,18 +63,18 @@ impl Clients {
     }
 }
 
-/// The traffic of one group during a sample.
+/// The traffic of one user, bucket or address during the sampling interval.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClientTraffic {
     /// The requests that ended.
     pub requests: u64,
-    /// Those with a status of 400 or above.
+    /// The requests with a status of 400 or above.
     pub errors: u64,
     /// The duration of the slowest one.
     pub slowest_micros: u64,
     /// The bytes that were sent and received, also by unfinished requests.
     pub bytes: u64,
-    /// The requests that were running at the end.
+    /// The requests that were still running at the end of the sampling interval.
     pub running: u64,
 }
 

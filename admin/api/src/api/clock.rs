@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::duration::elapsed;
 
-/// How the time in the log differs from the clocks. Differences of up to a minute count as 0.
+/// How the time in the operation log differs from the nodes' clocks. Differences of up to a minute count as 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClockStatus {
-    /// How far the date of new objects is ahead of the clocks.
+    /// How far the date that new objects get is ahead of the nodes' clocks.
     pub ahead_seconds: u64,
     /// How far the time that expires object locks, lifecycle rules and history is behind the clock of a sole voter.
     pub late_seconds: u64,
@@ -51,7 +51,7 @@ impl ClockStatus {
     }
 }
 
-/// Confirms that the clocks are right. A date that is ahead of them is set back.
+/// Confirms that the nodes' clocks are right. If the date for new objects is ahead of them, it is set back.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConfirmClockRequest {
@@ -69,7 +69,7 @@ pub struct ConfirmClockRequest {
 pub struct ClockPlan {
     /// The time on a majority of the clocks, or on the only clock.
     pub time_ms: u64,
-    /// How far the date is set back.
+    /// How far the date for new objects is set back.
     pub set_back_ms: u64,
     /// How far the time that expires object locks, lifecycle rules and history is advanced.
     pub advance_ms: u64,

@@ -34,7 +34,7 @@ pub struct ListConsumersRequest {
 /// A page of consumers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ConsumerPage {
-    /// The log index that the page describes.
+    /// The log index at which this page of consumers was read.
     pub index: u64,
     /// The consumers of a bucket are adjacent.
     pub consumers: Vec<Consumer>,
@@ -63,9 +63,9 @@ pub struct Consumer {
     pub sent: u64,
     /// The size of the objects that it has sent.
     pub sent_bytes: u64,
-    /// How often changes expired before it had processed them.
+    /// How often changes expired from the change feed before the consumer had processed them.
     pub gaps: u64,
-    /// Whether there is a gap that has been neither repaired nor acknowledged.
+    /// Whether the consumer has missed changes, and that gap has been neither repaired nor acknowledged.
     pub has_gap: bool,
     /// The entries in its failure list.
     pub failures: u64,
@@ -129,7 +129,7 @@ pub struct Comparison {
     pub extra: u64,
     /// The differences that it has repaired.
     pub repaired: u64,
-    /// Up to 100 of the keys that differed. Those that the replica has are preferred to missing ones.
+    /// Up to 100 of the keys that differed. Keys that exist at the replica are included in preference to missing keys.
     pub differences: Vec<ReplicaDifference>,
 }
 
@@ -188,7 +188,7 @@ pub struct VerifyReplicaRequest {
     /// overwrites and deletes only objects that this comparison has found, and that have not changed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<String>,
-    /// Whether to request every key, which also finds metadata, tags and locks that others have changed at the replica.
+    /// Whether to send a request for each key. That also finds metadata, tags and locks changed at the replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deep: Option<bool>,
 }
@@ -213,7 +213,7 @@ pub struct ConsumerTotals {
     pub kind: ConsumerKind,
     /// Their number.
     pub consumers: u64,
-    /// The number of those whose latest attempt failed.
+    /// The number of consumers whose latest attempt failed.
     pub failing: u64,
     /// The error of one of those.
     pub last_error: Option<String>,
@@ -223,9 +223,9 @@ pub struct ConsumerTotals {
     pub sent: u64,
     /// The sum of `sent_bytes`.
     pub sent_bytes: u64,
-    /// The number of those that have a gap.
+    /// The number of consumers that have a gap (missed changes).
     pub gaps: u64,
-    /// The differences that their latest requested comparisons have left.
+    /// The differences that remain after each consumer's latest requested comparison with its replica.
     pub differences: u64,
     /// The sum of `failures` and `failures_unlisted`.
     pub failures: u64,
@@ -238,17 +238,17 @@ pub struct Transfers {
     pub targets: Vec<ConsumerTotals>,
     /// The migrations that have not been finished or cancelled. The other fields cover only these.
     pub migrations: u64,
-    /// The number of those whose latest attempt failed.
+    /// The number of migrations whose latest attempt failed.
     pub migrations_failing: u64,
-    /// The versions that their latest copy passes have completed.
+    /// The object versions that the latest copy pass of each migration has completed.
     pub migrated_versions: u64,
     /// The size of those versions.
     pub migrated_bytes: u64,
     /// The keys that could not be copied, or that differ from the source.
     pub migration_findings: u64,
-    /// The buckets with objects that are still only in the files of a source.
+    /// The buckets with objects that still exist only in the source files of a migration.
     pub buckets_in_files: u64,
-    /// The size of the source files that were pruned, also after their migrations had ended.
+    /// The size of the source files that migrations have pruned, including migrations that have ended.
     pub pruned_bytes: u64,
     /// What remains to be done after the reporting node has taken over MinIO's drives.
     pub takeover_warnings: Vec<String>,

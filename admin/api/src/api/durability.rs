@@ -23,9 +23,9 @@ pub struct Durability {
     pub healing: Healing,
     /// How long a drive may be unavailable before it is declared lost; null if automatic healing is off.
     pub grace_seconds: Option<u64>,
-    /// From the next failure to the start of its repair. An assumption if the repair needs an operator.
+    /// The time from the next drive failure to the start of its repair. It is assumed if an operator must act.
     pub delay_seconds: u64,
-    /// From then until the data is fully redundant.
+    /// The time from the start of the repair until the data is fully redundant.
     pub rebuild_seconds: u64,
     /// The rate at which repair writes chunks, at most the operator's limit.
     pub rebuild_bytes_per_second: u64,
@@ -39,7 +39,7 @@ pub struct Durability {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Healing {
-    /// Its chunks are rebuilt on the other drives.
+    /// The failed drive's chunks are rebuilt on the other drives.
     Rebuild,
     /// The data is re-encoded in narrower stripes, because the other drives are too few for a geometry in use.
     Reencode,

@@ -38,7 +38,7 @@ pub struct BucketRequest {
 pub struct HistorySettings {
     /// How long every moment stays readable. With 0, only snapshots are kept.
     pub window_seconds: u64,
-    /// History younger than this is kept even at the limit and on full drives; writes are refused instead.
+    /// History younger than this is kept even at `limit_bytes` or on full drives; writes are refused instead.
     pub guaranteed_seconds: u64,
     /// The most space that history may hold.
     pub limit_bytes: Option<u64>,
@@ -54,7 +54,7 @@ pub struct SnapshotSchedule {
     pub every_seconds: u64,
     /// How many are kept.
     pub keep: u32,
-    /// Whether only an administrator can delete them, or weaken the schedule.
+    /// Whether only an administrator can delete the scheduled snapshots, or weaken the schedule.
     #[serde(default)]
     pub protected: bool,
 }
@@ -63,7 +63,7 @@ pub struct SnapshotSchedule {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SettingsChange {
-    /// The window. It is required to enable history.
+    /// How long every moment stays readable. It is required to enable history.
     pub window_seconds: Option<u64>,
     /// The guaranteed age, at most the window. When history is enabled, it defaults to the window.
     pub guaranteed_seconds: Option<u64>,
@@ -73,7 +73,7 @@ pub struct SettingsChange {
     /// The schedule.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Option<SnapshotSchedule>>,
-    /// Switches history off and releases it. It excludes the other fields.
+    /// Switches history off and releases the kept history. It cannot be combined with the other fields.
     pub off: bool,
 }
 
@@ -107,7 +107,7 @@ pub struct BucketHistory {
     pub id: String,
     /// Null if history is off.
     pub settings: Option<HistorySettings>,
-    /// The feed's own retention. With history, the feed lasts at least as long as the window.
+    /// The change feed's own retention. With history, the feed lasts at least as long as the history window.
     pub feed_seconds: Option<u64>,
     /// The space that history holds.
     pub bytes: u64,
@@ -119,7 +119,7 @@ pub struct BucketHistory {
     pub oldest: Option<ResolvedMoment>,
     /// The present.
     pub now: ResolvedMoment,
-    /// The running or the most recent job.
+    /// The running or the most recent rewind or fork.
     pub job: Option<HistoryJob>,
     /// Whether the caller can weaken these settings and delete protected snapshots.
     pub caller_is_administrator: bool,
@@ -137,7 +137,7 @@ pub struct ResolvedMoment {
 }
 
 impl ResolvedMoment {
-    /// The moment that names exactly this point.
+    /// The text that selects exactly this point in history when it is passed as a moment.
     pub fn moment(&self) -> String {
         format!("i{}", self.index)
     }
@@ -209,7 +209,7 @@ pub struct SnapshotRequest {
 pub struct BucketSnapshot {
     /// Its name.
     pub name: String,
-    /// The index that it keeps, and the time of its creation.
+    /// The log index that the snapshot keeps readable, and the time at which the snapshot was created.
     pub at: ResolvedMoment,
     /// The read-only alias through which S3 clients read it.
     pub alias: String,
@@ -226,7 +226,7 @@ pub struct DiffRequest {
     pub bucket: String,
     /// The first moment.
     pub from: String,
-    /// The second moment; by default the present. For later pages, pass the indexes of the first.
+    /// The second moment; by default the present. For later pages, pass the log indexes that the first page returned.
     pub to: Option<String>,
     /// Only keys with this prefix.
     pub prefix: Option<String>,
@@ -303,7 +303,7 @@ pub struct DeletedObject {
     pub size: u64,
     /// The last moment at which it can be read.
     pub moment: String,
-    /// When it was removed, in milliseconds since the Unix epoch; null if that was before the window.
+    /// When it was removed, in milliseconds since the Unix epoch; null if that was before the history window.
     pub deleted_ms: Option<u64>,
 }
 
@@ -312,7 +312,7 @@ pub struct DeletedObject {
 pub struct PlanRewindRequest {
     /// The bucket name.
     pub bucket: String,
-    /// The moment to return to. For later pages and for the rewind itself, pass the index of the first page.
+    /// The moment to return to. For later pages and the rewind itself, pass the log index that the first page returned.
     pub to: String,
     /// Only keys with this prefix.
     pub prefix: Option<String>,
@@ -320,7 +320,7 @@ pub struct PlanRewindRequest {
     pub after: Option<String>,
 }
 
-/// The effect of a rewind on the keys of one page. The whole plan is the sum of its pages.
+/// The effect of a rewind on one page of keys. A client adds up all pages to get the whole plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RewindPlan {
     /// The moment to return to.
@@ -329,7 +329,7 @@ pub struct RewindPlan {
     pub restore: u64,
     /// The total size of those objects.
     pub restore_bytes: u64,
-    /// The number of keys that did not exist then, and are deleted.
+    /// The number of keys that are deleted because they did not exist at the chosen moment.
     pub delete: u64,
     /// The total size of their objects.
     pub delete_bytes: u64,
@@ -341,7 +341,7 @@ pub struct RewindPlan {
     pub growth_bytes: i64,
     /// By how many versions it grows.
     pub growth_objects: i64,
-    /// The bytes that the quotas of the bucket and its account leave; null without a quota.
+    /// The bytes still available under the quotas of the bucket and its account; null without a quota.
     pub quota_free_bytes: Option<u64>,
     /// The versions that they leave.
     pub quota_free_objects: Option<u64>,
@@ -406,7 +406,7 @@ pub struct ForkRequest {
     pub at: Option<String>,
 }
 
-/// Selects the job of a bucket. The job of a fork belongs to the new bucket.
+/// Selects the rewind or fork job of a bucket. A fork's job belongs to the new bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobRequest {
     /// The bucket name.
@@ -422,7 +422,7 @@ pub struct HistoryJob {
     pub kind: HistoryJobKind,
     /// Whether it has ended.
     pub state: HistoryJobState,
-    /// Whether it began before a recovery, and waits until that is finished.
+    /// Whether the job began before a disaster recovery, and waits until the recovery is finished.
     pub awaits_recovery: bool,
     /// Whether it waits because an administrator has paused all rewinds and forks.
     pub is_paused: bool,
@@ -430,7 +430,7 @@ pub struct HistoryJob {
     pub source_index: u64,
     /// The prefix of a rewind.
     pub prefix: String,
-    /// The snapshot to which a second rewind undoes this one.
+    /// The snapshot that was taken before this rewind. To undo the rewind, rewind to that snapshot.
     pub undo: Option<String>,
     /// When it started, in milliseconds since the Unix epoch.
     pub started_ms: u64,

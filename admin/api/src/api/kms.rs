@@ -33,7 +33,7 @@ pub struct NodeKeys {
     pub default_key: Option<String>,
     /// The keys from its key file.
     pub keys: Vec<FileKey>,
-    /// Why its key file can no longer be read. It keeps the keys in memory, but would not start again.
+    /// Why the node can no longer read its key file. The node keeps the keys in memory, but could not start again.
     pub file_problem: Option<String>,
     /// The address of its Vault server.
     pub vault: Option<String>,
@@ -65,7 +65,7 @@ pub struct KeyUsage {
     pub versions: u64,
     /// The number of multipart uploads in progress.
     pub uploads: u64,
-    /// How many of both were encrypted with another key of the same name than the one in the responding node's key file.
+    /// How many of the versions and uploads use a key that differs from the responding node's key of the same name.
     pub undecryptable: u64,
 }
 

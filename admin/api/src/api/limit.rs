@@ -75,7 +75,8 @@ pub struct Limits {
     pub objects: Option<u64>,
     /// The size of all versions and parts, plus `history_bytes`; null for a role and for the default account.
     pub used_bytes: Option<u64>,
-    /// The part of `used_bytes` in history, change feeds, snapshots and commit tokens; null also for a bucket.
+    /// The part of `used_bytes` in history, change feeds, snapshots and commit tokens. Null for a bucket, and if `used_bytes` is
+    /// null.
     pub history_bytes: Option<u64>,
     /// The number of versions, delete markers, uploads and parts; null for a role and for the default account.
     pub used_objects: Option<u64>,

@@ -37,7 +37,7 @@ pub enum MetadataLayout {
     /// The data drives, which also serve reads.
     #[default]
     DataDrives,
-    /// The data drives, so commits wait for them. Rows are read from a disposable copy on the metadata drives.
+    /// The data drives hold them, so commits wait for those drives. Rows are read from a copy on the metadata drives.
     Cached,
     /// The metadata drives.
     MetadataDrives,

@@ -18,10 +18,10 @@ pub struct HistoryRequest {
     pub until_ms: Option<u64>,
 }
 
-/// The history of all nodes that responded.
+/// The metrics history of all nodes that responded.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MetricsHistory {
-    /// The distance between two points: the shortest that is still retained and gives at most 400 points.
+    /// The time between two data points: the finest resolution that is still retained and gives at most 400 points.
     pub step_seconds: u64,
     /// One point for each step, oldest first.
     pub points: Vec<Point>,
@@ -42,7 +42,7 @@ pub struct Point {
     pub time_ms: u64,
     /// The requests that it contains.
     pub traffic: Traffic,
-    /// The size of the chunks at its end, on the nodes that recorded it.
+    /// The size of the stored chunks at the end of the interval, on the nodes that recorded a size.
     pub used_bytes: u64,
 }
 
@@ -88,7 +88,7 @@ pub struct Space {
     pub filesystems: u64,
     /// The change of `used_bytes` in the last `observed_seconds`.
     pub growth_bytes: i64,
-    /// The length of the history, up to a week.
+    /// How far back the metrics history reaches, up to a week.
     pub observed_seconds: u64,
 }
 

@@ -38,7 +38,7 @@ pub struct MigrationVolume {
 /// What a migration would copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MigrationPlan {
-    /// What was counted within a few seconds.
+    /// The source's versions and bytes, as far as they could be counted within a few seconds.
     pub volume: MigrationVolume,
     /// Whether that is the whole bucket.
     pub is_complete: bool,
@@ -48,7 +48,7 @@ pub struct MigrationPlan {
     pub quota: Option<SourceDocument>,
     /// Whether the source consists of files. `configuration` then has only what is set, and that may include `quota`.
     pub is_from_files: bool,
-    /// The subresources of a sample object that the source's key may not read: `tagging`, `retention` or `legal-hold`.
+    /// What the credentials for the source may not read of a sample object: `tagging`, `retention` or `legal-hold`.
     pub denied: Vec<String>,
 }
 
@@ -95,7 +95,7 @@ pub struct MigrationRequest {
 pub struct ControlMigrationRequest {
     /// The destination.
     pub bucket: String,
-    /// All actions require the state `verified`, except `cancel`, and `finish` and `force_finish` while verifying.
+    /// Every action but `cancel` requires the state `verified`. `finish` and `force_finish` also work while verifying.
     pub action: MigrationAction,
 }
 
@@ -109,7 +109,7 @@ pub enum MigrationAction {
     Repair,
     /// Like `repair`, and also delete the copied versions that the source no longer has.
     RepairAndDelete,
-    /// Start a new verification, which ends the migration if it finds no difference, and otherwise leaves it `verified`.
+    /// Verify again. The migration ends if no difference is found, and otherwise returns to the state `verified`.
     Finish,
     /// End it despite differences.
     ForceFinish,
@@ -169,7 +169,7 @@ pub struct Migration {
     pub failed: u64,
     /// Verified keys that are the same on both sides.
     pub equal: u64,
-    /// Verified keys that a client has written or deleted here.
+    /// Verified keys that a client has written or deleted in the destination bucket.
     pub changed: u64,
     /// Those of the `changed` keys whose object at the source is only assumed to be older than the client's change.
     pub assumed: u64,
@@ -206,13 +206,13 @@ pub struct PruneRequest {
 pub struct Pruning {
     /// Whether pruning is in progress. Pruning runs behind the migration's copy until the copy is complete.
     pub is_running: bool,
-    /// Whether the latest run has examined every key.
+    /// Whether the latest pruning run has examined every key.
     pub is_complete: bool,
-    /// The keys whose files were deleted, in all runs.
+    /// The keys whose source files were deleted, in all pruning runs.
     pub pruned_keys: u64,
     /// The size of those files, including parity.
     pub freed_bytes: u64,
-    /// The keys whose files the latest run has kept.
+    /// The keys whose source files the latest pruning run has kept.
     pub kept_keys: u64,
     /// The first 20 of those.
     pub kept: Vec<MigrationFinding>,

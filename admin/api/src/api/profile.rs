@@ -44,13 +44,14 @@ pub struct Profile {
 /// The drives and the data of a storage class.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClassUsage {
-    /// The class of its drives; null if it uses all.
+    /// The drive class to which this storage class is confined; null if it uses all drives.
     pub drive_class: Option<String>,
     /// The number of those drives that are active.
     pub drives: usize,
-    /// Whether they are too few, or on too few nodes or zones, so that new data goes to all drives.
+    /// Whether the class's drives are too few, or on too few nodes or zones, so that new data goes to all drives.
     pub lacks_drives: bool,
-    /// The size of its chunks, including parity and history. Null if a profile is older than the ledger.
+    /// The size of its chunks, including parity and history. Null if it is unknown because a profile predates state machine
+    /// version 10.
     pub stored_bytes: Option<u64>,
     /// The free space of the drives that receive its data, with each filesystem counted once. Other storage classes may share them.
     pub free_bytes: u64,
@@ -81,7 +82,7 @@ pub struct PutProfileRequest {
     pub class: String,
     /// The geometry, such as `4+2`, or `12+2+2` for a local reconstruction code.
     pub geometry: String,
-    /// Confines it to the drives of this class; empty for all drives. By default, that is not changed.
+    /// Confines the profile to the drives of this class; empty for all drives. If omitted, the current setting stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drive_class: Option<String>,
     /// Confirms a change that tolerates fewer failures.
@@ -137,7 +138,7 @@ pub struct ProfilePlan {
     pub free_bytes: u64,
     /// How many drives can fail once an object has been re-encoded.
     pub survives: usize,
-    /// Whether that is fewer than for STANDARD or the current class.
+    /// Whether the new class survives fewer drive failures than STANDARD or the current class.
     pub lowers_redundancy: bool,
     /// Whether objects then survive fewer failures of nodes or zones than with the current class.
     pub loses_failure_domains: bool,

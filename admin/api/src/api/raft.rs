@@ -27,7 +27,7 @@ pub struct RaftStatus {
     pub state_machine_version: u8,
     /// How far the quorum-confirmed time, by which object locks expire, is behind the wall clock.
     pub lock_clock_lag_ms: u64,
-    /// How the time in the log differs from the clocks.
+    /// How the time in the operation log differs from the nodes' clocks.
     pub clock: ClockStatus,
     /// A hash of all applied changes. Members with the same applied index must have the same hash.
     pub state_hash: String,
@@ -58,11 +58,11 @@ pub struct RaftMember {
     pub diverged: bool,
     /// Whether an operator has excluded its node from voting.
     pub excluded_from_voting: bool,
-    /// The snapshot that it is receiving, because the log no longer has the entries that it lacks.
+    /// The snapshot that the member is receiving, because the entries that it lacks are no longer in the log.
     pub snapshot: Option<SnapshotTransfer>,
 }
 
-/// How much of a snapshot of the metadata a member has. The totals are zero until it has listed the runs.
+/// How much of a metadata snapshot a member has. The totals are zero until it has listed the snapshot's runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SnapshotTransfer {
     /// The bytes that it has.

@@ -22,21 +22,21 @@ pub struct Recovery {
     pub finished: Option<String>,
     /// The search for data that was moved after the recovered point.
     pub adoption: Adoption,
-    /// The drives in use that the search could not list.
+    /// The drives in use whose chunks the `adoption` search could not list.
     pub unlisted_drives: Vec<String>,
-    /// The number of object versions that cannot be read; null until they have been counted after the search.
+    /// The number of unreadable object versions; null until they have been counted after the `adoption` search.
     pub unreadable_versions: Option<u64>,
-    /// The chunks that the metadata does not know. Finishing deletes them.
+    /// The chunks that the metadata does not reference. Finishing the recovery deletes them.
     pub unknown: UnknownData,
     /// The size of the garbage, which is not collected before the recovery is finished.
     pub garbage_bytes: u64,
     /// Why the recovery should not be finished yet. `force` overrides them, unless the adoption is incomplete.
     pub blockers: Vec<String>,
-    /// Identifies the unknown chunks of this report, for the request to finish.
+    /// Identifies this report's set of unknown chunks. Pass it in the request that finishes the recovery.
     pub token: String,
 }
 
-/// The progress of the current or last adoption pass.
+/// The progress of the current or last adoption pass, which finds data that was moved after the recovered point.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Adoption {
     /// Whether the pass is complete. It runs again when another drive responds, and after a failure.
@@ -83,9 +83,9 @@ pub struct UnknownData {
     pub unreadable: ChunkCount,
     /// The objects and parts in `new` that can be salvaged.
     pub complete_objects: u64,
-    /// Those that are complete but encrypted. Their keys were in the lost metadata.
+    /// The objects and parts that are complete but encrypted. Their data keys were in the lost metadata.
     pub encrypted_objects: u64,
-    /// Those of which a range is missing.
+    /// The objects and parts of which a byte range is missing.
     pub incomplete_objects: u64,
     /// Whether there are too many objects to count exactly.
     pub approximate: bool,
@@ -106,7 +106,7 @@ pub struct ChunkCount {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FinishRecoveryRequest {
-    /// The token of a report. The request is refused if the unknown chunks have changed since.
+    /// The `token` of a recovery report. The request is refused if the unknown chunks have changed since that report.
     pub token: String,
     /// Finish although the report has blockers.
     #[serde(default)]
@@ -150,7 +150,7 @@ pub struct SalvageStripe {
 /// A range of an object or part.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SalvageExtent {
-    /// The same for all extents of one upload of an object or part.
+    /// An id that is the same for all extents of one upload of an object or part.
     pub write: String,
     /// The bucket id.
     pub bucket_id: String,
@@ -166,7 +166,7 @@ pub struct SalvageExtent {
     pub offset: u64,
     /// The length in the stripe.
     pub length: u64,
-    /// The length in the object, if the bytes are zstd frames; otherwise null.
+    /// The extent's uncompressed length if it is stored as zstd frames; otherwise null.
     pub logical_length: Option<u64>,
     /// Whether the object or part ends with this extent.
     pub last: bool,

@@ -103,7 +103,7 @@ impl std::fmt::Display for RestartedTask {
 pub struct StalledJob {
     /// Its name in `cairn jobs`.
     pub job: String,
-    /// Whether it is stuck, or data is less safe while it is paused.
+    /// Whether this is a problem: the job is stuck, or pausing it makes data less safe.
     pub is_problem: bool,
     /// What has happened, and what to do.
     pub message: String,

@@ -16,7 +16,7 @@ pub struct ReportRequest {
 /// The contents of text files, by name.
 pub type ReportFiles = BTreeMap<String, String>;
 
-/// Replaces an error or another free text, which may quote a key or a URL. Only an error of the operating system is kept.
+/// A placeholder for an error or other free text, which may quote a key or a URL. Only an OS error code is kept.
 pub fn omitted(text: &str) -> String {
     let code = text.rsplit_once("(os error ").and_then(|(_, rest)| rest.split_once(')')?.0.parse::<u8>().ok());
     code.map_or_else(|| "(omitted)".to_owned(), |code| format!("(omitted) os error {code}"))

@@ -79,7 +79,7 @@ pub struct SpacePage {
     /// The largest entries, and the entries whose size may grow with other pages. An entry that may continue on the next page
     /// comes last.
     pub entries: Vec<SpaceEntry>,
-    /// The sum of this page, including the entries that it leaves out.
+    /// The usage of everything that was scanned for this page, including what `entries` leaves out.
     pub total: SpaceUsage,
     /// Where the next page begins; null at the end.
     pub next: Option<String>,

@@ -138,7 +138,7 @@ pub struct PutOidcRequest {
     /// Whether to replace an existing provider of this issuer. Its sessions remain valid.
     #[serde(default)]
     pub replace: bool,
-    /// Whether to save it without connecting to it first.
+    /// Whether to save the provider without testing the connection first.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub skip_test: bool,
 }
@@ -156,7 +156,7 @@ pub struct PutLdapRequest {
     /// Whether to replace an existing directory. Its sessions remain valid.
     #[serde(default)]
     pub replace: bool,
-    /// Whether to save it without connecting to it first.
+    /// Whether to save the provider without testing the connection first.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub skip_test: bool,
 }

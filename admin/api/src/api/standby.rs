@@ -61,7 +61,7 @@ pub struct UnsentSnapshot {
     pub deleted: bool,
     /// The name of the snapshot.
     pub snapshot: String,
-    /// The bucket name under which S3 clients read it.
+    /// The bucket name under which S3 clients read the snapshot.
     pub alias: String,
 }
 
@@ -87,7 +87,7 @@ pub struct FollowRequest {
     pub token: Option<String>,
     /// Replaces the URL in the token.
     pub url: Option<String>,
-    /// CA certificates for verifying the primary. Needs a token.
+    /// CA certificates for verifying the primary. Allowed only together with `token`.
     pub ca_pem: Option<String>,
     /// How long this site keeps data that changes from the primary have replaced. Needs a token. The default is seven days.
     pub keep_seconds: Option<u64>,
@@ -104,13 +104,13 @@ pub struct PairingResult {
     pub token: Option<String>,
     /// A root key of this site that is never copied to the other site. Empty when a fenced site becomes the standby.
     pub site_access_key: String,
-    /// Its secret. Empty if the key existed before.
+    /// The secret of `site_access_key`. Empty if that key existed before.
     pub site_secret_key: String,
     /// The primary's master keys that this node lacks.
     pub missing_master_keys: Vec<String>,
     /// This node's master keys that the primary lacks.
     pub unshared_master_keys: Vec<String>,
-    /// The buckets that may have unsent writes, each with some of its changed keys.
+    /// The buckets that may have writes which the other site never received, each with some of its changed keys.
     pub unsent: BTreeMap<String, BTreeSet<String>>,
 }
 

@@ -72,11 +72,11 @@ pub struct ClusterStatus {
     pub recovery: Option<Recovery>,
     /// The releases of the nodes, and whether an upgrade remains to be finalized.
     pub upgrade: UpgradeStatus,
-    /// How the time in the log differs from the clocks.
+    /// How the time in the operation log differs from the nodes' clocks.
     pub clock: ClockStatus,
 }
 
-/// The redundancy of the stripes. The margins repeat the verdict, and the counts are from the last reconciliation scan.
+/// The redundancy of the stripes. `survives_*` repeat the verdict; the counts are from the last reconciliation scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DataRedundancy {
     /// How many more drives can fail without data loss; 255 without any data. Null if data may be unreadable already, or
@@ -96,7 +96,7 @@ pub struct DataRedundancy {
     pub stripes_lost: u64,
     /// The stripes that the drives have lost, and whose data is read from the external backup. They are not counted as lost.
     pub stripes_in_backup: u64,
-    /// How much of their data has not been fetched yet.
+    /// How much data of `stripes_in_backup` has not been fetched from the backup yet.
     pub bytes_in_backup: u64,
     /// Stripes that cannot be read until unreachable drives return.
     pub stripes_unreachable: u64,

@@ -23,7 +23,7 @@ pub enum TargetKind {
 
 display_as_json!(TargetKind);
 
-/// How a notification rule names a target. It omits the kind, which the owner of a bucket cannot look up.
+/// The ARN of a target in a notification rule. It omits the target's kind, which a bucket's owner cannot look up.
 pub fn notification_arn(target: &str) -> String {
     format!("arn:cairn:sqs::{target}:queue")
 }
@@ -68,10 +68,10 @@ pub struct PutTargetRequest {
     pub batch_size: Option<u16>,
     /// The most bytes per second that are transferred to or from an S3 target.
     pub bandwidth: Option<u64>,
-    /// Whether a target of this name may exist. Its address, credentials and limits are replaced, and its consumers continue.
+    /// Whether to replace the address, credentials and limits of an existing target of this name. Its consumers continue.
     #[serde(default)]
     pub replace: bool,
-    /// Whether to save it without connecting to it first.
+    /// Whether to save the target without testing the connection first.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub skip_test: bool,
 }

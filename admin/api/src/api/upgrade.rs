@@ -39,7 +39,7 @@ pub struct FinalizeUpgradeRequest {
 }
 
 impl UpgradeStatus {
-    /// Derives the target and its blockers from the nodes.
+    /// Derives the target version, and what blocks the upgrade to it, from the nodes' releases.
     pub fn new(version: u8, nodes: Vec<NodeRelease>) -> Self {
         let target = nodes.iter().filter_map(|node| node.version_max).max().filter(|newest| *newest > version);
         let status = Self { version, target, blockers: Vec::new(), nodes };

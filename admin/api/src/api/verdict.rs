@@ -14,13 +14,13 @@ pub struct Verdict {
     pub needs_attention: bool,
     /// What was found, worst first.
     pub findings: Vec<SafetyFinding>,
-    /// What the objects' data survives. Without any data, `drives` is what STANDARD provides for.
+    /// How many failures the object data survives. If there is no data, `drives` is the tolerance of STANDARD.
     pub data: SafetyMargin,
-    /// What the metadata and its quorum survive.
+    /// How many failures the metadata and its quorum survive.
     pub metadata: SafetyMargin,
     /// The ids of the drives that count as failed.
     pub failed_drives: Vec<String>,
-    /// The protections that are configured, but do not work. The level describes only the redundancy.
+    /// The protections, such as backups, that are configured but do not work. They do not affect `level`.
     #[serde(default)]
     pub lapses: Vec<Lapse>,
 }
@@ -39,7 +39,7 @@ pub enum Protection {
     Certificate,
     /// The standby site.
     Standby,
-    /// One that a later release has added.
+    /// A protection that a later release has added.
     #[serde(other)]
     Other,
 }
@@ -51,7 +51,8 @@ impl Protection {
     pub const ALL: [Self; 5] = [Self::Backup, Self::Replication, Self::Scrub, Self::Certificate, Self::Standby];
 }
 
-/// A protection that has passed its threshold. The texts contain no secret, no object key and no error of another server.
+/// A protection, such as the backup, that has lapsed by exceeding its threshold. The texts contain no secret, no object key and
+/// no error of another server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Lapse {
     /// What it is about.
@@ -70,16 +71,16 @@ pub struct Lapse {
 pub enum SafetyLevel {
     /// Data and metadata survive as many drive failures as the profiles provide for, and the failure of any one disk.
     Safe,
-    /// Nothing has failed, but the installation does not provide that protection.
+    /// Nothing has failed, but the installation is not set up to survive the failures that `safe` requires.
     Unprotected,
     /// Nothing is known to be wrong, but the check has not finished.
     #[default]
     Unknown,
-    /// Something has failed, or some data survives less than its profile.
+    /// Something has failed, or some data survives fewer failures than its profile specifies.
     Degraded,
-    /// The same, and one more drive failure can lose data.
+    /// Like `degraded`, and one more drive failure can lose data.
     AtRisk,
-    /// More may have failed than some data tolerates.
+    /// There may have been more failures than some data tolerates.
     MayBeUnreadable,
     /// The metadata of a member differs from that of the others.
     Diverged,
@@ -89,14 +90,14 @@ pub enum SafetyLevel {
 
 display_as_json!(SafetyLevel);
 
-/// How many more failures are survived at least, whichever they are. Null if that is not known.
+/// How many more failures can be survived in the worst case. A field is null if its number is not known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SafetyMargin {
     /// Drives; negative if too many may have failed already.
     pub drives: Option<i32>,
     /// Nodes.
     pub nodes: Option<u8>,
-    /// Zones; also null if there is only one.
+    /// The number of zones that can fail; null if unknown, or if there is only one zone.
     pub zones: Option<u8>,
 }
 
@@ -131,11 +132,11 @@ pub enum FindingKind {
     DriveFailed,
     /// Stripes lack chunks.
     ChunksMissing,
-    /// The drives have lost data, or have not received it since a restore, and it is read from the external backup.
+    /// Some data is read from the external backup, because the drives have lost it or still lack it after a restore.
     OnlyInBackup,
     /// Data in a remote storage class has its only copy in the external backup.
     RemoteData,
-    /// Objects are served from the files of a source, and have not been copied yet.
+    /// Objects are served from the source files of a migration, and have not been copied yet.
     NotCopied,
     /// Stripes have less parity than their profile.
     BelowProfile,
@@ -159,7 +160,7 @@ pub enum FindingKind {
     WeakMetadata,
     /// A node has not reported everything that a verdict needs.
     EarlierRelease,
-    /// A standalone server lacks drives of its log, and serves only reads.
+    /// A standalone server serves only reads, because drives that hold its operation log are missing.
     ReadOnly,
     /// A standalone server has so few drives left that it writes new data with less parity than its profile.
     ReducedWrites,
@@ -214,7 +215,7 @@ impl Verdict {
         self.findings.first().is_some_and(|finding| finding.kind == FindingKind::OnlyInBackup)
     }
 
-    /// The other findings, which describe the installation.
+    /// The findings that need no attention, and only describe the installation.
     pub fn caveats(&self) -> impl Iterator<Item = &SafetyFinding> {
         self.findings.iter().filter(|finding| finding.level.is_healthy())
     }

@@ -278,7 +278,7 @@ fn quorum_advice(status: &ClusterStatus) -> Option<String> {
     })
 }
 
-/// Each distinct line once, with the nodes that it applies to.
+/// Applies `line` to each node. Returns each distinct result once, with the nodes that it applies to.
 fn by_node(status: &ClusterStatus, line: impl Fn(&MetadataLocation) -> Option<String>) -> Vec<String> {
     let mut lines: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (line, node) in status.nodes.iter().filter_map(|node| Some((line(node.metadata.as_ref()?)?, node))) {
@@ -292,7 +292,7 @@ fn by_node(status: &ClusterStatus, line: impl Fn(&MetadataLocation) -> Option<St
     lines.into_iter().map(with_nodes).collect()
 }
 
-/// An unfinished recovery has a warning of its own, which covers the quarantine.
+/// Warns about quarantined chunks, except during an unfinished recovery, whose own warning covers them.
 pub fn quarantine_warning(status: &ClusterStatus) -> Option<String> {
     let quarantine = &status.quarantine;
     (quarantine.chunks > 0 && status.unfinished_recovery().is_none())

@@ -51,7 +51,7 @@ pub fn summary(backup: &BackupStatus) -> String {
     }
 }
 
-/// The newest complete point, the backlog and the size at the location.
+/// The newest complete restore point, the upload backlog, and the size of the data at the backup location.
 pub fn data_summary(data: &DataBackupStatus) -> String {
     let mut parts = vec![match data.age_seconds {
         _ if !data.enabled => "new data is not backed up".to_owned(),
@@ -175,7 +175,7 @@ pub fn advice(backup: &BackupStatus) -> Option<String> {
     .reduce(|text, more| format!("{text}. {more}"))
 }
 
-/// Whether an operator must act. A shortened window grows again by itself.
+/// Whether an operator must act. A shortened restore window needs no action, because it grows again by itself.
 pub fn needs_action(backup: &BackupStatus) -> bool {
     backup.failure.is_some()
         || backup.hold_released

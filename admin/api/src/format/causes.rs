@@ -21,7 +21,7 @@ pub struct Cause<'a> {
     /// The node that is down, or the drive that has failed.
     pub subject: Option<Subject<'a>>,
     pub message: String,
-    /// In milliseconds since the Unix epoch; `None` if no running process saw the beginning.
+    /// When the failure began, in milliseconds since the Unix epoch; `None` if no running process saw it begin.
     pub since_ms: Option<u64>,
 }
 

@@ -43,7 +43,7 @@ pub fn comparison(Comparison { by_listings, repair, compared, different, repaire
     format!("{} compared, {}{repaired} ({kind})", counted(compared, "key"), counted(different, "difference"))
 }
 
-/// What a repair would do with the differences that a verification has found.
+/// What repairing a replica would do with the differences that a comparison has found.
 pub fn plan(Comparison { different, missing, extra, .. }: &Comparison) -> String {
     let overwritten = different.saturating_sub(missing + extra);
     format!(

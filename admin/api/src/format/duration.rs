@@ -2,7 +2,7 @@
 
 const UNITS: [(&str, u64); 4] = [("d", 86_400), ("h", 3600), ("m", 60), ("s", 1)];
 
-/// A setting in the largest unit that divides it, such as `7d` or `90m`.
+/// Formats a duration in the largest unit that divides it exactly, such as `7d` or `90m`.
 pub fn exact(seconds: u64) -> String {
     let unit = UNITS.into_iter().find(|&(_, factor)| seconds >= factor && seconds.is_multiple_of(factor));
     unit.map_or_else(|| "0".to_owned(), |(unit, factor)| format!("{}{unit}", seconds / factor))

@@ -75,7 +75,7 @@ fn unknown_chunks(unknown: &UnknownData) -> Vec<String> {
     kinds.into_iter().filter_map(line).collect()
 }
 
-/// A salvage finds each part of a multipart upload separately.
+/// Formats a count as "objects and parts", because a salvage finds each part of a multipart upload separately.
 pub fn objects_and_parts(count: u64) -> String {
     if count == 1 { "1 object or part".to_owned() } else { format!("{count} objects and parts") }
 }

@@ -24,7 +24,7 @@ pub fn summary(status: &StandbyStatus) -> String {
     }
 }
 
-/// What an operator must do if the site stays in a role in which it neither accepts writes nor follows.
+/// What an operator must do if the site stays in a role in which it neither accepts writes nor follows the primary.
 pub fn remedy(role: StandbyRole) -> Option<&'static str> {
     match role {
         StandbyRole::Fenced => Some(
@@ -37,7 +37,7 @@ pub fn remedy(role: StandbyRole) -> Option<&'static str> {
     }
 }
 
-/// What holds up the standby or a bucket, and how to read unsent writes.
+/// What blocks the standby or a bucket, and how to read the writes that the other site never received.
 pub fn advice(status: &StandbyStatus) -> Vec<String> {
     let mut lines =
         Vec::from_iter(status.problem.iter().map(|problem| format!("the standby cannot follow: {problem}")));

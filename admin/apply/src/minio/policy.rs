@@ -15,7 +15,7 @@ const PREDEFINED: [(&str, &[&str]); 4] = [
     ("writeonly", &["s3:PutObject"]),
 ];
 
-/// An action, and another one whose requests MinIO also refuses if the first is denied.
+/// Pairs of actions. If a policy denies the first action, MinIO also refuses requests for the second.
 const DENIED_TOGETHER: [(&str, &str); 11] = [
     ("s3:GetBucketPolicy", "s3:GetBucketAcl"),
     ("s3:ListBucket", "s3:ListBucketVersions"),
@@ -49,7 +49,7 @@ const ACL_WRITES: [&str; 3] = ["s3:PutBucketAcl", "s3:PutObjectAcl", "s3:PutObje
 /// If a request lacks one of these condition keys, MinIO compares an empty string.
 const NEVER_ABSENT: [&str; 3] = ["aws:Referer", "aws:UserAgent", "s3:versionid"];
 
-/// The condition keys of MinIO that can have several values here.
+/// The condition keys of MinIO that can have several values in Cairn.
 const MULTIVALUED: [&str; 3] = ["jwt:groups", "ldap:groups", "s3:RequestObjectTagKeys"];
 
 /// The values of an element that may be a list or a single value.
@@ -113,7 +113,7 @@ fn denial(statement: &Value, actions: &[&str], resources: Option<BTreeSet<String
     members.into()
 }
 
-/// Returns a valid statement, followed by the Denies without which it would allow more here than in MinIO.
+/// Returns `statement`, which must be valid, and the Denies that keep it from allowing more in Cairn than in MinIO.
 fn with_denials(mut statement: Value) -> Vec<Value> {
     let (allows, mut denials) = (statement["Effect"] == "Allow", Vec::new());
     // `None` for a statement with `NotResource`, because the resources that it matches cannot be enumerated.
@@ -167,7 +167,7 @@ fn differing_result(operator: &str, values: &Value) -> Option<bool> {
     (if_absent != if_empty).then_some(if_absent)
 }
 
-/// MinIO negates the result for the whole set of values, and Cairn the result for each value. That exchanges the quantifiers.
+/// Swaps the quantifier of `StringNot*`, because MinIO negates the result for the whole set and Cairn for each value.
 fn translate_operator(operator: &str, key: &str) -> String {
     let (quantifier, comparison) = operator.split_once(':').unwrap_or(("", operator));
     match quantifier {
@@ -218,8 +218,8 @@ fn translate_conditions(statement: &mut Value) -> Result<(), String> {
     Ok(())
 }
 
-/// In MinIO, `ldap:username` is also the name of a local user. Here that user lacks the key, so a Deny is repeated for
-/// `aws:username`, and an Allow that tests the key requires it.
+/// MinIO sets the condition key `ldap:username` for local users too, but Cairn does not. A Deny is therefore repeated with
+/// `aws:username`, and an Allow that tests `ldap:username` also requires that key to be present.
 fn restrict_local_users(mut statement: Value) -> Vec<Value> {
     const KEY: &str = "ldap:username";
     let text = statement.to_string();

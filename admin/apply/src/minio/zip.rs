@@ -41,7 +41,7 @@ pub fn file(archive: &[u8], name: &str) -> Result<Option<Vec<u8>>, Damaged> {
     Ok(None)
 }
 
-/// The sizes come from the directory entry, because a streaming writer leaves those of the local header empty.
+/// Uses the sizes in the central directory `entry`, because a streaming writer omits them from the local header.
 fn content(archive: &[u8], entry: &[u8]) -> Result<Vec<u8>, Damaged> {
     let local = archive.get(number(entry, 42, 4)?..).ok_or(Damaged)?;
     let stored = slice(local, 30 + number(local, 26, 2)? + number(local, 28, 2)?, number(entry, 20, 4)?)?;

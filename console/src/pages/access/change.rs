@@ -1,6 +1,6 @@
 //! The small changes of a user, group or role.
 //!
-//! The parameter `change` selects one, and `item` names the policy, group or member.
+//! The parameter `change` selects the kind of change, and `item` names the policy, group or member.
 
 use cairn_admin_api::api::identity::{Change, Kind};
 use maud::{Markup, Render as _, html};

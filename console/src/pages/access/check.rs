@@ -170,7 +170,7 @@ async fn deciding_statement(cx: &Context<'_>, decision: &Decision, number: usize
     }
 }
 
-/// What to change if no statement decides.
+/// Advice on what to change if no policy statement allows or denies the request.
 fn advice(cx: &Context<'_>, target: Target<'_>, Decision { action, resource, missing, .. }: &Decision) -> Markup {
     let editor_url =
         target.url("identity-document").with("new", true).with("action", action).with("resource", resource);

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::pages::buckets::json::elements;
 use crate::ui::{self, Tone, text};
 
-/// The order in which people write the members. Others follow them.
+/// The conventional order of the JSON members of a policy. Members that are not listed come last.
 const MEMBER_ORDER: [&str; 11] = [
     "Version",
     "Id",
@@ -78,7 +78,7 @@ pub fn json(label: &str, document: &str) -> Markup {
     ui::copyable(label, html! { @for line in indent(document).lines() { (text(&line.replace('\t', "  "))) "\n" } })
 }
 
-/// The summary, and the JSON on request.
+/// Renders the policy's summary, and its JSON for the user to expand.
 pub fn show(document: &str) -> Markup {
     html! { (summary(document)) details { summary { "JSON" } (json("Policy document", document)) } }
 }

@@ -36,7 +36,7 @@ fn draft(cx: &Context<'_>) -> Result<String> {
     Ok(denied.map(|(action, resource)| allowing(action, resource)).unwrap_or_default())
 }
 
-/// Opens the dialog again with a draft.
+/// The template form. Submitting it reopens the editor dialog with a draft policy.
 fn templates(dialog: &Url) -> Markup {
     html! {
         form.form.policy-template action=(dialog) data-fetch aria-label="Template" {

@@ -11,7 +11,7 @@ use crate::ui::{Command, Field};
 
 const CHOICES_MAX: usize = 200;
 
-/// Each level, its label, and the flags that precede the bucket in a command.
+/// Each access level, its label, and the flags that precede the bucket in the equivalent CLI command.
 const ACCESS: [(BucketAccess, &str, &str); 4] = [
     (BucketAccess::ReadOnly, "Read only", "--access read-only --bucket"),
     (BucketAccess::ReadWrite, "Read and write", "--access read-write --bucket"),
@@ -42,7 +42,7 @@ pub fn grant(is_required: bool) -> Markup {
     }
 }
 
-/// Appends the flags for the fields of [`grant`]. They are omitted while the bucket is empty.
+/// Appends the flags for the fields of [`grant`]. They are omitted while the `bucket` field is empty.
 pub fn grant_flags(command: Command) -> Command {
     ACCESS.iter().fold(command, |command, (access, _, flags)| {
         command.when("access", &access.to_string(), |part| part.field(flags, "bucket"))

@@ -58,7 +58,7 @@ fn change(target: Target<'_>, change: &str, item: &str) -> Url {
     target.url("identity-change").with("change", change).with("item", item)
 }
 
-/// The label of one of several equal buttons. Screen readers also get what it applies to.
+/// The label of a button that repeats in each row. It shows `verb`, and screen readers also read `item`.
 fn row_label(verb: &str, item: &str) -> Markup {
     html! { (verb) span.visually-hidden { " " (text(item)) } }
 }

@@ -17,7 +17,7 @@ const DAY_SECONDS: u64 = 24 * 3600;
 const LIFETIMES: [(&str, &str); 5] =
     [("", "Never"), ("1", "After a day"), ("30", "After 30 days"), ("90", "After 90 days"), ("365", "After a year")];
 
-/// Whether this login ends with the key.
+/// Whether the current login was made with this access key, and would therefore end with it.
 fn is_of_login(cx: &Context<'_>, access_key: &str) -> bool {
     cx.login.principal.permanent_key() == Some(access_key)
 }

@@ -1,6 +1,6 @@
 //! Which objects a user, group or role can reach through its policies and those of its groups.
 //!
-//! Bucket policies and ACLs are left out, because that would read every bucket and object. Each page says so with [`caveat`].
+//! Bucket policies and ACLs are left out, to avoid reading every bucket and object. Each page says so with [`caveat`].
 
 mod summary;
 
@@ -25,7 +25,7 @@ const POLICY_BYTES_MAX: usize = 2 << 20;
 /// The most Allow entries, and the most Deny entries, that one row of a list shows.
 const ROW_ENTRIES_MAX: usize = 3;
 
-/// Reads the identities of one page, and each of their groups and policies only once.
+/// Reads the identities that one console page shows. Each of their groups and policies is read only once.
 pub struct Reader<'a> {
     cx: &'a Context<'a>,
     groups: BTreeMap<String, Summary>,

@@ -20,7 +20,7 @@ pub fn snippets(cx: &Context<'_>, (access_key, secret_key): (&str, &str), token:
     let settings = |names: [&str; 5], line: fn(&str, &str) -> String| -> String {
         names.into_iter().zip(values).filter_map(|(name, value)| Some(line(name, value?))).collect()
     };
-    // With an endpoint of its own, the AWS CLI uses the path style by default.
+    // With a custom endpoint, the AWS CLI uses path-style addressing by default, so no option is needed.
     let aws = settings(AWS_CLI, |name, value| format!("export {name}={}\n", quote(value))) + "aws s3 ls";
     let rclone = format!(
         "rclone config create cairn s3 provider=Other \\\n{}  force_path_style=true\nrclone lsd cairn:",

@@ -17,8 +17,8 @@ const ROWS_MAX: usize = 100;
 /// The number of entries that the API returns by default.
 const WINDOW_FIRST: u64 = 100;
 
-/// Bounds the search for a bucket that has few operations. Seven reads shrink the first window to one entry, which always fits, so
-/// every page makes progress.
+/// Bounds the API reads for one page, in case a bucket has few operations. Seven reads shrink `WINDOW_FIRST` to one log entry,
+/// which always fits in a response, so every page makes progress.
 const READS_MAX: usize = 12;
 
 const FOLLOW_SECONDS: u32 = 2;

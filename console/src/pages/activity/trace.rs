@@ -174,7 +174,7 @@ fn duration(record: &TraceRecord) -> String {
     format!("{:.1} ms", record.duration_micros as f64 / 1000.0)
 }
 
-/// The nodes keep a record only briefly, so the row contains its own dialog.
+/// A table row with its details dialog embedded, because the nodes keep a trace record only briefly.
 fn row(record: &TraceRecord) -> Markup {
     let operation = record.operation.as_ref().unwrap_or(&record.method);
     html! {

@@ -32,7 +32,7 @@ pub static RULES: ItemList = ItemList {
 
 const METHODS: [&str; 5] = ["GET", "HEAD", "PUT", "POST", "DELETE"];
 
-/// The name of each field that is a list, and its member of a rule.
+/// For each form field that holds a list: its name, and the corresponding JSON member of a CORS rule.
 const LISTS: [(&str, &str); 4] = [
     ("origins", "AllowedOrigins"),
     ("methods", "AllowedMethods"),

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::ui::{self, Field};
 
-/// The conditions of a rule in the form of an `And` filter, whichever of the three forms the rule has.
+/// The conditions of a rule as an `And` filter, whichever of the three filter syntaxes the rule uses.
 fn conditions(rule: &Value) -> Value {
     let filter = &rule["Filter"];
     let mut conditions = json::members(filter.get("And").unwrap_or(filter));

@@ -26,7 +26,7 @@ async fn get(cx: &Context<'_>, bucket: &str) -> Result<BucketHistory> {
     cx.admin(endpoints::GET_HISTORY, &BucketRequest { bucket: bucket.to_owned() }).await
 }
 
-/// `None` if the user may not see it.
+/// The bucket's history, or `None` if the user may not see it.
 pub async fn if_visible(cx: &Context<'_>, bucket: &str) -> Result<Option<BucketHistory>> {
     if !cx.may(GET_HISTORY) {
         return Ok(None);

@@ -23,18 +23,18 @@ pub struct ItemList {
     pub help: &'static str,
     /// What one item is called.
     pub noun: &'static str,
-    /// What it means that the list is empty.
+    /// The text that explains the effect of an empty list.
     pub when_empty: &'static str,
     pub subresource: &'static str,
     pub document: &'static dyn Document,
     /// Set if each item names a target. The form then begins with the field `target`.
     pub targets: Option<RuleTargets>,
-    /// The member in which no two items may be equal.
+    /// The JSON member whose value must be unique among the items.
     pub unique_member: Option<&'static str>,
     pub describe: fn(&Value) -> Markup,
     /// The consequences of saving an item.
     pub warning: fn(&Value) -> Markup,
-    /// The fields for an item, which is null if it is new.
+    /// Renders the form fields for an item. The argument is null for a new item.
     pub fields: fn(&Value) -> Markup,
     /// Applies the submitted fields to an item.
     pub edit: fn(&Context<'_>, &Value) -> Result<Value>,
@@ -142,7 +142,7 @@ impl<'a> Change<'a> {
     }
 }
 
-/// The item that the review has shown.
+/// The item that was shown in the review step of the dialog.
 fn reviewed(cx: &Context<'_>) -> Result<Value> {
     let item: Value = cx.required("item")?.parse().map_err(Error::invalid)?;
     if !json::is_within_limits(&item) {
@@ -183,7 +183,7 @@ pub async fn target_dialog(cx: &Context<'_>) -> Result<Reply> {
     Ok(targets.add_dialog(change.url("bucket-item-target"), change.bucket))
 }
 
-/// Adds a target, and continues with the item that needs it.
+/// Adds a notification or replication target, and returns to editing the rule that needs it.
 pub async fn add_target(cx: &Context<'_>) -> Result<Reply> {
     let change = Change::load(cx).await?;
     let target = target_form::submit(cx).await?;

@@ -1,4 +1,4 @@
-//! The lifecycle rules of a bucket. The form has no fields for tags, sizes, dates and further transitions, and keeps those of
+//! The lifecycle rules of a bucket. The form cannot edit tags, sizes, dates or transitions after the first, but preserves them in
 //! an existing rule.
 
 use cairn_admin_api::format::counted;
@@ -37,7 +37,8 @@ const NONCURRENT: &str = "NoncurrentVersionExpiration";
 const UPLOADS: &str = "AbortIncompleteMultipartUpload";
 const MARKERS: &str = "ExpiredObjectDeleteMarker";
 
-/// The transitions of current and of noncurrent versions: the list, its member for days, and the form's fields for its first entry.
+/// For current and for noncurrent versions: the JSON name of the transition list, the JSON name of a transition's days, and the
+/// form fields that edit the first transition.
 const MOVES: [(&str, &str, [&str; 2]); 2] = [
     ("Transitions", "Days", ["move_days", "move_class"]),
     ("NoncurrentVersionTransitions", "NoncurrentDays", ["move_noncurrent_days", "move_noncurrent_class"]),

@@ -142,7 +142,7 @@ async fn if_allowed<T>(cx: &Context<'_>, action: &str, load: impl Future<Output 
     if cx.may(action) { load.await.map(Some) } else { Ok(None) }
 }
 
-/// One request is enough unless buckets of other accounts sort between `names`.
+/// Reads the usage of the buckets `names`. One request is enough unless other accounts' buckets sort between them.
 async fn usage(cx: &Context<'_>, names: &[&str]) -> Result<BTreeMap<String, Bucket>> {
     let mut found = BTreeMap::new();
     for name in names {

@@ -1,4 +1,4 @@
-//! The notification rules of a bucket. A rule has the names of its XML elements, which differ from those of the AWS CLI.
+//! The notification rules of a bucket. A rule's JSON uses the XML element names, which differ from the AWS CLI's names.
 
 use cairn_admin_api::api::consumer::ConsumerKind;
 use cairn_admin_api::api::target::{TargetKind, notification_arn, target_in_arn};

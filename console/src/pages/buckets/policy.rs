@@ -42,7 +42,7 @@ pub fn with_statements(policy: &Value, statements: Vec<Value>) -> String {
     indented(&policy.into())
 }
 
-/// Indentation counts toward the size limit, so a long policy has none.
+/// Indents a policy unless it is long, because indentation counts toward the size limit.
 fn indented(policy: &Value) -> String {
     Some(format!("{policy:#}")).filter(|text| text.len() <= POLICY_BYTES_MAX).unwrap_or_else(|| policy.to_string())
 }

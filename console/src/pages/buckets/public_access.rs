@@ -45,7 +45,7 @@ async fn is_public(cx: &Context<'_>, bucket: &str) -> Result<bool> {
     Ok(is_set(&setting::get(cx, bucket, "policyStatus").await?, "IsPublic"))
 }
 
-/// Whether a bucket is public, for a user who may know that.
+/// Whether the bucket is public and the user is allowed to know that.
 pub async fn is_known_public(cx: &Context<'_>, bucket: &str) -> Result<bool> {
     if !cx.may("s3:GetBucketPolicyStatus") {
         return Ok(false);
@@ -53,7 +53,7 @@ pub async fn is_known_public(cx: &Context<'_>, bucket: &str) -> Result<bool> {
     is_public(cx, bucket).await.or_else(|error| if error.is_denied() { Ok(false) } else { Err(error) })
 }
 
-/// A warning for a folder, unless the bucket is private, or is known to publish only other folders.
+/// Warns that a folder may be public, unless the bucket is private or is known to publish only other folders.
 pub async fn folder_warning(cx: &Context<'_>, bucket: &str, folder: &str) -> Result<Markup> {
     if !is_known_public(cx, bucket).await? {
         return Ok(html! {});
@@ -117,7 +117,7 @@ fn public_url(cx: &Context<'_>, bucket: &str, prefix: &str) -> Markup {
     }
 }
 
-/// The warning for the top of the page, and the rows of both settings.
+/// The warning for the top of the settings page, and the rows for public access and the public access block.
 pub async fn warning_and_rows(cx: &Context<'_>, bucket: &str) -> (Markup, Markup) {
     let (is_public, policy, block) =
         futures::join!(is_public(cx, bucket), policy::load(cx, bucket), setting::get(cx, bucket, BLOCK));
@@ -133,7 +133,7 @@ pub async fn warning_and_rows(cx: &Context<'_>, bucket: &str) -> (Markup, Markup
     (warning, rows)
 }
 
-/// `policy` is `None` if it could not be read, which its own row reports.
+/// `policy` is `None` if it could not be read. The policy's row on the settings page reports that error.
 fn state(cx: &Context<'_>, bucket: &str, is_public: bool, policy: Option<&Value>) -> State {
     let prefix = policy.and_then(|policy| public_prefix(bucket, policy));
     let description = match (is_public, &prefix) {

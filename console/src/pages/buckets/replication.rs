@@ -1,4 +1,4 @@
-//! The replication rules of a bucket. The form has no fields for tags, selection criteria and the role, and keeps them.
+//! The replication rules of a bucket. The form cannot edit tags, selection criteria or the role, but preserves them.
 
 use cairn_admin_api::api::consumer::ConsumerKind;
 use cairn_admin_api::api::target::TargetKind;

@@ -81,8 +81,8 @@ pub fn check_revision(cx: &Context<'_>, current: &str) -> Result<()> {
     Err(Error::new(StatusCode::CONFLICT, message))
 }
 
-/// The value of a text field that was filled with [`ui::printable`]. Without this, saving a form would replace the hidden
-/// characters of a value that the user has not touched.
+/// Reads a text field that was filled with [`ui::printable`], and returns `original` if the user has not changed it. Otherwise,
+/// saving the form would replace hidden characters with their escapes.
 pub fn edited<'a>(cx: &'a Context<'_>, name: &str, original: &'a str) -> &'a str {
     let entered = cx.optional(name).unwrap_or_default();
     if entered == ui::printable(original) { original } else { entered }

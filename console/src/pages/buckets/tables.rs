@@ -51,7 +51,7 @@ struct List {
 }
 
 impl List {
-    /// Each list has its own position, in the parameter that is named after its title.
+    /// Each list is paged separately. Its page token is in the URL parameter that is named after the list's title.
     fn request<'a>(cx: &'a Context<'_>, title: &str) -> PageRequest<'a> {
         PageRequest { token: cx.optional(&title.to_lowercase()), size: Some(ROWS_PER_PAGE) }
     }

@@ -39,7 +39,7 @@ pub fn card(backups: &[BackupStatus]) -> Markup {
     ui::card("Backups", html! {}, body)
 }
 
-/// Pending changes are normal under load, so they have no state of their own.
+/// The displayed state of a backup. It ignores pending changes, because they are normal under load.
 fn state(backup: &BackupStatus) -> Markup {
     match backup {
         BackupStatus { enabled: false, .. } => ui::badge(Tone::Neutral, "Not enabled"),

@@ -12,7 +12,7 @@ use super::state::State;
 use crate::ui::{self, Tone, icon, text};
 use crate::url::url;
 
-/// With more drives, a tile is a small square without text.
+/// With more drives than this, each drive's tile is a small square without text.
 const LARGE_TILES_MAX: usize = 48;
 
 /// With these bounds, a page stays below 150 KB compressed.
@@ -173,7 +173,7 @@ impl<'a> Map<'a> {
             @if self.is_read_only {
                 div.tile.(state.tone.class()) title=(title) { (content) }
             } @else {
-                // Thousands of tab stops would be unusable. The node's dialog has a button for each drive.
+                // Compact tiles are not tab stops, because there can be thousands. The node's dialog has a button per drive.
                 button.tile.(state.tone.class()) type="button" title=(title) data-fill=[fill]
                     tabindex=[self.is_compact.then_some(-1)] data-dialog=(url!("drive", id = drive.id)) { (content) }
             }

@@ -74,7 +74,7 @@ pub async fn drain(cx: &Context<'_>) -> Result<Reply> {
     Ok(Reply::done(format!("The drain of {drives} {}.", if plan.undo { "is canceled" } else { "has started" })))
 }
 
-/// The node that serves this request. The status does not reveal it, because it comes from the repair leader.
+/// The node that serves this request. `status` comes from the repair leader, so it does not identify this node.
 async fn local_node<'a>(cx: &Context<'_>, status: &'a ClusterStatus) -> Result<&'a Node> {
     if let [node] = &status.nodes[..] {
         return Ok(node);

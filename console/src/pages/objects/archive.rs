@@ -110,7 +110,7 @@ impl Memory {
         Ok(memory)
     }
 
-    /// Extends the reservations to the current size of the writer and of the keys.
+    /// Grows the memory reservations to cover the current size of the ZIP writer and of the key log.
     fn cover(&mut self, cx: &Context<'_>, writer_bytes: usize) -> Result<()> {
         let key_bytes = self.keys.as_ref().map_or(0, KeyLog::memory_bytes);
         if key_bytes > KEY_BYTES_MIN + self.optional.len() * UNIT_BYTES {

@@ -22,7 +22,7 @@ const PART_BYTES_MIN: u64 = 256 << 20;
 
 pub const STORAGE_CLASS: &str = "x-amz-storage-class";
 
-/// What CopyObject takes from its source, besides the user metadata and the tags.
+/// The headers that CopyObject copies from its source, besides the user metadata and the tags.
 const CONTENT_HEADERS: [&str; 6] =
     ["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"];
 

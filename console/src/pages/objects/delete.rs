@@ -1,7 +1,7 @@
 //! Deletes one object, a selection, or everything below a prefix.
 //!
-//! A large deletion is a series of requests, each for one batch. Its position only advances, so objects that cannot be deleted
-//! are counted once and never tried again.
+//! A large deletion is a series of requests, each for one batch. Its position in the listing only advances, so objects that
+//! cannot be deleted are counted once and never tried again.
 
 use cairn_admin_api::format::{bytes, counted, duration};
 use http::{Method, StatusCode};
@@ -189,7 +189,7 @@ impl<'a> Deletion<'a> {
         format!("{} {noun}{}", ui::number(count), if count == 1 { "" } else { "s" })
     }
 
-    /// Describes the content of the folders, and returns its count if that is exact.
+    /// Describes the number and size of the entries in the folders. Also returns the number if all were counted.
     async fn measure(&self, cx: &Context<'_>) -> Result<(String, Option<u64>)> {
         let mut count = 0;
         let mut size = 0;
@@ -247,7 +247,7 @@ impl<'a> Deletion<'a> {
         })
     }
 
-    /// Deletes one batch. `route` receives the next one, and `destination` is shown after the last.
+    /// Deletes one batch. The browser requests the next batch from `route`, and goes to `destination` after the last.
     async fn advance(&self, cx: &Context<'_>, route: &'static str, destination: Option<Url>) -> Result<Reply> {
         let mut tally = Tally::of(cx)?;
         let total = cx.parse::<u64>("total")?;

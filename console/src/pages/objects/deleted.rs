@@ -13,7 +13,7 @@ use crate::reply::{Page, Reply, Section};
 use crate::ui;
 use crate::url::url;
 
-/// The most pages of the API that are read in search of one that is not empty.
+/// The API can return empty pages. At most this many are read to find a page with results.
 const PAGES_MAX: usize = 20;
 
 pub async fn page(cx: &Context<'_>) -> Result<Reply> {

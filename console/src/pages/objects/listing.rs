@@ -122,7 +122,7 @@ pub fn decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// Makes a key fit for the value of a form field, in which browsers change control characters. The result has no `?`.
+/// Escapes an object key for a form field, because browsers change control characters there. The result has no `?`.
 pub fn encode(text: &str) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'?');
     utf8_percent_encode(text, ESCAPED).collect()

@@ -29,7 +29,7 @@ pub async fn render(cx: &Context<'_>, target: Target<'_>, head: &Head) -> Result
         return Ok(unavailable("This object has a content encoding. Download it to get the bytes as they are stored."));
     }
     let stored_type = head.get("content-type");
-    // The ETag makes a refreshed page load the new content.
+    // The ETag is in the URL, so that a refreshed page loads the new content of an overwritten object.
     let source = target.url("download").with("preview", true).with("etag", head.etag());
     let label = format!("Preview of {}", ui::printable(target.name()));
     Ok(match media_type(stored_type, target.key).and_then(|name| name.split('/').next()) {

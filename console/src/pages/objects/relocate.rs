@@ -1,6 +1,6 @@
 //! Copies, moves and renames a selection (ADR 0119).
 //!
-//! Like a deletion, this is a series of requests, each for one batch, and its position only advances.
+//! Like a deletion, this is a series of requests, each for one batch. Its position in the listing only advances.
 //!
 //! - `plan`: the dialog, and the destination of each key
 //! - `object`: the requests for one object
@@ -41,7 +41,7 @@ const FAILURE_CHARACTERS_MAX: usize = 200;
 struct Tally {
     /// The last key that was started.
     after: Option<String>,
-    /// Set while that key is being copied in parts.
+    /// Set while the key in `after` is being copied in parts.
     unfinished: Option<Unfinished>,
     done: u64,
     existing: u64,

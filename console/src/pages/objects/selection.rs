@@ -14,10 +14,10 @@ use crate::visit::KEY_BYTES_MAX;
 /// The limit of DeleteObjects.
 const ITEMS_MAX: usize = 1000;
 
-/// A plan stops counting after this many entries.
+/// When a dialog measures a selection, it stops counting after this many entries.
 pub const COUNTED_MAX: u64 = 5000;
 
-/// The most names that a plan shows.
+/// The most names of selected items that a dialog shows.
 const NAMES_MAX: usize = 5;
 
 /// With the longest keys, a listing page of this size takes 300 KiB.
@@ -162,7 +162,7 @@ pub struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    /// A selected object is a page by itself. It is not looked up, so its entry has only the key.
+    /// Returns the next batch of entries. A selected object is returned alone, without a lookup, so only its key is set.
     pub async fn next_page(&mut self, cx: &Context<'_>) -> Result<Option<Vec<Entry>>> {
         let Some((item, later)) = self.rest.split_first() else { return Ok(None) };
         if !item.is_folder {
@@ -179,7 +179,7 @@ impl<'a> Walk<'a> {
         Ok(Some(page.entries))
     }
 
-    /// Skips the next item and returns its key, unless a part of it has been visited.
+    /// Skips the next selected item and returns its key. Returns `None` if the walk has already entered that item.
     pub fn skip_item(&mut self) -> Option<&'a str> {
         let (item, later) = self.rest.split_first().filter(|_| self.after.is_start())?;
         self.rest = later;

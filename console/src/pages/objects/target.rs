@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::ui::{self, Command};
 use crate::url::{Url, url};
 
-/// A key can have a thousand folders, and each link repeats most of it.
+/// Limits the breadcrumbs, because a key can have a thousand folders and each link repeats most of the key.
 const BREADCRUMB_FOLDERS_MAX: usize = 12;
 
 #[derive(Debug, Clone, Copy)]

@@ -65,7 +65,7 @@ async fn activity(cx: &Context<'_>, bucket: &str, folder: &str) -> Result<Bucket
     }
 }
 
-/// A mark for each time. The first rectangle is wide enough to click, and the script gives it a title.
+/// A slider mark for each time. A mark's first rectangle is a wider click area. The script fills in its title.
 fn marks(times: &[u64], start: u64, end: u64) -> Markup {
     html! {
         svg.marks aria-hidden="true" {

@@ -34,7 +34,7 @@ impl Range {
     }
 }
 
-/// A label, the CSS variable of a color, and the value at a point.
+/// One line of a chart: its label, the CSS variable of its color, and a function for its value at a data point.
 type Line = (&'static str, &'static str, fn(&Traffic) -> Option<f64>);
 
 const REQUESTS: &[Line] = &[

@@ -18,7 +18,7 @@ const CLOCK_SKEW_SECONDS: f64 = 60.0;
 /// The most values in all claims together.
 const VALUES_MAX: usize = 1000;
 
-/// The limit of all names together. The name of a claim is copied into a condition key for each of its values.
+/// Limits the total size of the claim names, because a name is copied into a condition key for each of its values.
 const NAMES_BYTES_MAX: usize = 128 * 1024;
 
 const TAGS_CLAIM: &str = "https://aws.amazon.com/tags";

@@ -119,7 +119,7 @@ impl Sso {
         Ok((url, CodeFlow { provider: provider.name.clone(), redirect_uri, state, nonce, verifier, next }))
     }
 
-    /// Exchanges the code that the provider gave the browser for a session.
+    /// Obtains a session in exchange for the authorization code that the provider gave the browser.
     pub(crate) async fn finish_code_flow(
         &self,
         caller: &Caller,

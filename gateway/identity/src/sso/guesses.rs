@@ -1,7 +1,7 @@
 //! Limits the guesses of an LDAP user's password without letting them lock that user out.
 //!
-//! Each source has its own limit for a user. The sources from which the user has not logged in also share a limit, which one of them
-//! cannot exhaust. Users are named by DN, because many spellings of a name find the same entry.
+//! Each source address has its own limit for a user. Addresses from which the user has not logged in also share a limit, which no
+//! single address can exhaust. Users are named by DN, because many spellings of a name find the same entry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::throttle::LoginThrottle;
 const KNOWN_USERS_MAX: usize = 10_000;
 const KNOWN_SOURCES_PER_USER_MAX: usize = 4;
 
-/// The sources of each user's latest successful logins, the newest first.
+/// The source addresses of each user's latest successful logins, the newest first.
 type KnownSources = BTreeMap<String, Vec<Option<Source>>>;
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(super) struct Guesses {
     known: Mutex<KnownSources>,
 }
 
-/// An attempt that has been charged as a failure.
+/// A password attempt that has been counted as a failure in advance.
 pub(super) struct Guess<'a> {
     dn: &'a str,
     source: Option<Source>,

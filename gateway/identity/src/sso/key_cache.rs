@@ -36,7 +36,7 @@ const PROVIDERS_MAX: usize = 256;
 
 const FETCHES_MAX: usize = 32;
 
-/// How long a login waits for its turn to fetch. It outlasts the two requests of one fetch.
+/// How long a login waits for its turn to fetch signing keys. This outlasts the two HTTP requests of one fetch.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(12);
 
 const DEFAULT_ACCOUNT: ShareAccount = ShareAccount::Id(EntityId::DEFAULT_ACCOUNT.0);

@@ -191,7 +191,7 @@ impl LdapLogins {
     }
 }
 
-/// Binds as the lookup entry and makes the searches of a login, which fail if their base does not exist.
+/// Tests the settings: binds as the lookup account and runs a login's searches, which fail if a base DN is missing.
 pub(super) async fn test(settings: &LdapProvider, bind_password: &str) -> Result<(), DirectoryError> {
     const USERNAME: &str = "cairn-test";
     let attempt = async {

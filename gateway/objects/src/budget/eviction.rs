@@ -28,7 +28,7 @@ pub struct Demand {
     pub urgent: bool,
 }
 
-/// `account_max` is what the largest account holds.
+/// `account_max` is the most memory that any one account holds.
 fn may_evict(usage: &Usage, account_max: u64, demand: &Demand, candidate: &Candidate) -> bool {
     let waiter = demand.client;
     let holder = candidate.client;

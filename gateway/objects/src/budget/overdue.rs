@@ -1,8 +1,8 @@
 //! Decides when a waiting request is overdue, and which requests to cancel so that it does not time out (ADR 0136). Pure.
 //!
-//! Each account that holds little has one request in the **line**, which is in the order of joining. Nothing happens until one of
-//! them could otherwise miss the deadline. The first then has a **turn**: the budget serves nothing else, and evicts for it even
-//! requests that make progress. The times below are those for a timeout of 20 s.
+//! Each account that holds little memory has one request in the **line**, a FIFO queue. Nothing happens until a request in the
+//! line risks missing its deadline. The first request then has a **turn**: the budget serves no other request, and evicts even
+//! requests that make progress. The times below assume a timeout of 20 s.
 //!
 //! 1. An account is evicted down to a tenth of what the request leaves. With up to ten other accounts, the request then fits.
 //! 2. A turn takes at most 1.5 s. Nothing is granted during it, so every reservation is 1 s old after 1 s and may be evicted.
@@ -51,7 +51,7 @@ pub struct Turn {
     pub victims: Vec<u64>,
 }
 
-/// Whether a request may join the line, or stay in it.
+/// Whether a waiting request may join, or stay in, the line of requests that can become overdue.
 pub fn is_eligible(usage: &Usage, client: Share, bytes: u64) -> bool {
     client.account != ShareAccount::Anonymous
         && usage.held.of_account(client) <= usage.total / 16

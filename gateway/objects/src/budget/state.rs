@@ -47,7 +47,7 @@ enum Status {
     Granted(Pool),
 }
 
-/// The part of the budget from which a claim is granted.
+/// The part of the budget from which a request for memory is granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pool {
     Main,
@@ -91,9 +91,9 @@ pub struct State {
     /// Set while a request that is within its share waits for free memory. Another request may overtake the waiter only if its
     /// own account would then hold less than this. The value is zero unless lasting reservations leave no room for the waiter.
     ceiling: Option<u64>,
-    /// The sum of the entries that are marked as lasting.
+    /// The total size of the long-held reservations, which are marked with `is_lasting`.
     lasting_bytes: u64,
-    /// The requests in the line of [`overdue`], and when they joined it.
+    /// The waiting requests that can become [`overdue`], and when each joined this line.
     line: Vec<(u64, Duration)>,
     /// The one whose turn it is.
     overdue: Option<u64>,
@@ -261,7 +261,7 @@ impl State {
         }
     }
 
-    /// The first waiting request of a user or role at each source.
+    /// The first waiting request of a user or role from each source address.
     fn heads(&self, entity: Share) -> impl Iterator<Item = Rank> {
         self.waiting[&entity].iter().filter_map(move |(&source, queue)| {
             Some((self.usage.held.rank(entity.at(source)), queue.turn, *queue.ids.first()?))
@@ -361,7 +361,8 @@ impl State {
 
     /// The usage and the holders of the main pool, without cancelled requests.
     ///
-    /// Also fails the waits of cancelled requests. They may hold memory of another budget, and their own client could prolong the wait.
+    /// Also fails cancelled requests that are still waiting for memory. They may hold memory of another budget, and their own
+    /// client could prolong the wait.
     fn examine(&mut self, examined: &mut Vec<Arc<Transfer>>) -> (Usage, Vec<Holder>) {
         let (mut usage, mut holders) = (self.usage.clone(), Vec::new());
         for (&id, entry) in &mut self.entries {

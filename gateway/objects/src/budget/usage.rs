@@ -1,7 +1,7 @@
-//! How much of a budget each share holds, and how much more it may take.
+//! How much of a memory budget each client (`Share`) holds, and how much more it may take.
 //!
-//! A user or role leaves a sixteenth of the budget to the rest of its account. An account and all anonymous requests together,
-//! which the same tenant can send, leave a sixteenth to the other accounts. That last sixteenth is the [`SmallPool`].
+//! A user or role may hold 12/16 of the budget, an account 13/16, and all anonymous requests normally 2/16. A tenant that also
+//! sends anonymous requests therefore still leaves 1/16 to the other accounts. That last sixteenth is the [`SmallPool`].
 
 use cairn_core::share::{Holdings, Share, ShareAccount};
 

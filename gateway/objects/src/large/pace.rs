@@ -1,7 +1,7 @@
 //! Decides how long an upload's extents are, and when a slow sender must give up its memory (ADR 0086). Pure.
 //!
-//! Concurrency does not shorten extents: uploads wait for their turn. A turn must end soon, however, so a sender that is slow
-//! while others wait has what it sent so far written as a short extent. Its next extents start small and double.
+//! Concurrent uploads do not get shorter extents; they wait for memory instead. If a sender is slow while others wait, the bytes
+//! received so far are written as a short extent. That sender's next extents start small and double.
 
 use std::time::Duration;
 

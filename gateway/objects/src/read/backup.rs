@@ -28,7 +28,7 @@ pub trait PackReader: Debug + Send + Sync {
     fn read(&self, pack: PackFile, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, PackReadError>>;
 }
 
-/// The reader logs the cause, which names the location and is not for clients.
+/// Has no details, because they name the backup location, which clients must not see. The pack reader logs them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PackReadError {
     #[error("the remote copy of the data is missing or damaged")]
@@ -44,7 +44,7 @@ pub struct Packs {
 }
 
 impl Packs {
-    /// Gives up if the location has stalled and other downloads wait for memory, so that local objects stay readable.
+    /// Gives up if the backup location has stalled and other downloads wait for memory, so local objects stay readable.
     async fn read(&self, pack: PackFile, range: Range<u64>, budget: &MemoryBudget) -> Result<Bytes, PackReadError> {
         let mut read = self.reader.get().ok_or(PackReadError::Lost)?.read(pack, range);
         loop {

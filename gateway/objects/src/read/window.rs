@@ -51,16 +51,16 @@ const SHORT_WAIT_STEPS: u64 = 4;
 /// read-ahead that a disconnecting client wastes, as a multiple of what the client received.
 const GROWTH_STEPS: u64 = 8;
 
-/// A client that needs this long for a step is slow.
+/// A client counts as slow if it takes this long to accept one step (`step_bytes`) of data.
 const SLOW_STEP_MIN: Duration = Duration::from_millis(80);
 
 /// The longest request to a drive: a chunk of a full 4+2 stripe, which its table of contents makes slightly longer than 4 MiB.
 const LONG_REQUEST_BYTES_MAX: u64 = 4 * MIB + LARGE_BLOCK_BYTES as u64;
 
-/// The first request has at most this many steps, so that the response begins soon.
+/// The first request to a drive is at most this many times `step_bytes` long, so that the response begins soon.
 const FIRST_REQUEST_STEPS_MAX: u64 = 3;
 
-/// Hides the round trip to a drive's node, without making the drive's other clients wait for long.
+/// Enough concurrent reads to hide the round trip to a drive's node, without delaying its other clients for long.
 const READS_PER_DRIVE_MAX: usize = 4;
 const LONG_READS_PER_DRIVE_MAX: usize = 2;
 
@@ -75,11 +75,12 @@ const SHARED_PART_BYTES_MIN: usize = 4096;
 /// Ends a read whose drives all hang, so that its view is released.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-/// A location and the view that it came from, which protects its chunks even after the read has moved to a fresh one.
+/// Where a piece of the object is stored, and the view that it was looked up in. Holding that view protects the chunks even after
+/// the read has moved to a fresh view.
 struct Location {
     source: Arc<ReadSource>,
     range: LocatedRange,
-    /// The stripe and the location's offset in it. `None` for an inline or remote extent.
+    /// The stripe, and the offset in it of this piece of the object. `None` for an inline or remote extent.
     stripe: Option<(StripePlacement, u64)>,
 }
 
@@ -92,18 +93,18 @@ struct Step {
     runs: Vec<ChunkRange>,
     drives: Vec<DriveId>,
     memory: Option<Arc<Reservation>>,
-    /// Whether it is longer than a step of the window.
+    /// Whether this request is longer than the window's `step_bytes`.
     is_long: bool,
 }
 
 /// Plaintext by object offset.
 type Parts = Vec<(u64, Bytes)>;
 
-/// At most one step of plaintext that awaits the client.
+/// At most `step_bytes` of plaintext, ready to be sent to the client.
 struct Ready {
     bytes: Bytes,
     memory: Option<Arc<Reservation>>,
-    /// Whether it is part of a buffer that is longer than a step.
+    /// Whether `bytes` is a slice of a buffer that is longer than `step_bytes`.
     is_slice: bool,
 }
 
@@ -145,7 +146,7 @@ pub(super) struct Window {
     /// The window was discarded, and the client has not waited for a drive since.
     was_discarded: bool,
     is_started: bool,
-    /// Whether any chunk so far was cold or remote.
+    /// Whether any chunk so far was outside the local page cache, for example on another node.
     prefers_long_requests: bool,
     delivered_at: Option<Instant>,
     /// The client counts as slow until it has taken everything before this offset.
@@ -153,7 +154,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// `locations` are those from the start of the range.
+    /// `locations` covers the first pieces of `range`. The rest is looked up when it is needed.
     pub fn new(
         reader: ObjectReader,
         source: ReadSource,
@@ -189,8 +190,8 @@ impl Window {
         self.delivered == self.end
     }
 
-    /// Advances the reads. If `wanted`, returns the next bytes once they are there: at most one step. Returns none
-    /// whenever a read has completed, so that the caller can attend to its client.
+    /// Advances the drive reads. If `wanted`, returns up to `step_bytes` of the next data once it is ready. Returns an empty list
+    /// whenever a drive read has completed, so that the caller can attend to its client.
     pub fn poll(&mut self, cx: &mut Context<'_>, wanted: bool) -> Poll<Result<Vec<Bytes>, ObjectError>> {
         if wanted && self.ready.contains_key(&self.delivered) {
             return Poll::Ready(Ok(self.deliver()));
@@ -358,7 +359,8 @@ impl Window {
         true
     }
 
-    /// Queues all of `rest` by columns if its stripe is degraded and memory allows. Returns whether it did.
+    /// If the stripe is degraded and memory allows, queues all of `rest` as columns, which have one range in each chunk. Returns
+    /// whether it did.
     fn plan_columns(&mut self, location: &Arc<Location>, rest: Range<u64>) -> bool {
         // Do not use columns after a discard, or they would be read and discarded repeatedly for a stalling client.
         let Some((stripe, _)) = location.stripe.as_ref().filter(|_| !self.was_discarded) else { return false };
@@ -453,7 +455,7 @@ impl Location {
 }
 
 impl Step {
-    /// `earlier` are the steps that the same drives serve first.
+    /// `earlier` has a token for each step that is ahead on the same drives. A token is cancelled when its step ends.
     async fn read(&self, reader: &ObjectReader, earlier: Vec<CancellationToken>) -> Result<Parts, ObjectError> {
         let Location { source, range: location, stripe } = &*self.location;
         let turn = (!earlier.is_empty()).then(|| {
@@ -473,7 +475,7 @@ impl Step {
             let plaintext = match &mut read {
                 None => reader.read_part(source, location, range.clone()).await?,
                 Some(Ok(runs)) => {
-                    // A step has either one range, or one for each run.
+                    // Either all chunk ranges (`runs`) belong to one object range, or each belongs to its own.
                     let stored = runs.take(self.runs.len() / self.ranges.len()).flatten().collect();
                     reader.decode(source, location, range, stored).await?
                 }

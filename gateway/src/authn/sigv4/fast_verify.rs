@@ -35,7 +35,7 @@ pub struct SignatureContext<'a> {
     pub now: WallTime,
 }
 
-/// The signature of a head in canonical form, whose region is valid. It has not been verified yet.
+/// The signature of a request whose head is in canonical form and whose region is valid. It is not verified yet.
 #[derive(Debug)]
 pub struct SigV4Signature<'r> {
     pub access_key: &'r str,

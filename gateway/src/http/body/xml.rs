@@ -38,7 +38,7 @@ fn known_children(name: &str) -> Option<&'static [&'static str]> {
     })
 }
 
-/// Elements that contain other elements, but that `s3s` also accepts when they are empty.
+/// Elements that must not contain text: `s3s` would skip the text, and accept the element as empty.
 const STRUCTURES: [&str; 17] = [
     "AbortIncompleteMultipartUpload",
     "And",

@@ -30,7 +30,7 @@ struct State {
     /// A transfer lives until the last byte of its response has been written.
     transfers: Vec<Weak<Transfer>>,
     activity: Activity,
-    /// The share of the last request that got a response.
+    /// The client that was charged for the last request that got a response.
     last_share: Share,
 }
 

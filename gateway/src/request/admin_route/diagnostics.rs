@@ -49,7 +49,7 @@ pub enum LocalCaller {
     Root,
     /// The key is unknown or is not a root key, or the signature is wrong.
     Rejected,
-    /// The request is unsigned or presigned, or signed in a way that only the normal path verifies.
+    /// The request is unsigned or presigned, or has a kind of signature that only the normal authentication verifies.
     Unverified,
 }
 

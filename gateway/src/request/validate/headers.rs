@@ -8,7 +8,7 @@ use crate::operations::{ALL_CONDITIONS, BodyKind, OperationSpec};
 use crate::s3::object::preconditions;
 use crate::s3::sse::request::{KEY_ID_HEADER, METHOD_HEADER};
 
-/// Prefixes of other vendors' snapshot and fork headers. If they were ignored, a read of a snapshot would return the present.
+/// Prefixes of other vendors' snapshot and fork headers. If they were ignored, a read of a snapshot would return current data.
 pub const FOREIGN_HEADERS: [&str; 3] = ["x-tigris-enable-snapshot", "x-tigris-fork-", "x-tigris-snapshot"];
 
 /// Prefixes of the headers that make a request conditional.

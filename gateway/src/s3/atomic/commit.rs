@@ -88,7 +88,7 @@ fn dependencies(Member { action, key, version, headers, conditions, .. }: &Membe
     dependencies
 }
 
-/// The equivalent S3 operation, and the operation in server access logs.
+/// The name of the equivalent S3 operation, and the name that server access logs use.
 fn names(action: Action) -> (&'static str, &'static str) {
     match action {
         Action::Put => ("PutObject", "BATCH.PUT.OBJECT"),

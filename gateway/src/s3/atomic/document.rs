@@ -37,7 +37,8 @@ pub enum Action {
     Check,
 }
 
-/// A member as the client sent it. Its serialized form identifies a request for its idempotency token.
+/// One member of a commit, as the client sent it. Its serialized form shows whether a reused idempotency token is for the same
+/// request.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawMember {

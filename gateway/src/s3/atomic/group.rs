@@ -30,8 +30,8 @@ pub const ATTEMPTS_MAX: usize = 16;
 /// The limit of S3 for `x-amz-client-token`.
 const TOKEN_BYTES_MAX: usize = 64;
 
-/// Hashes a client's idempotency token with its bucket and caller, and the request. The hashes are keyed with the cluster secret, so that
-/// the log cannot confirm a guess of the body of an encrypted object.
+/// Computes two hashes: of the idempotency token with its bucket and caller, and of the request. Both are keyed with the cluster
+/// secret, so that a reader of the operation log cannot confirm a guess of an encrypted object's body.
 pub fn token(context: &Context, decision: &Decision, token: &str, request: &[u8]) -> S3Result<CommitToken> {
     if !(1..=TOKEN_BYTES_MAX).contains(&token.len()) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(s3_error!(InvalidArgument, "A token must have 1 to {TOKEN_BYTES_MAX} visible ASCII characters."));
@@ -55,7 +55,7 @@ pub fn copy_source(bucket: &str, key: &str, version: Option<&str>) -> String {
     format!("{}/{}{}", url_encoding::encode(bucket), url_encoding::encode(key), query.unwrap_or_default())
 }
 
-/// The headers of a member's equivalent request.
+/// Builds the headers of the S3 request that is equivalent to a member of the group.
 pub fn headers<const N: usize>(values: [(&'static str, Option<&str>); N]) -> S3Result<HeaderMap> {
     let header = |(name, value): (&'static str, &str)| match HeaderValue::from_str(value) {
         Ok(value) => Ok((HeaderName::from_static(name), value)),
@@ -127,7 +127,7 @@ impl<'a> Group<'a> {
         })
     }
 
-    /// The decision for the request as a whole.
+    /// The authorization decision for the request as a whole.
     pub fn decision(&self) -> &Decision {
         &self.decision
     }
@@ -168,7 +168,7 @@ impl<'a> Group<'a> {
         self.decision.for_member(key.as_str(), request)
     }
 
-    /// Makes the attempt stale unless a key still has the object that it has in the view, or still has none.
+    /// Adds a check that `key` is unchanged since the view was opened. If it has changed, this attempt ends as stale.
     pub fn require_unchanged(&mut self, key: &ObjectKey) -> Result<(), GatewayError> {
         let bucket = self.decision.bucket();
         let conditions = match query::newest(self.decision.view(), bucket, key)?.filter(|row| row.object().is_some()) {
@@ -179,7 +179,7 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
-    /// Notes a member, and translates its conditions for the state machine.
+    /// Records a new member of the group, and translates its conditions for the state machine.
     async fn begin_member(
         &mut self,
         decision: &Decision,

@@ -1,7 +1,8 @@
 //! RenameObject: a copy that shares the source's data and a delete of the source, in one group.
 //!
-//! Neither the data key nor the encrypted digests depend on the object's key, so the attributes move unchanged and no key is
-//! unwrapped. The ACL and the Object Lock are those of a new object, as for CopyObject. A locked source stays below its delete marker.
+//! Neither the data key nor the encrypted digests depend on the object's name, so the attributes move unchanged and no data key
+//! is unwrapped. The ACL and the Object Lock are those of a new object, as for CopyObject. A locked source stays as a noncurrent
+//! version.
 
 use cairn_core::{ObjectKey, WallTime};
 use cairn_metadata::query;

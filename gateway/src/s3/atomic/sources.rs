@@ -16,7 +16,7 @@ const SLICE_BYTES: u64 = GIB;
 /// What checking one slice costs the client, in policy evaluation steps, which are the unit of throttling.
 const SLICE_STEPS: usize = 100_000;
 
-/// The sources that a commit has checked, in any of its attempts.
+/// The copy sources that an atomic commit has checked, in any of its attempts.
 #[derive(Debug, Default)]
 pub struct CheckedSources {
     checked: Vec<(Content, ProfileId)>,

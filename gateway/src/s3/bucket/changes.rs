@@ -104,7 +104,7 @@ impl ChangeFeed {
             Authorization::Read(decision) if decision.bucket() == bucket => {
                 Ok(respond(bucket, &read(&decision, &request)?)?)
             }
-            // The name belongs to another bucket by now.
+            // The bucket was deleted, and a new bucket has taken its name.
             _ => Err(ObjectError::NoSuchBucket.into()),
         }
     }
@@ -149,8 +149,8 @@ impl ChangeFeed {
         Ok(Some(end_of(index)))
     }
 
-    /// Returns when a page would not be empty. Meanwhile it moves the request past the changes outside its prefix. It holds no view
-    /// while it waits, and leaves errors for the read that follows to report.
+    /// Waits until the change feed has a change for `request`, and advances `request.after` past changes outside the prefix.
+    /// Holds no view while it waits. On an error it just returns, and the caller's next read reports the error.
     async fn wait_for_change(&self, request: &mut ChangesRequest<'_>) {
         let client = &self.authorizer.client;
         let (mut changes, mut was_woken) = (client.watch_changes(request.bucket), false);

@@ -1,8 +1,8 @@
 //! MinIO's ListenBucketNotification (`GET /bucket?events=...`): a bucket's events from now on, as an endless response with one JSON
 //! document on each line.
 //!
-//! The response reads the change feed only as fast as the client takes it, and each page is authorized again. While it lasts, it
-//! renews the mark that makes the bucket record its changes.
+//! The response reads the change feed only as fast as the client takes it, and each page is authorized again. The listener keeps
+//! renewing the bucket's `listened` time, which makes the bucket record its changes.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -37,7 +37,7 @@ use crate::s3::bucket::notification::check_events;
 
 const OPERATION: &str = "ListenBucketNotification";
 
-/// Keeps a page of ordinary keys below the size for which a response must reserve memory.
+/// With keys of ordinary length, this many events stay below the size for which a response must reserve memory.
 const PAGE_MAX: usize = 64;
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ struct Listener {
     format: EventFormat,
     position: VersionId,
     changes: watch::Receiver<()>,
-    /// Whether more changes are known to follow the position.
+    /// Whether the change feed is known to have more changes after `position`.
     is_behind: bool,
     _permit: FairPermit,
 }
@@ -101,7 +101,7 @@ pub async fn listen(
 }
 
 impl Listener {
-    /// Returns a current decision, in whose view the bucket has a recent mark.
+    /// Authorizes the request again, and renews the bucket's `listened` time unless it is recent.
     async fn authorize_and_mark(&self) -> Result<Decision, GatewayError> {
         let (decision, client) = (self.authorize().await?, &self.feed.authorizer.client);
         let marked = HistoryRow::get(decision.view(), &self.bucket)?.and_then(|history| history.listened);
@@ -124,7 +124,7 @@ impl Listener {
                 decision.principal().check_expiry(authorizer.clock.wall())?;
                 Ok(decision)
             }
-            // The name belongs to another bucket by now.
+            // The bucket was deleted, and a new bucket has taken its name.
             _ => Err(ObjectError::NoSuchBucket.into()),
         }
     }

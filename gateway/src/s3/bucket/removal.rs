@@ -44,7 +44,7 @@ pub async fn delete(context: &Context, mut authorized: AuthorizedWrite) -> Resul
     }
 }
 
-/// Aborts one batch of uploads. Returns `false` if the bucket has object versions. Other requests may have left nothing to abort.
+/// Aborts one batch of multipart uploads, if any remain. Returns `false` instead if the bucket has object versions.
 async fn abort_batch(context: &Context, decision: &Decision) -> Result<bool, GatewayError> {
     let (view, bucket, guard) = (decision.view(), decision.bucket(), decision.guard()?);
     let versions = BucketLedgerRow::get(view, &bucket)?.ok_or(ObjectError::NoSuchBucket)?.versions;

@@ -154,7 +154,7 @@ impl Copy {
             last_modified: Some(names::whole_seconds(modified)),
             ..CopyPartResult::default()
         };
-        // As on AWS, the default checksum is not reported.
+        // As on AWS, the part's checksum is reported only if the multipart upload was created with a checksum algorithm.
         if let Some(checksum) = &digests.checksum(checksum).filter(|_| upload.checksum.is_some()) {
             names::set_part_copy_checksum(checksum, &mut result);
         }

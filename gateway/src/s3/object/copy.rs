@@ -179,7 +179,7 @@ pub async fn prepare_shared(
     Ok((source.found, attributes))
 }
 
-/// The error for a member of a commit that cannot share the data of its source.
+/// The error for a copy in an atomic commit that would have to rewrite its source's data instead of sharing it.
 pub fn needs_rewrite(what: &str) -> GatewayError {
     let advice = "Use CopyObject to copy it to a temporary key first";
     s3_error!(InvalidRequest, "The source would have to be rewritten with another {what}. {advice}.").into()

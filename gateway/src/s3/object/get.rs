@@ -118,7 +118,8 @@ fn plan_response(
     if let Some(checksum) = checksum.filter(|_| request.headers.contains_key(header::X_AMZ_CHECKSUM_MODE)) {
         response_headers.checksum(checksum, whole.is_some_and(|whole| whole.parts.is_some()))?;
     }
-    // As on AWS, a request with a version id gets no expiration header, even for the current version. Nor does an alias.
+    // As on AWS, a request with a version id gets no expiration header, even for the current version. Nor does a read through an
+    // alias.
     if newest && found.at().is_none() {
         let expiration =
             context.expiration(&found.view, found.bucket, &found.key, attributes, found.modified, found.version)?;

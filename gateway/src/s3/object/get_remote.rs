@@ -12,7 +12,7 @@ use crate::s3::object::preconditions::{self, ReadConditions};
 use crate::s3::object::response_headers::ResponseHeaders;
 use crate::s3::object::{part, range};
 
-/// Returns the response headers and, `with_bytes`, the body.
+/// Returns the response headers, and also the body if `with_bytes` is set.
 pub async fn read(
     context: &Context,
     (bucket, key): (BucketId, &ObjectKey),

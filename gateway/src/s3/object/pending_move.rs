@@ -1,7 +1,7 @@
 //! Keeps a copy from sharing data that is about to move to a weaker profile, or that the external backup excludes.
 //!
-//! A move leaves shared data alone, but it checks that before it reads the data. A copy that is committed meanwhile would get less
-//! redundancy than its own profile.
+//! A move to another profile skips shared data, but checks for sharing only before it reads the data. A copy that is committed
+//! after that check would get less redundancy than its own profile requires.
 
 use cairn_core::{BucketId, ObjectKey, WallTime};
 use cairn_metadata::query;

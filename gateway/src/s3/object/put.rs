@@ -105,7 +105,7 @@ struct PutRequest<'r> {
     chosen: Option<Chosen>,
 }
 
-/// What the response needs from the last plan.
+/// What the response needs from the most recent `WritePlan`.
 struct Chosen {
     bucket: BucketId,
     digests: DigestView,
@@ -136,7 +136,7 @@ impl PutRequest<'_> {
         Ok(WritePlan { to: Destination { bucket, key, profile, part: None, cipher, weight, guard, acl }, entry })
     }
 
-    /// Replaces a provisional plan. Boxed, because it is rare and its future is large.
+    /// Confirms a provisional authorization, and plans the write again. Boxed, because it is rare and its future is large.
     fn replan(&mut self) -> BoxFuture<'_, Result<WritePlan, GatewayError>> {
         Box::pin(async {
             self.authorized.confirm().await?;

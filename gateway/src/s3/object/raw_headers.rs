@@ -45,7 +45,7 @@ impl NonAsciiHeaders {
     }
 }
 
-/// The headers of a read, or of a copy from a long alias, before normalization.
+/// The headers before normalization. Kept for reads, and for copies whose source alias is too long for s3s.
 #[derive(Debug, Clone)]
 pub struct OriginalHeaders(pub HeaderMap);
 

@@ -1,4 +1,4 @@
-//! The stamps that a source of release 0.2.0 sends, and the replication status of an object (ADR 0141).
+//! The replication stamps that a source cluster on release 0.2.0 sends, and an object's replication status (ADR 0141).
 
 use cairn_metadata::query::{self, ReplicationStatus};
 use cairn_objects::ObjectVersion;

@@ -212,7 +212,7 @@ impl Catalog<'_> {
         Ok(())
     }
 
-    /// Stores a metadata file, and returns the entry that names it.
+    /// Stores a metadata file, and returns the catalog entry that points to it.
     pub(super) async fn write_metadata(
         &self,
         directory: &Directory,

@@ -1,4 +1,5 @@
-//! Creates, registers, renames and drops tables and views. An entry and its owner record always change together.
+//! Creates, registers, renames and drops tables and views. A catalog entry and its directory's owner record always change
+//! together.
 
 use super::commit::Transaction;
 use super::{Catalog, Loaded};
@@ -64,7 +65,7 @@ impl Catalog<'_> {
         Ok(Loaded { directory, metadata_url: Some(self.url(&entry.metadata_key())), metadata, memory })
     }
 
-    /// Makes an entry for an existing metadata file. With `overwrite`, it replaces an entry with the same name.
+    /// Makes a catalog entry for an existing metadata file. With `overwrite`, it replaces an entry with the same name.
     pub(crate) async fn register(&self, kind: Kind, id: &Identifier, url: &str, overwrite: bool) -> Result<Loaded> {
         self.retry(&|| Box::pin(self.try_register(kind, id, url, overwrite))).await
     }
@@ -123,7 +124,7 @@ impl Catalog<'_> {
         self.store.commit(&batch).await.map(drop)
     }
 
-    /// Removes an entry, even a damaged one, and leaves its files.
+    /// Removes the catalog entry of a table or view, even if the entry is damaged. The files are kept.
     pub(crate) async fn drop_entry(&self, kind: Kind, id: &Identifier) -> Result<()> {
         self.retry(&|| Box::pin(self.try_drop(kind, id))).await
     }

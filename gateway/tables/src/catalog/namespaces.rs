@@ -1,7 +1,7 @@
 //! Creates, changes and drops namespaces.
 //!
-//! A commit cannot require that a prefix is empty. So whatever adds to a namespace also rewrites its guard, and a drop requires
-//! the revision that the guard had before the namespace was found empty.
+//! A commit cannot require that a prefix is empty, so each namespace has a guard object that every addition rewrites. A drop
+//! reads the guard's revision, checks that the namespace is empty, and commits only if that revision is unchanged.
 
 use super::Catalog;
 use crate::batch::{Action, Batch, Expected};

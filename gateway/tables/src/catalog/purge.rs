@@ -1,7 +1,8 @@
 //! Deletes the files of dropped tables.
 //!
-//! A purge first marks the owner record of the directory, and each of its deletions requires that mark. A restore therefore stops
-//! it by rewriting the record. The mark stays afterward, so that a delayed commit cannot adopt the emptied directory.
+//! A purge first sets the directory's owner record to `purging`, and deletes files only while the record is unchanged. A restore
+//! thus stops a purge by rewriting the record. The record stays afterward, so that a delayed commit cannot adopt the emptied
+//! directory.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::store::{Depth, LISTED_BYTES_MAX, Stored};
 /// How long a request deletes files. Clients time out after about a minute.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A directory with files that no entry names. It belongs to a dropped table, or to one that is still being created.
+/// A directory that has files but no catalog entry. Its table was dropped, or is still being created.
 #[derive(Debug, Clone, Serialize)]
 pub struct DroppedDirectory {
     pub directory: Directory,

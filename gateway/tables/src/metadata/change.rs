@@ -79,7 +79,7 @@ pub struct Applied {
     pub is_changed: bool,
     /// The URLs of the new manifest lists. The caller has to check that they exist.
     pub manifest_lists: Vec<String>,
-    /// The URLs of metadata files to delete after the commit. They are in the table's directory, under any bucket name.
+    /// The URLs of metadata files to delete after the commit. Each is in the table's directory, but may name another bucket.
     pub obsolete_files: Vec<String>,
 }
 

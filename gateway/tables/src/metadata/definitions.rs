@@ -116,7 +116,7 @@ impl Definitions {
         Ok(())
     }
 
-    /// Checks the definition, and moves the compared fields out of it.
+    /// Validates the definition, removes the fields that decide equality from it, and returns them as JSON text.
     fn split(&self, value: &mut Value) -> Result<Arc<str>> {
         (self.format.check)(value)?;
         let mut compared = Value::Object(Vec::new());

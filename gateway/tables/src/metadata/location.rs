@@ -72,7 +72,7 @@ impl Metadata {
         self.property(SOURCE_BUCKET).filter(|name| is_bucket_name(name))
     }
 
-    /// Sets or removes a property for a client.
+    /// Sets or removes a property at a client's request. Refuses reserved names, and paths outside the location.
     pub(super) fn change_property(&mut self, name: &str, value: Option<&str>, is_new: bool) -> Result<()> {
         if self.property(name) == value {
             return Ok(());

@@ -73,7 +73,7 @@ impl Records {
 
 pub struct LogEntry {
     pub timestamp_ms: i64,
-    /// The snapshot or view version. Entries of the metadata log have none.
+    /// The id of the snapshot or view version that the entry refers to. `None` in the metadata log.
     pub id: Option<i64>,
     pub text: String,
 }

@@ -39,9 +39,9 @@ pub fn inner_types(nested: &Value) -> &'static [&'static str] {
 #[derive(Clone, Copy, Default)]
 pub struct Field {
     pub primitive: Option<Primitive>,
-    /// It is inside a list or a map.
+    /// Whether the field is inside a list or a map.
     pub is_repeated: bool,
-    /// It or one of its parents is optional.
+    /// Whether the field or one of its parents is optional.
     is_nullable: bool,
 }
 
@@ -114,7 +114,7 @@ impl Fields {
         Ok(())
     }
 
-    /// Returns the path for the children of the field.
+    /// Indexes the field by the hash of its dotted name. Returns the hasher that is the `parent` of its children.
     fn add_name(&mut self, id: i64, parent: &DefaultHasher, name: &str) -> Result<DefaultHasher> {
         let mut path = parent.clone();
         path.write(name.as_bytes());

@@ -38,7 +38,7 @@ pub struct SnapshotSummary {
     pub operation: String,
     pub total_records: Option<u64>,
     pub total_bytes: Option<u64>,
-    /// The branches and tags that point to it.
+    /// The branches and tags that point to the snapshot.
     pub refs: Vec<String>,
 }
 

@@ -256,7 +256,7 @@ impl Table {
         self.orders.add(order, fixed_id)
     }
 
-    /// A table without a spec is unpartitioned, and one without an order is unsorted.
+    /// Adds defaults: a table without a partition spec is unpartitioned, and one without a sort order is unsorted.
     pub fn add_default_layout(&mut self) -> Result<()> {
         for definitions in [&mut self.specs, &mut self.orders] {
             if definitions.is_empty() {

@@ -35,7 +35,7 @@ pub(super) enum Operation {
     Transaction,
 }
 
-/// Each route as `config` reports it, with its name in request records.
+/// Each route as `GET /v1/config` reports it, with the operation name under which its requests are recorded.
 #[rustfmt::skip]
 pub(super) const ROUTES: &[(&str, &str, Operation)] = {
     use Operation::*;

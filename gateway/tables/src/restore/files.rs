@@ -1,4 +1,4 @@
-//! Compares the files of a directory with those of the past, and copies them back. The copies share the stored data.
+//! Finds the files that a directory has lost since the restore point, and copies them back. The copies share the stored data.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::names::Directory;
 use crate::store::{Depth, File};
 
-/// Which of the former files count as lost.
+/// Which of the files that existed at the restore point count as lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lost {
     MissingOrChanged,

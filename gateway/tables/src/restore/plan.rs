@@ -1,4 +1,4 @@
-//! Compares the catalog with its past, and derives the commits of a restore.
+//! Compares the catalog with its state at the restore point, and derives the commits of a restore.
 //!
 //! A directory has at most one entry, so a renamed table cannot get its former name back and keep the new one. Names that are
 //! linked in this way form a **group**, which is restored together. The links are the same in both directions, so undoing a restore
@@ -214,7 +214,7 @@ impl Comparison {
         }
     }
 
-    /// Puts the former entry back, once the name and the directory are free.
+    /// The commit that restores the former catalog entry. It must run after the name and the directory are freed.
     fn addition(&self, former: &Former) -> Batch {
         let key = self.id.key(former.kind);
         let mut batch = Batch::of(former.entry.directory.owner_key(), former.owner.clone(), OwnerRecord::put(&key));
@@ -232,7 +232,7 @@ impl Comparison {
     }
 }
 
-/// Whether the reads of a group agree on which directories have an entry. They do not if a rename fell between them.
+/// Whether the entries and owner records that were read for `group` agree. A rename between the reads makes them disagree.
 fn is_consistent(group: &[Comparison]) -> bool {
     let slots = group.iter().flat_map(|it| &it.present);
     let owners = BTreeMap::from_iter(slots.filter_map(|(_, it)| Some((&it.entry.valid()?.directory, &it.owner))));

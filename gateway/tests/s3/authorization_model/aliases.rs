@@ -1,4 +1,4 @@
-//! Compares each alias with the direct request for the version that it reaches. The reference takes no part in the comparison.
+//! Compares each read through an alias with a direct read of the same version. The reference evaluator is not used.
 
 use std::cell::Cell;
 

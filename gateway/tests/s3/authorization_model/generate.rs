@@ -13,7 +13,7 @@ use super::world::{
     Statement, Tags, Who, World,
 };
 
-/// The operations that change who may do what. The names of those of IAM omit the kind of entity.
+/// The operations that change who may do what. IAM names omit the kind of entity: `PutPolicy`, not `PutUserPolicy`.
 pub const CHANGES: &str = "PutBucketPolicy DeleteBucketPolicy PutBucketAcl PutPublicAccessBlock DeletePublicAccessBlock
     PutBucketOwnershipControls DeleteBucketOwnershipControls PutObject DeleteObject PutObjectTagging DeleteObjectTagging
     PutObjectAcl PutObjectRetention PutObjectLegalHold PutPolicy AttachPolicy AddUserToGroup Tag SetDefaultPolicyVersion

@@ -33,7 +33,7 @@ const OPERATIONS: &str = "GetObject GetObject HeadObject GetObjectAttributes Get
     CopyObject CopyObject RenameObject DeleteObject DeleteObjects Commit PutObjectTagging DeleteObjectTagging PutObjectAcl
     CreateMultipartUpload UploadPartCopy CompleteMultipartUpload ListObjects ListObjectsV2 AssumeRole";
 
-/// The connection to the source. It stalls the job, so that only the requests of clients import objects.
+/// The connection to the migration source. It stalls the migration job, so that only client requests import objects.
 #[derive(Debug, Default)]
 pub struct Source {
     gateway: OnceLock<Arc<Gateway>>,

@@ -55,7 +55,7 @@ fn all<T>(items: impl IntoIterator<Item = T>, mut test: impl FnMut(T) -> Truth) 
     !any(items, |item| !test(item))
 }
 
-/// The values of a condition key: none if it is absent, and `None` if the documents do not say.
+/// Looks up a condition key's values: an empty list if the key is absent, and `None` if the documentation leaves it open.
 type Keys<'a> = &'a dyn Fn(&str) -> Option<Vec<String>>;
 
 fn matches(pattern: &str, text: &str, wildcards: bool, keys: Keys<'_>) -> Truth {
@@ -103,7 +103,7 @@ fn covers<T>(list: &List<T>, test: impl FnMut(&T) -> Truth) -> Truth {
     if list.negated || list.items.is_empty() { !found } else { found }
 }
 
-/// Whether a statement uses a key whose value is unknown in an inherited session policy.
+/// Whether a statement uses a condition key about the caller. In an inherited session policy, its value is unknown.
 fn describes_caller(statement: &Statement) -> bool {
     let values = statement.conditions.iter().flat_map(|it| &it.values).chain(&statement.resources.items);
     let mut texts = values.map(String::as_str).chain(statement.conditions.iter().map(|it| it.key));
@@ -121,7 +121,7 @@ fn is_public(policy: &Policy) -> bool {
 #[derive(Debug, Clone)]
 struct Need<'a> {
     action: String,
-    /// The request, whose place is that of the resource.
+    /// The request that needs the action. The resource is `place`, which may differ from `request.place`.
     request: &'a Request,
     place: &'a Place,
     object: Option<&'a Version>,
@@ -136,12 +136,12 @@ impl<'a> Need<'a> {
     }
 }
 
-/// What the policies say about a need.
+/// The result of evaluating the policies for one [`Need`].
 struct Findings {
     denied: Truth,
     /// Whether the identity policies allow it.
     identity: Truth,
-    /// Whether the resource policy allows it to the caller itself, and to its account.
+    /// Whether the resource policy allows the action to the caller itself. `to_account` is the same for the caller's account.
     to_caller: Truth,
     to_account: Truth,
     /// Whether the resource policy names the caller's session. If so, no session policy has to allow the action, unless the
@@ -224,7 +224,7 @@ impl World {
     fn examine(&self, need: &Need<'_>, resource: &str, resource_policy: &[Statement]) -> Findings {
         let credential = &self.credentials[need.request.caller];
         let (who, action) = (credential.who, need.action.to_lowercase());
-        // In the policies of another account, a condition on a claim satisfies every `Deny` and no `Allow`.
+        // In the policies of another account, a condition on a JWT claim is true in every `Deny` and false in every `Allow`.
         let has_foreign_claims =
             credential.subject.is_some() && !credential.chained && who.account() != Some(self.resource_account(need));
         let says = |policy: &[Statement], allow: bool, inherited: bool, names: &dyn Fn(&List<Who>) -> bool| {
@@ -263,7 +263,7 @@ impl World {
         }
     }
 
-    /// Whether one need of an S3 request is met.
+    /// Whether one action that an S3 request needs is allowed.
     fn permits(&self, need: &Need<'_>) -> Truth {
         let (bucket, who) = (&self.buckets[need.place.bucket], self.credentials[need.request.caller].who);
         let (stored, action) = (&bucket.stored, need.action.split_once(':').unwrap().1);
@@ -291,7 +291,7 @@ impl World {
         let acl = if stored.ownership == Some(Ownership::OwnerEnforced) { &disabled } else { acl };
         let grants = |grantee| {
             let is_granted = [permission, "full-control"].iter().any(|it| acl.grants.contains(&(grantee, *it)));
-            // The bucket's account can continue every upload, and others only their own.
+            // With a write grant, the bucket's account can continue any multipart upload, and other callers only their own.
             let is_foreign_upload = permission == "write" && upload.is_some() && !is_initiator && !is_local;
             Truth::from(is_granted && !permission.is_empty() && !is_foreign_upload)
         };
@@ -312,7 +312,7 @@ impl World {
         !denied & (session | (to_session & is_local)) & (granted | as_writer | (who == Who::Root(0)))
     }
 
-    /// Whether a `Deny` statement applies to one need of an S3 request.
+    /// Whether a `Deny` statement applies to one action that an S3 request needs.
     fn denies(&self, need: &Need<'_>) -> Truth {
         let is_root = self.credentials[need.request.caller].who == Who::Root(0);
         let policy = if is_root { &[][..] } else { &self.buckets[need.place.bucket].policy };
@@ -458,7 +458,7 @@ impl World {
     }
 
     fn allows_login(&self, request: &Request, login: Login) -> Truth {
-        // A provider is allowed only by name, and denied also by `*`.
+        // An `Allow` must name the identity provider. A `Deny` also applies if its principal is `*`.
         let applies = |statement: &&Statement| {
             let named = &statement.principals.items;
             named.contains(&Who::Provider(request.account)) || (!statement.allow && named.contains(&Who::Anyone))

@@ -36,7 +36,7 @@ use crate::support::client::TestResponse;
 use crate::support::signer::Signer;
 use crate::support::{ACCESS_KEY, CLUSTER_SECRET, OTHER_KEY, OTHER_SECRET, SECRET_KEY};
 
-/// How many credentials are not sessions, and how many sessions are kept.
+/// The number of credentials that are not sessions.
 const KEY_COUNT: usize = 16;
 const SESSIONS_MAX: usize = 16;
 
@@ -52,7 +52,7 @@ const REFUSALS: &str =
 pub enum Result {
     Served,
     Denied,
-    /// It was authorized, and failed for another reason.
+    /// The request was authorized, but failed for another reason.
     Refused,
 }
 
@@ -99,7 +99,8 @@ fn read_acl(stored: Option<&acl::Acl>, bucket_owner: usize) -> Acl {
     Acl { owner, grants: grants.filter(|grant| grant.0 != Grantee::Account(owner)).collect() }
 }
 
-/// Draws the policies of an account into `world`. Returns the changes that create its provider, managed policy, users, group and role.
+/// Generates an account's random policies in `world`. Returns the changes that create its provider, managed policy, users, group
+/// and role.
 fn draw_entities(random: &Generator, world: &mut World, number: usize) -> Vec<IdentityChange> {
     let (id, created) = (ACCOUNTS[number], WallTime(0));
     let provider = Box::new(super::federation::provider(number));
@@ -126,7 +127,8 @@ fn draw_entities(random: &Generator, world: &mut World, number: usize) -> Vec<Id
     changes
 }
 
-/// The result of a request, or of each key of DeleteObjects. A header that needs its own permission counts as a served request.
+/// The result of a request, or of each key of DeleteObjects. A response header that reveals tags or Object Lock state adds a
+/// served request for that data, such as GetObjectTagging.
 pub fn results(request: &Request, response: &TestResponse) -> Vec<(Request, Result)> {
     let contains = |text| String::from_utf8_lossy(&response.body).contains(text);
     let result = match response.status.as_u16() {
@@ -277,7 +279,7 @@ impl Run {
             .all(|(bucket, it)| self.observe(bucket) == (it.stored.clone(), document(&it.policy)))
     }
 
-    /// Takes the buckets from the rows, which have the ids of new versions, and the outcome of a race.
+    /// Reloads the model's buckets from the metadata rows, to learn the ids of new versions and the outcome of a race.
     pub fn synchronize(&mut self) {
         for (bucket, name) in BUCKETS.into_iter().enumerate() {
             self.world.buckets[bucket].stored = self.observe(bucket).0;
@@ -390,7 +392,7 @@ impl Run {
         lines.join("\n    ")
     }
 
-    /// Compares a response with the reference in every state that may have decided it, and counts it.
+    /// Compares a response with the reference's verdict in each state that the server may have used, and counts the result.
     pub fn check(&self, states: &[World], request: &Request, response: &TestResponse, findings: &mut Findings) {
         let row = match request.operation {
             operation if wire::CONFIGURATIONS.contains(&operation) => "Configuration",
@@ -403,7 +405,7 @@ impl Run {
             && !response.status.is_server_error()
             && (request.admin.is_none() || matches!(response.status.as_u16(), 404 | 409));
         for (number, (part, result)) in results(request, response).into_iter().enumerate() {
-            // Another error may take precedence over a block or a lock, but not over a missing permission.
+            // Another error may take precedence over a public access block or Object Lock, but not over a missing permission.
             let decide = if result == Result::Refused { World::authorizes } else { World::allows };
             let verdicts = Vec::from_iter(states.iter().map(|state| decide(state, &part)));
             let is_always = |verdict| verdicts.iter().all(|it| *it == verdict);
@@ -454,7 +456,7 @@ impl Run {
         response
     }
 
-    /// Adds the upload or the session that a request has created to the model.
+    /// If a request has created a multipart upload or a session, adds that to the model.
     async fn adopt(&mut self, request: &Request, response: &TestResponse) {
         let (parent, place) = (self.world.credentials[request.caller].clone(), &request.place);
         if request.operation == "CreateMultipartUpload" {

@@ -59,7 +59,7 @@ pub enum Who {
     /// An anonymous caller, or `*`.
     Anyone,
     Root(usize),
-    /// A user, or in a policy also the role.
+    /// A user or, in a policy, also the role. The second field is an index into [`HOLDERS`].
     Holder(usize, usize),
     /// A session of the role.
     Session(usize, &'static str),
@@ -106,7 +106,7 @@ pub struct Credential {
     pub token: Option<String>,
     pub usable: bool,
     pub removed: bool,
-    /// The credential of the access key: this one, or the one from which this session derives.
+    /// The index of the underlying access key's credential: this credential, or the one from which this session derives.
     pub key: usize,
     /// The users, roles and providers whose revocation ends this session.
     pub ancestors: Vec<Who>,
@@ -146,7 +146,7 @@ pub enum Grantee {
     Account(usize),
 }
 
-/// The grants name permissions as `x-amz-grant-*` headers do. Those to the owner are omitted.
+/// An ACL. Permissions are named as in `x-amz-grant-*` headers, and grants to the owner are omitted.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Acl {
     pub owner: usize,
@@ -175,7 +175,7 @@ pub struct Version {
     /// Whether it is under governance retention.
     pub retained: bool,
     pub held: bool,
-    /// Whether it stands for an object with any tags.
+    /// Whether this version is a placeholder for an object that may have any tags.
     pub has_unknown_tags: bool,
 }
 
@@ -205,7 +205,7 @@ pub struct Bucket {
     pub policy: Policy,
     /// The objects in the snapshot `old`.
     pub past: Objects,
-    /// The state of each version of the snapshot before the last request that found it, by its position.
+    /// The last known live state of each version that is in the snapshot, keyed by `identity.position`.
     pub last: BTreeMap<String, Version>,
     pub uploads: Vec<Upload>,
 }
@@ -258,7 +258,7 @@ pub struct Request {
     /// An index into [`World::credentials`].
     pub caller: usize,
     pub presigned: bool,
-    /// Whether it is passed to the gateway without a connection, so that it has no source address.
+    /// Whether the request is passed to the gateway without a connection, so that it has no source address.
     pub direct: bool,
     pub referer: Option<&'static str>,
     pub place: Place,
@@ -278,7 +278,7 @@ pub struct Request {
     pub policy: Policy,
     pub block: PublicAccessBlock,
     pub ownership: Option<Ownership>,
-    /// For IAM and STS: the account, an index into [`HOLDERS`], and a policy version or a credential.
+    /// For IAM and STS: the target account. `holder` indexes [`HOLDERS`], and `index` is a policy version or a credential.
     pub account: usize,
     pub holder: usize,
     pub index: usize,

@@ -43,12 +43,12 @@ fn start(total: u64) -> MemoryBudget {
 struct Request {
     share: Share,
     bytes: u64,
-    /// The client withdraws it after waiting this long.
+    /// The client cancels the request after waiting this long for memory.
     wait_max: Duration,
     hold: Duration,
     /// Bytes per second. `None` if the request waits for the server and not for its client.
     rate: Option<u64>,
-    /// How long it keeps its memory after it has noticed an eviction.
+    /// How long the request keeps its memory after it has noticed that it was evicted.
     release: Duration,
 }
 
@@ -200,7 +200,7 @@ async fn holder_that_waits_for_another_budget_is_evicted() {
     tokio::spawn(async move {
         let transfer = Arc::default();
         let _tables = hostile.reserve(&held, &transfer).await.unwrap();
-        // Each of these subrequests waits for the account's own download.
+        // Each of these subrequests waits for read memory that the same account's download holds.
         while hostile.reserve(&reads, &transfer).await.is_none() && !transfer.is_cancelled() {}
     });
     sleep(SECOND / 2).await;

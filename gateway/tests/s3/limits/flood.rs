@@ -115,7 +115,7 @@ async fn well_behaved_client_succeeds_among_thousands_of_hostile_connections() {
             attack(&server, &user, &referer, number, &mut attackers).await;
             number += 1;
         }
-        // Connections are accepted in order, so after this response none of the above is left in the kernel's queue.
+        // Connections are accepted in order, so this response shows that the server has accepted all attackers so far.
         HttpClient::new(server.address).get("/honest/tiny").await.ok();
     }
     attackers.start_expensive();

@@ -66,7 +66,7 @@ async fn stalled_uploads_do_not_block_the_same_key_at_another_address() {
 /// The longest body that is never divided into two extents.
 const ONE_EXTENT_BYTES: usize = (16 << 20) - 1;
 
-/// Starts an upload that reserves the whole share of its key, and sends its first bytes. Returns the rest.
+/// Starts a PUT that reserves all the memory that its access key may use, and stalls. Returns the unsent bytes too.
 async fn stall_upload(server: &Server, body: &Bytes) -> (TcpStream, Bytes) {
     let head = hostile::head(user(server).request("PUT", "/open/slow"), body.len());
     let stream = hostile::send(server, 0, &[&head, &body[..70_000]].concat()).await;
@@ -138,7 +138,7 @@ async fn iam_listing_waits_for_the_memory_of_unread_ones() {
     let iam = |body: String| {
         user.request("POST", "/").signer(Signer { service: "iam".to_owned(), ..user.signer.clone() }).body(body)
     };
-    // Each role takes 57 kB in a listing, so 12 listings exceed the share of 24 MiB.
+    // Each role takes 57 kB in a listing, so 12 listings exceed the caller's memory share of 24 MiB.
     let trust = serde_json::json!({"Statement": {
         "Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "sts:AssumeRole",
         "Condition": {"StringEquals": {"sts:ExternalId": "{".repeat(19_000)}},

@@ -1,4 +1,4 @@
-//! Every API accounts for its bodies, and temporary keys do not enlarge a share.
+//! Every API reserves memory for its bodies, and temporary keys do not enlarge a client's share of the memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ async fn temporary_keys_share_the_memory_of_their_owner() {
 async fn account_with_many_addresses_does_not_displace_the_connections_of_another() {
     let server = start(GatewayConfig { connections_max: 32, ..small_budget() }).await;
     let user = user(&server);
-    // The interim response shows that the request has been authenticated.
+    // The `100 Continue` response shows that the request has been authenticated.
     let begin = async |request: RequestBuilder<'_>, source| {
         let head = hostile::head(request.header("expect", "100-continue"), 2);
         let mut stream = hostile::send(&server, source, &head).await;

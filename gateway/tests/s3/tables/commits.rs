@@ -1,4 +1,4 @@
-//! Clients delete their files when a commit is refused, so one that may have taken effect is never refused.
+//! Iceberg clients delete their files when a commit is refused, so a commit that may have taken effect is never refused.
 
 use bytes::Bytes;
 use cairn_core::clock::SystemClock;
@@ -109,7 +109,7 @@ async fn commit_without_a_quorum_gets_500_and_not_503() {
 enum Fault<'a> {
     /// The commit is executed, but the client gets an empty response with this status, or no response for `None`.
     LostResponse(Option<StatusCode>),
-    /// Another client has just rewritten the entry.
+    /// Another client has just rewritten the table's catalog entry.
     Contention,
     /// The file with this path has just been deleted.
     Deletion(&'a str),

@@ -135,7 +135,7 @@ async fn list_in_pages(http: &HttpClient, route: &str, field: &str, size: usize)
 #[tokio::test]
 async fn pages_list_each_name_once() {
     let (_server, user) = start().await;
-    // The namespace's own objects sort between the first two children.
+    // The objects that store the namespace `sales` itself sort between its children `1` and `a`.
     let children = ["1", "a", "a-b", "b"].map(|child| json!(["sales", child]));
     for child in &children {
         post(&user, "bucket/namespaces", &json!({"namespace": child})).await.ok();

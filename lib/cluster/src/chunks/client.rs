@@ -70,7 +70,7 @@ async fn refresh_node(drives: &[&RemoteDrive]) {
             Ok(Some(None)) => {
                 cache.record_failure(Fault::new(FaultKind::Hung, "it does not report its health; check the disk"))
             }
-            // The drive failed to open at startup.
+            // The node does not list the drive, which means that the drive failed to open at startup.
             Ok(None) => cache.record_failure(Fault::new(FaultKind::Unreachable, "not connected")),
             Err(reason) => cache.record_failure(Fault::new(FaultKind::Unreachable, reason.as_str())),
         }

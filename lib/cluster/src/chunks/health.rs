@@ -41,7 +41,8 @@ type HealthRead = Shared<BoxFuture<'static, Option<HealthReport>>>;
 #[derive(Default)]
 struct DriveReports {
     number: Mutex<u64>,
-    /// The unfinished read and its deadline. Polls share it, so a hung drive occupies one thread and is waited for once.
+    /// The unfinished health read and its deadline. Polls share the read, so a hung drive occupies one thread and is waited for
+    /// once.
     reading: Mutex<Option<(HealthRead, Instant)>>,
 }
 

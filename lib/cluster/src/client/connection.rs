@@ -186,7 +186,7 @@ impl Connection {
         *request.method_mut() = hyper::Method::POST;
         let lost = |reason: &dyn std::fmt::Display| CallError::ConnectionLost(target, Arc::from(reason.to_string()));
         let http_response = timeout_at(deadline, self.sender.send_request(request)).await.map_err(|_| timed_out())?;
-        // The top-level messages of hyper are not specific enough, so the sources are included.
+        // hyper's top-level error messages are not specific enough, so include the chain of causes.
         let http_response = http_response.map_err(|error| lost(&format!("{:#}", anyhow::Error::from(error))))?;
         if http_response.status() != hyper::StatusCode::OK {
             return Err(lost(&"the peer is an HTTP server but not a Cairn node"));

@@ -59,7 +59,7 @@ impl Keys {
     }
 }
 
-/// The current keys of a process, shared by its client and its server, and the generation in which it uses them.
+/// The current connection keys of a process, shared by its client and its server, and the cluster generation that it belongs to.
 #[derive(Debug)]
 pub struct Keyring {
     keys: watch::Sender<Arc<Keys>>,

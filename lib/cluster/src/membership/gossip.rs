@@ -105,7 +105,7 @@ impl GossipMembership {
         Ok(Self { node, members, info, contacts, stopping, watcher_task })
     }
 
-    /// Sends one round of gossip to each address written to this channel. It supplements the seeds, which cannot change.
+    /// A channel for addresses beyond the seeds, which are fixed. Each address written to it gets one round of gossip.
     pub fn contacts(&self) -> watch::Sender<Vec<SocketAddr>> {
         self.contacts.clone()
     }

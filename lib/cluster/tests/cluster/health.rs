@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 
 use crate::support::{SECRET, key, loopback};
 
-/// A drive whose health takes a system call that can hang. A poll uses nothing else.
+/// A drive whose health query can hang, as a system call can. Health polls use none of its other operations.
 #[derive(Debug, Default)]
 struct HangingDrive {
     id: u64,

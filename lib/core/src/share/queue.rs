@@ -17,11 +17,11 @@ pub struct FairQueue<T> {
     weight: usize,
     holdings: Holdings,
     lanes: BTreeMap<Share, Lane<T>>,
-    /// Advances with each arrival and each turn.
+    /// Increases whenever an item is added or served.
     sequence: u64,
 }
 
-/// The items of one share. It is never empty.
+/// The queued items of one [`Share`]. A lane is never empty.
 #[derive(Debug)]
 struct Lane<T> {
     /// With their weights, by sequence number.
@@ -101,7 +101,7 @@ impl<T> FairQueue<T> {
         lane.items.keys().next().map(|&sequence| Ticket { sequence, share })
     }
 
-    /// Removes an item, and counts that as a turn of its share.
+    /// Removes an item, and moves its account, user and source to the back of the round-robin order.
     pub(super) fn serve(&mut self, ticket: Ticket) -> Option<T> {
         self.sequence += 1;
         for (share, lane) in self.lanes.iter_mut().filter(|(share, _)| share.account == ticket.share.account) {

@@ -46,8 +46,8 @@ type Fetch<'a> = BoxFuture<'a, (usize, Result<Parts, ChunkError>)>;
 type Hedge<'a> = Pin<Box<dyn Future<Output = Result<Vec<Parts>, ReadStripeError>> + Send + 'a>>;
 
 impl StripeReader {
-    /// Reads all ranges, hedging if necessary. `first` is a read of the first range that has already started. No read
-    /// is late until one hedge delay after `turn` has completed.
+    /// Reads all ranges, hedging if necessary. `first` is an already started read of the first range. The hedge delay begins only
+    /// when the future `turn` has completed.
     pub(super) async fn read_hedged<'a>(
         &'a self,
         stripe: &'a StripePlacement,
@@ -74,7 +74,7 @@ impl StripeReader {
         while fetches.len() + skipped.len() > 0 {
             let pending = fetches.len() + skipped.len();
             if fetches.is_empty() && hedge.is_none() {
-                // Only avoided drives remain. They have not been read, so the hedge starts without a delay.
+                // Only the ranges on drives that are avoided as slow remain. No read was sent to them, so hedge at once.
                 (hedge, pending_at_hedge) = (start_hedge(&outcomes), pending);
             }
             tokio::select! {
@@ -129,8 +129,8 @@ impl StripeReader {
         self.read_degraded(stripe, runs.into_iter().zip(outcomes).collect(), reported).await
     }
 
-    /// Starts the reads of all ranges except those on avoided drives. Returns the reads, the indexes of the skipped
-    /// ranges, and the mask of their positions.
+    /// Starts the reads of all ranges except those on drives that are avoided as slow. Returns the reads, the indexes of the
+    /// skipped ranges, and the mask of their positions.
     fn start_reads<'a>(
         &'a self,
         stripe: &'a StripePlacement,

@@ -31,7 +31,7 @@ pub(super) const HEDGE_DELAY_MAX: Duration = Duration::from_secs(2);
 /// The delay before any latency has been measured.
 const HEDGE_DELAY_INITIAL: Duration = Duration::from_millis(200);
 
-/// Reads above each of these sizes are tracked separately, because they are slower on any drive.
+/// Read latencies are tracked in size classes with these limits, because larger reads are slower on any drive.
 const SIZE_CLASS_LIMITS: [usize; 2] = [256 * 1024, 1024 * 1024];
 const SIZE_CLASSES: usize = SIZE_CLASS_LIMITS.len() + 1;
 

@@ -128,7 +128,8 @@ impl FaultyFs {
         self.disk().flip_bit(path, offset, bit)
     }
 
-    /// Flips one bit in each written page of the files at or below `path`, with the given probability. Returns their number.
+    /// Flips one bit in each written page of the files at or below `path`, with probability `chance`. Returns the number of
+    /// flips.
     pub fn rot(&self, path: &Path, chance: f64) -> usize {
         self.disk().rot(path, chance)
     }

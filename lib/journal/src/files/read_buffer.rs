@@ -1,7 +1,7 @@
 //! A pool of buffers in huge pages, into which the device reads.
 //!
 //! The device gets one memory segment for each page. A virtual disk reads five times as fast into huge pages as into small ones.
-//! Unlike write buffers, these are handed to readers, so the pool shrinks again after they return.
+//! Unlike write buffers, these buffers are handed to readers, so the pool shrinks again after the readers drop them.
 
 use std::collections::VecDeque;
 use std::io;

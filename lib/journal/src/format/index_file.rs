@@ -41,7 +41,7 @@ pub(crate) struct IndexHeader {
     /// The end of the committed frames.
     pub end: u64,
     pub chain: Chain,
-    /// The segments that may differ from their frames.
+    /// The segments that may have changed since their frames were written to the index file.
     pub changed: Vec<u32>,
 }
 

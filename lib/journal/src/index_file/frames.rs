@@ -26,7 +26,7 @@ impl FrameFile {
         Self { file, end: BLOCK_BYTES, chain: Chain::default() }
     }
 
-    /// Writes and syncs frames. A start ignores them until [`Self::commit`], so an error leaves the file valid.
+    /// Writes and syncs frames. Recovery ignores them until [`Self::commit`], so an error leaves the file valid.
     pub fn append(&mut self, frames: &[Frame]) -> io::Result<()> {
         if frames.is_empty() {
             return Ok(());

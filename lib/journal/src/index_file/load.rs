@@ -37,7 +37,7 @@ pub(super) struct StoredSegment {
 #[derive(Debug)]
 pub(crate) struct LoadedIndex {
     pub(super) file: FrameFile,
-    /// Only the segments that the directory lists.
+    /// The indexed segments, without those whose files are no longer in the journal's directory.
     pub(super) stored: BTreeMap<u32, StoredSegment>,
     /// The highest ordinal in any frame. Reusing an ordinal would make the next start discard the file.
     pub last_ordinal: Option<u32>,

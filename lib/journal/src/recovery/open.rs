@@ -211,7 +211,7 @@ impl Opener<'_> {
     }
 
     fn start_index(&mut self) {
-        // A full drive has only the reserve left, so the index file may borrow half of it.
+        // The index file may use half of the journal's space reserve, because a full drive has no other free space.
         let reserve_bytes = self.options.reserve_bytes / 2;
         let start = |options| IndexFile::start(self.segments.clone(), options, reserve_bytes, self.loaded.as_ref());
         self.index = self.options.index_file.map(start);
@@ -348,7 +348,7 @@ impl Opener<'_> {
         let counts = SegmentUsage { length, end: length, sealed: true, ..counts(&footer.entries, &*file, holes) };
         let next_sequence = footer.trailer.next_sequence;
         self.next_sequence = self.next_sequence.max(next_sequence);
-        // A segment with damage gets no summary, so that each start reports the damage and retries failed reads.
+        // Leave a damaged segment out of the index file, so that each startup reports the damage and retries failed reads.
         if let Some(index) = &mut self.index
             && !findings.iter().any(|finding| matches!(finding, Finding::Damaged(_)))
         {

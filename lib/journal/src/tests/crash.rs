@@ -391,7 +391,7 @@ proptest! {
         run(seed, &steps);
     }
 
-    /// The same holds with an index file, and damaging that file never changes which records are found.
+    /// The crash guarantees also hold with an index file, and damaging that file never changes which records are found.
     #[test]
     fn guarantees_hold_with_index_file(seed: u64, steps in proptest::collection::vec(step_with_index_file(), 1..50)) {
         run_with(seed, Some(LIMITS), &steps);

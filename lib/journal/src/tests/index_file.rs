@@ -1,4 +1,4 @@
-//! Starts from the index file, and what happens when it is missing, damaged, stale or cannot be written.
+//! Tests of opening a journal from its index file, also when that file is missing, damaged, stale or unwritable.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! Shows how costs change as the tree grows: inserts objects with random keys into one copy and reports each tenth. Then it
-//! deletes a range and scans it.
+//! Shows how costs change as the tree grows: inserts objects with random keys, with one copy of each run, and reports after each
+//! tenth of them. Then it deletes a range and scans it.
 //!
 //! Run `cargo measure -p cairn-lsm --bench scale`. `SCALE_ROWS` sets the number of rows, `SCALE_DIVISOR` divides all sizes,
 //! `SCALE_INDEX_CACHE_KIB` overrides the index cache and `SCALE_DIR` sets the directory. One thread does all the work, so the
@@ -59,7 +59,7 @@ struct Bench {
     options: LsmOptions,
     directories: [PathBuf; 1],
     counters: Arc<Counters>,
-    /// The most space that was in use beyond what remained when compaction had caught up.
+    /// The peak of temporary space: bytes in use beyond those that remained once compaction had caught up.
     temporary_bytes: u64,
 }
 

@@ -44,7 +44,7 @@ pub(super) fn read_page_cache(file: &dyn File, buffer: &mut [u8], offset: u64) -
     if file.read_exact_at_cached(buffer, offset)? { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
 }
 
-/// Whether a failure says nothing about the copy: its drive has not responded, or the process lacks a resource.
+/// Whether the run's copy may be intact despite this failure: its drive has not responded, or the process lacks a resource.
 pub(super) fn is_transient(reason: &RunFileError) -> bool {
     /// `ENFILE` and `EMFILE`, which have no `ErrorKind`.
     const TOO_MANY_OPEN_FILES: [Option<i32>; 2] = [Some(23), Some(24)];

@@ -225,7 +225,7 @@ fn read_direct(file: &dyn File, buffer: &mut [u8], offset: u64) -> std::io::Resu
 pub struct ReadBack {
     name: RunRef,
     copies: Vec<RunCopy>,
-    /// The current copy, the handles of its data blocks once they are read, and the next block.
+    /// The copy being verified. `handles` lists its data blocks once they are known, and `block` is the next to verify.
     copy: usize,
     handles: Vec<BlockHandle>,
     block: usize,

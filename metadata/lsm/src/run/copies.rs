@@ -105,7 +105,8 @@ impl Location {
         if let Some(file) = self.if_open() {
             return Ok(file);
         }
-        // Opening can wait for the device, so the lock is not held. All readers share the file that was opened first.
+        // Open without the lock, because opening can wait for the device. If readers race, all use the file that was opened
+        // first.
         let opened = open_file(context.files.as_ref(), &self.path);
         let mut slot = self.file.lock();
         if let Some(file) = slot.as_ref().and_then(Weak::upgrade) {

@@ -26,7 +26,7 @@ enum Step {
     },
     /// The first step of a purge.
     Purge(Vec<u8>, Vec<u8>),
-    /// Some planned steps, which continue those merges and purges.
+    /// Runs up to this many planned compaction steps, which continue unfinished merges and purges.
     Compact(usize),
     Checkpoint,
     RemoveObsolete,

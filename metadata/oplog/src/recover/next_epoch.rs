@@ -82,8 +82,9 @@ pub(super) fn plan_next_epoch(
     Ok(Decision::Start(Box::new(StartPlan { base: base.map(|base| base.id), kept, copies, joining, epoch })))
 }
 
-/// Returns the quorums of the base and of the attempts that may have begun, each of which must sync the new epoch. Also
-/// returns whether the epoch is forced: a loss is accepted, or a quorum had to do without drives that were declared lost.
+/// Returns the quorums that must sync the new epoch: those of the epoch that it continues, and of dropped attempts at an epoch
+/// that may have begun. Also returns whether the epoch is forced: a loss is accepted, or a quorum had to do without drives that
+/// were declared lost.
 fn plan_prior_quorums(
     lineage: &Lineage,
     params: &RecoveryParams,

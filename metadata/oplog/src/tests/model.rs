@@ -330,7 +330,8 @@ impl LogModel {
         Some(())
     }
 
-    /// Checks one more start without a flag, on each subset of the drives of a stopped server.
+    /// Whether `holds` is true of every start that a stopped server would accept without `--without`, on any subset of its
+    /// drives.
     fn every_start(&self, state: &State, holds: impl Fn(&StartPlan) -> bool) -> bool {
         let plan = |present| self.plan(state, &Start { present, ..Start::default() });
         state.process.is_some() || subsets(&self.all()).into_iter().filter_map(plan).all(|plan| holds(&plan))

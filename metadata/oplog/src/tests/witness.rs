@@ -80,7 +80,7 @@ struct Machine {
     appends: u64,
     /// Whether the absent drives return while the log runs.
     rejoins_online: bool,
-    /// Whether a run ends with a shutdown.
+    /// Whether each run of the log ends with a clean shutdown.
     closes: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Keeps the witness's record of a running log up to date.
 //!
-//! The record is a lease on group numbers: the log forms no group beyond its `limit`, so a drive that has one proves that the record
-//! is outdated. It is renewed when half is used, and sized by the growth since the last renewal, so a steady load never waits for it.
-//! A witness that fails or hangs does not stop the log. The log then passes the stored limit, and that record confirms nothing.
+//! The record is a lease on group numbers: the log forms no group beyond `limit`, so a later group on a drive proves the record
+//! outdated. The lease is renewed when half is used, and sized by the log's growth since the last renewal, so a steady load never
+//! waits. If the witness fails or hangs, the log continues past the stored limit, and the stored record then confirms nothing.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::group::GroupNumber;
 use crate::oplog::{Shared, apply_effects};
 use crate::pipeline::{Effects, Pipeline};
 
-/// An acknowledged group is recorded after at most this long.
+/// The longest delay before an acknowledged group is recorded in the witness.
 const RECORD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The longest that a slow witness delays appends.
@@ -43,7 +43,7 @@ pub(crate) struct Recorder {
     witness: Arc<dyn Witness>,
     /// The last record that was given to the witness, which may have failed to store it.
     pub recorded: Mutex<WitnessRecord>,
-    /// Held until a write returns, so that a disk that hangs takes only one thread.
+    /// Held until a write to the witness returns, so that a hung disk blocks only one thread.
     writing: Arc<tokio::sync::Mutex<()>>,
     pub wake: Notify,
 }

@@ -11,7 +11,7 @@ use crate::node::MetadataNode;
 /// Why a sole voter's clock is ahead of the confirmed time. Only an operator knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gap {
-    /// The time has really passed, and counts toward all periods.
+    /// The server was off: the time has really passed, and counts toward retention and all other periods.
     WasOff,
     /// The clock was behind, so the dates from `since` on are moved forward.
     WasBehind { since: WallTime },
@@ -26,7 +26,7 @@ pub struct Confirmation {
     pub gap: Option<Gap>,
 }
 
-/// The differences between the log and the clocks. Those of a few seconds count as 0.
+/// The differences between the log's time and the wall clocks. A difference of a few seconds counts as 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockPlan {
     /// The time according to a majority of the clocks, or according to a sole voter's clock.
@@ -53,7 +53,7 @@ pub enum ClockError {
 /// How the log's time is off, as any member can tell without a probe. Differences within the tolerance count as 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ClockOffsets {
-    /// How far the date is ahead of the clocks.
+    /// How far the log's date is ahead of the wall clocks.
     pub ahead_ms: u64,
     /// How far a sole voter's confirmed time is behind its clock.
     pub late_ms: u64,

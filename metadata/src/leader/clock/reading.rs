@@ -1,4 +1,4 @@
-//! Reads the members' clocks, and finds the times between which a majority of them places the present.
+//! Reads the members' wall clocks, and finds the lower and upper bounds on the current time that a majority supports.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use crate::raft::{Leadership, MemberStatus};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The interval while some clocks differ, or a sole voter has not reached its learners. The others may be about to follow.
+/// The shorter interval between clock readings while a sole voter has not reached its learners, or while some clocks differ,
+/// because the other clocks may be about to step too.
 const UNSETTLED_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long to wait for each further member when a majority has responded but disagrees. Proposals may be delayed.
@@ -135,7 +136,7 @@ pub(crate) async fn current(node: &Node) -> (Now, Reading) {
     }
 }
 
-/// Takes a new reading, and returns the time until the next is due.
+/// Reads the members' clocks again, and returns the time until the next reading is due.
 pub(crate) async fn refresh(node: &Node) -> Duration {
     let leadership = *node.raft.leadership().borrow();
     let sent = Now::read(&*node.clock);
@@ -185,7 +186,7 @@ async fn offset(node: &Node, member: &MemberStatus, sent: Now) -> Option<(i128, 
     Some((i128::from(wall.0) - i128::from(wall.0.clamp(sent.wall.0, received)), stepped_ms))
 }
 
-/// Keeps the reading fresh while this member leads.
+/// Keeps the reading of the members' clocks up to date while this member leads.
 pub(crate) async fn refresh_while_leader(node: std::sync::Arc<Node>) {
     let mut leadership = node.raft.leadership();
     let refreshing = async {

@@ -14,7 +14,7 @@ use crate::rows::identity::EntityId;
 use crate::rows::limit::LimitScope;
 use crate::source::RowError;
 
-/// An upper bound for removing one token: its row, and the ledgers of its payers.
+/// The most rows that removing one idempotency token touches: its own, and the ledgers of the account and user charged for it.
 const TOKEN_ROWS_MAX: usize = 3;
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
@@ -144,7 +144,7 @@ fn run(
     Ok(outcomes)
 }
 
-/// Removes those of the tokens that have expired, as far as the budget allows.
+/// Removes the given idempotency tokens if they have expired, as far as the operation's budget allows.
 pub(crate) fn expire_tokens(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

@@ -94,7 +94,7 @@ fn set_bucket(
     rows.put(&id, BucketRow { backup: Some(state), ..(*before).clone() })
 }
 
-/// Rejects a copy that would share the data of an excluded bucket, which is in no pack. The next attempt rewrites the data.
+/// Rejects an object copy that would share the data of a bucket excluded from the backup. The retry rewrites the data instead.
 pub(crate) fn require_included(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

@@ -58,7 +58,7 @@ pub(crate) fn admit(operation: &Operation) -> Result<(), Stop> {
     if adds { Err(Rejection::InsufficientCapacity.into()) } else { Ok(()) }
 }
 
-/// Rejects a new row while a node is full, for operations that do not always add one.
+/// Rejects the operation while a node is full. Operations that only sometimes add a row call it when they do.
 pub(crate) fn admit_row(rows: &mut Transaction<'_>) -> Result<(), Stop> {
     match rows.require::<ClusterRow>(&())?.full_nodes() {
         [] => Ok(()),

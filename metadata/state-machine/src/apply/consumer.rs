@@ -124,8 +124,8 @@ pub(crate) fn configure(
     publish_cursor(rows, context, bucket)
 }
 
-/// Closes the notification consumers that have events left when their bucket is deleted. The others go with their
-/// configuration: replication must not compare a bucket that does not exist.
+/// When a bucket is deleted, marks its notification consumers that have undelivered events as closed. Other consumers are removed
+/// with their configuration: replication must not compare a bucket that does not exist.
 pub(crate) fn close(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
     for (id, row) in of_bucket(rows, bucket)? {
         let (prefix, from) = (bucket_prefix(Table::Change, bucket), ChangeRow::key_after(bucket, row.cursor));
@@ -349,7 +349,7 @@ fn new_comparison(context: &Context<'_>, cause: ComparisonCause, repair: bool) -
     }
 }
 
-/// What lets a new [`Comparison`] rely on the listings.
+/// The evidence that lets a new [`Comparison`] rely on the object listings of the bucket and its replica.
 #[derive(Clone, Copy)]
 struct Trust {
     delivered_through: VersionId,
@@ -395,7 +395,7 @@ fn start_comparison(
     }
 }
 
-/// A pass that repairs is not restarted, or frequent gaps would keep it from ever reaching the last keys.
+/// Starts a repairing comparison, or queues one behind a running one. Restarted at each gap, it might never reach the last keys.
 fn require_repair(row: &mut ConsumerRow, context: &Context<'_>, cause: ComparisonCause, trust: Option<Trust>) {
     match &mut row.comparison {
         Some(running) if running.finished.is_none() && running.repair => running.repeat = true,

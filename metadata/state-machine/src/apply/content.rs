@@ -85,7 +85,7 @@ fn check_copy(rows: &mut Transaction<'_>, content: &Content, profile: ProfileId)
     }
 }
 
-/// The source of a copy, and the index at which it is looked up if that is not now.
+/// The source version of an object copy, and the past index at which to look it up (`None` for the present).
 pub(crate) type Source<'k> = (BucketId, &'k ObjectKey, VersionId, Option<LogIndex>);
 
 /// The content and size of the source version of a copy.

@@ -30,7 +30,7 @@ pub(crate) struct Context<'a> {
     pub(crate) machine_version: u8,
     /// The entry's wall clock time, used for timestamps.
     pub(crate) time: WallTime,
-    /// A lower bound of the time, by which object locks, idempotency tokens and revoked logins expire.
+    /// A lower bound on the true time. Object locks, idempotency tokens and revoked logins expire by this time.
     pub(crate) lock_time: WallTime,
     pub(crate) session: Option<SessionId>,
     pub(crate) proposal: &'a Proposal,

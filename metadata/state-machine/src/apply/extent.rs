@@ -135,7 +135,8 @@ pub(crate) fn share(rows: &mut Transaction<'_>, ranges: &[ExtentRange]) -> Resul
     Ok(())
 }
 
-/// Rejects a copy whose source was offloaded after the gateway examined it. The next attempt rewrites the data.
+/// Rejects an object copy whose source moved to a remote storage class after the gateway examined it. The retry rewrites the
+/// data.
 pub(crate) fn require_local(rows: &mut Transaction<'_>, ranges: &[ExtentRange]) -> Result<(), Stop> {
     for range in ranges {
         if rows.require::<ExtentRow>(&range.extent)?.place == ExtentPlace::Remote {

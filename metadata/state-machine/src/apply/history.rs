@@ -165,7 +165,7 @@ pub(crate) fn set_feed(
     update(rows, context, bucket, |history| history.feed = retention)
 }
 
-/// Changes the settings, the feed, the consumers or the listener. What is switched on starts at this operation.
+/// Applies `change` to a bucket's [`HistoryRow`]. History or a feed that it switches on starts at this operation.
 pub(crate) fn update(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -185,7 +185,7 @@ pub(crate) fn update(
     store(rows, bucket, history).map(|()| Outcome::Done)
 }
 
-/// Writes the row, or removes it with the deleted bucket if nothing is left.
+/// Writes the history row, or removes it if it is obsolete. A deleted bucket is removed with its history row.
 fn store(rows: &mut Transaction<'_>, bucket: BucketId, row: HistoryRow) -> Result<(), Stop> {
     if !row.is_obsolete() {
         return rows.put(&bucket, row);

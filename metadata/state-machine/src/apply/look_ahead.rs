@@ -1,5 +1,5 @@
-//! Requests the rows that an operation is likely to read, after it has stopped at one that the source could not supply
-//! at once. An operation with many extents would otherwise reveal only one such row per attempt.
+//! After an operation has stopped at an uncached row, requests the other rows that it is likely to read. An operation with many
+//! extents would otherwise reveal only one uncached row per attempt.
 //!
 //! Nothing that is read here affects a result, so errors are ignored and the lists need not be complete.
 
@@ -127,7 +127,7 @@ impl LookAhead<'_> {
         parts.iter().for_each(|part| self.release(ranges_of(&part.content)));
     }
 
-    /// Expired rows are old, and so are rarely cached.
+    /// Requests the rows that the expiry of history will read. They are old, and so are rarely cached.
     fn expire(&self, bucket: BucketId) {
         let Some(history) = self.get::<HistoryRow>(&bucket) else { return };
         let from = ChangeRow::key_after(bucket, history.expired);

@@ -159,7 +159,7 @@ fn advance(
     Ok(())
 }
 
-/// Must be called before the row of an ended migration is replaced or removed, because history can outlive it.
+/// Saves an ended migration's period in the bucket's history row. Call it before the migration's row is replaced or removed.
 pub(crate) fn keep_period(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<(), Stop> {
     if let Some(migration) = rows.get::<MigrationRow>(&bucket)?
         && let Some(history) = rows.get::<HistoryRow>(&bucket)?.filter(|history| history.settings.is_some())
@@ -173,7 +173,7 @@ pub(crate) fn keep_period(rows: &mut Transaction<'_>, bucket: BucketId) -> Resul
     Ok(())
 }
 
-/// Rejects a readable index at which the bucket was being migrated.
+/// Rejects a past index at which the bucket was being migrated, and so may have lacked objects that were still at the source.
 pub(crate) fn check_outside(rows: &mut Transaction<'_>, bucket: BucketId, index: LogIndex) -> Result<(), Stop> {
     let history = rows.require::<HistoryRow>(&bucket)?;
     let periods = MigrationPeriod::all(&history, rows.get::<MigrationRow>(&bucket)?.as_deref());
@@ -212,7 +212,7 @@ fn put_report(rows: &mut Transaction<'_>, bucket: BucketId, report: MigrationRep
     if report.findings.is_empty() { rows.remove::<MigrationReportRow>(&bucket) } else { rows.put(&bucket, report) }
 }
 
-/// The cursor keeps each step from scanning the tombstones of the earlier ones.
+/// Removes the next per-key rows of a migration. It resumes at a cursor, to avoid scanning the tombstones of earlier steps.
 fn clean(rows: &mut Transaction<'_>, bucket: BucketId, row: &mut MigrationRow) -> Result<(), Stop> {
     let cursor = row.progress.cursor.take();
     let prefix = bucket_prefix(Table::RemovedImport, bucket);

@@ -93,7 +93,7 @@ pub(crate) fn put(
         Some(upload) => rows.require::<UploadRow>(&(bucket, key.clone(), upload))?.writer,
         None => context.writer,
     };
-    // The parts of an upload are already counted.
+    // Skip the quota check when a multipart upload completes, because its parts are already counted.
     let totals = object.totals(rows, context, upload.is_some() || context.group.is_some())?;
     let added = object.add(rows, context, kind, writer)?;
     object.check_quotas(rows, context, upload)?;
@@ -167,8 +167,8 @@ pub(crate) fn revert(
     totals.check(rows)
 }
 
-/// Adds a version to a fork, with its id and date, below those that the key already has. It is private, because the
-/// policy that restricted its ACL is not copied.
+/// Adds a version to a fork with its original id and date, as the oldest of its key. The version becomes private, because the
+/// bucket policy that restricted its ACL is not copied.
 pub(crate) fn append(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -315,7 +315,8 @@ fn update_attributes(
     validate_attributes(attributes)?;
     let protects = attributes.lock.is_some_and(|lock| lock.is_much_stronger_than(old_lock, context.lock_time));
     if row != *before {
-        // In a bucket with history or a feed, every change adds rows, so only a bounded number is accepted when space is short.
+        // With history or a feed, every change adds rows. When space is short, accept only a much stronger lock: few such changes
+        // can follow each other.
         if !protects {
             object.recorder.admit(rows, context)?;
             if object.recorder.is_recording() {
@@ -365,7 +366,7 @@ pub(crate) fn set_retention(
     update_attributes(rows, context, version_ref, Event::Retention, |attributes, bucket_lock, row| {
         bucket_lock.ok_or(Rejection::ObjectLockNotEnabled)?;
         let lock = attributes.lock.unwrap_or_default();
-        // A retention that began at a provisional date has not ended, but can be extended.
+        // A retention period whose start date is still provisional counts as running, so it can be extended but has not expired.
         let has_ended =
             lock.corrected(row.modified, row.period_start(&clock)).allows_change(None, context.lock_time, None);
         let held = lock.corrected(row.modified, clock.corrected(row.modified, row.version.index));
@@ -460,7 +461,7 @@ impl<'k> ObjectUpdate<'k> {
         Ok(Some(VersionLock { retention: requested.retention.or(default), ..requested }))
     }
 
-    /// An atomic group checks the quotas itself, after its last member. `upload` is the one that the new version completes.
+    /// Skipped in an atomic group, which checks once at its end. `upload` is the multipart upload that the new version completes.
     fn check_quotas(
         &self,
         rows: &mut Transaction<'_>,

@@ -1,4 +1,4 @@
-//! Maintains the copies of extents, their queue and their packs. See [`crate::rows::pack`].
+//! Maintains the external backup's copies of extents, its upload queue and its packs. See [`crate::rows::pack`].
 //!
 //! ```text
 //! enters a stripe --> queued --Copy--> packed --Offload--> remote --MoveExtent--> packed
@@ -382,7 +382,7 @@ fn change_pack(
     put_ledger(rows, ledger)
 }
 
-/// The cut that needs an extent which was queued at this index.
+/// The backup's current cut, if it includes an extent that was queued for upload at this index.
 fn cut_of(ledger: &mut CopyLedgerRow, queued: LogIndex) -> Option<&mut Cut> {
     ledger.cut.as_mut().filter(|cut| queued <= cut.point.index)
 }

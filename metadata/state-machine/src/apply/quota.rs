@@ -36,7 +36,7 @@ pub(crate) fn usage(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<Usag
     Ok(Usage::checked_of(&*rows.require::<BucketLedgerRow>(&bucket)?, &uploads)?)
 }
 
-/// Rejects a change that increases the usage of a bucket, account or user beyond its quota or beyond the implicit one.
+/// Rejects a change that increases the usage of a bucket, account or user beyond its quota or beyond `USAGE_BYTES_MAX`.
 pub(crate) fn check(scope: LimitScope, quota: Option<Quota>, before: Usage, after: Usage) -> Result<(), Stop> {
     if after.bytes > before.bytes.max(USAGE_BYTES_MAX) {
         return Err(Rejection::usage_limit_exceeded(scope).into());

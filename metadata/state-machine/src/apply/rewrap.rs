@@ -1,7 +1,8 @@
 //! Replaces the wrapped data key of a version, a past row or an upload by compare-and-set.
 //!
-//! Nothing else in the row changes, so Object Lock does not prevent it, and history keeps no copy with the old key. The target is
-//! named by its id and never as "the newest version", so an overwrite cannot receive the data key of the version that it replaced.
+//! Nothing else in the row changes, so Object Lock does not prevent a rewrap, and history keeps no copy with the old key. The
+//! version is named by its id and never as "the newest", so an overwrite cannot receive the data key of the version that it
+//! replaced.
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};

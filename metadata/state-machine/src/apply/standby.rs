@@ -104,7 +104,7 @@ fn pair(rows: &mut Transaction<'_>, context: &Context<'_>, new: Site, peer: &Pee
     store(rows, Site { settings_changed: context.index, ..new })
 }
 
-/// Does nothing unless the site is paired and the bucket is complete.
+/// Starts to track a bucket for the other site. Does nothing unless the site is paired and the bucket is complete.
 pub(super) fn track(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
     let Some(site) = site(rows)?.filter(|site| site.pairing == Pairing::Paired) else { return Ok(()) };
     if rows.get::<BucketRow>(&bucket)?.is_none_or(|row| row.filling.is_some()) {
@@ -140,7 +140,7 @@ pub(super) fn update_tracking(
     rows.put(&bucket, HistoryRow { tracking: Some(tracking), ..(*history).clone() })
 }
 
-/// Reads no further row on a site that was never paired, so that the entries of version 11 keep their budget.
+/// An unpaired site does not read the history row, so that entries of state machine version 11 use the same budget as before.
 pub(super) fn tracking(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<Option<Tracking>, Stop> {
     if site(rows)?.is_none() {
         return Ok(None);

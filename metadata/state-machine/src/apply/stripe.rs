@@ -165,7 +165,7 @@ pub(crate) fn add_extent(rows: &mut Transaction<'_>, id: StripeId, length: u32) 
     rows.put(&id, StripeLiveRow { extents: live.extents.plus(1)?, bytes: live.bytes.plus(length.into())?, ..*live })
 }
 
-/// Adds one to the extents of a stripe that are also in a pack, or subtracts one.
+/// Increments or decrements a stripe's count of the extents that also have a copy in a backup pack.
 pub(crate) fn change_copied(
     rows: &mut Transaction<'_>,
     id: StripeId,

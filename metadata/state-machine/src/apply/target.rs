@@ -1,4 +1,4 @@
-//! Adds, replaces and removes targets, and counts their users.
+//! Adds, replaces and removes targets, and counts the consumers and migrations that use each.
 
 use crate::apply::context::Context;
 use crate::apply::standby;

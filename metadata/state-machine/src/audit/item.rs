@@ -19,7 +19,7 @@ pub(super) enum Item {
     Queued(ExtentId),
     PackBytes(WriteId),
     RemoteBytes(WriteId),
-    /// A row in the index of ids, with the hash of its key.
+    /// A row in the index of foreign version ids, with the hash of its key.
     ForeignId(BucketId, VersionId, u128),
 }
 

@@ -63,7 +63,7 @@ pub(super) fn consumers_match_configurations(rows: &Loaded, violations: &mut Vec
     }
 }
 
-/// Recording and trimming depend on the lowest cursor in the bucket's history row.
+/// Each bucket's history row has the lowest cursor of its consumers. The recording and trimming of changes depend on that.
 pub(super) fn consumers_hold_their_changes(rows: &Loaded, violations: &mut Vec<String>) {
     let mut lowest = BTreeMap::new();
     for ((bucket, _), row) in &rows.consumers {

@@ -26,7 +26,7 @@ pub(super) fn history_ledgers_balance(rows: &Loaded, violations: &mut Vec<String
     compare(&counted, &recorded.collect(), violations);
 }
 
-/// Each account and user counts the rows that name it as a payer.
+/// The history usage of each account and user equals the size of the rows that are charged to it.
 pub(super) fn history_usage_balances(rows: &Loaded, violations: &mut Vec<String>) {
     let past = rows.past.iter().map(|((_, key, _), past)| (past.payers, past.bytes(key)));
     let changes = rows.changes.values().map(|change| (change.payers, change.bytes()));
@@ -61,7 +61,7 @@ pub(super) fn history_has_a_bucket(rows: &Loaded, violations: &mut Vec<String>) 
     }
 }
 
-/// A tracked bucket has history, and during a round it keeps the index that clients see.
+/// A bucket tracked for a paired site has history. During a round, that history keeps the state that clients see readable.
 pub(super) fn rounds_keep_their_index(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         let tracked = rows.histories.get(id).and_then(|history| Some((history, history.tracking?)));
@@ -82,7 +82,7 @@ pub(super) fn snapshots_have_one_name(rows: &Loaded, violations: &mut Vec<String
     violations.extend(snapshots.symmetric_difference(&names).map(|it| format!("{it:?} has only one of its two rows")));
 }
 
-/// Exactly the running jobs have pins, and a bucket is filling exactly while its fork runs.
+/// Only running rewinds and forks pin indexes, and all of them do. A bucket is `filling` exactly while its fork job runs.
 pub(super) fn jobs_hold_their_pins(rows: &Loaded, violations: &mut Vec<String>) {
     let (mut needed, mut forks) = (BTreeSet::new(), BTreeSet::new());
     for (id, job) in &rows.jobs {

@@ -3,7 +3,7 @@
 use super::Loaded;
 use crate::rows::migration::{MigrationPeriod, MigrationState};
 
-/// A bucket is marked exactly while its migration is open, and per-key rows exist only until the migration has ended.
+/// `BucketRow::migration` is set exactly while the migration is open, and per-key rows exist only until it has ended.
 pub(super) fn migrations_mark_their_buckets(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         let open = rows.migrations.get(id).filter(|migration| migration.state.is_open());

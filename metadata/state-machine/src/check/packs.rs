@@ -1,4 +1,4 @@
-//! Checks the copies of extents against the queue, the packs and their ledger.
+//! Checks the backup copies of extents against the upload queue, the packs and their ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 

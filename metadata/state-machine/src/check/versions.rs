@@ -104,7 +104,7 @@ pub(super) fn version_ids_are_unique(rows: &Loaded, violations: &mut Vec<String>
     }
 }
 
-/// The index has exactly the ids of the versions that exist or that history keeps.
+/// The index of foreign ids has exactly the ids of the versions that exist or that history keeps.
 pub(super) fn foreign_ids_are_indexed(rows: &Loaded, violations: &mut Vec<String>) {
     let removed = rows.past.iter().filter(|(_, past)| past.removed);
     let versions = live_versions(rows).chain(removed.map(|((bucket, key, _), past)| (bucket, key, &past.row)));

@@ -16,7 +16,8 @@ pub enum BackupChange {
     /// Replaces or disables the external backup. Its progress is kept if the URL is unchanged.
     #[n(1)]
     SetExternal(#[n(0)] Option<BackupDestination>),
-    /// Accepted only from the repair leader, and only if the settings have not changed. The hold never moves back.
+    /// Records a backup's progress. Accepted only from the repair leader, and only if the backup's settings have not changed. The
+    /// garbage collection hold never moves back.
     #[n(2)]
     Report {
         #[n(0)]
@@ -31,18 +32,18 @@ pub enum BackupChange {
     PutFile(#[n(0)] String, #[n(1)] NewExtent),
     #[n(4)]
     RemoveFile(#[n(0)] String),
-    /// Adds the token of a claim that will be written to the external location. Accepted like a report.
+    /// Adds the token of a claim file that will be written to the external backup. Accepted on the same conditions as `Report`.
     #[n(5)]
     Claim {
         #[n(0)]
         configured: LogIndex,
         #[n(1)]
         token: u64,
-        /// The tokens of the newest claims in the location. They are kept, however many later claims fail to be written.
+        /// The tokens of the newest claim files in the external backup. The row keeps them, however many later claims fail.
         #[n(2)]
         follows: Vec<u64>,
     },
-    /// Lets the external backup begin a timeline above those in its location. Rejected if the settings have changed.
+    /// Starts a timeline above all that exist at the external backup's location. Rejected if the settings have changed.
     #[n(6)]
     TakeOver {
         #[n(0)]
@@ -58,7 +59,8 @@ pub enum BackupChange {
         #[n(1)]
         change: PackChange,
     },
-    /// Like `SetExternal`, but rejected if data has become remote after the index at which the new settings were checked.
+    /// Like `SetExternal`, but rejected if data moved to a remote storage class after this index, at which the settings were
+    /// checked.
     #[n(8)]
     ReplaceExternal(#[n(0)] BackupDestination, #[n(1)] LogIndex),
     /// Sets a bucket's backup state. `HoldsBackup` is ignored if an operator has already chosen a state.

@@ -32,7 +32,7 @@ pub enum ConsumerChange {
     /// Removes the failures, and acknowledges the gaps. Also removes the consumer of a deleted bucket, with its undelivered events.
     #[n(1)]
     Clear,
-    /// Asks a replication worker to send the failed keys again. If some are unlisted, it also starts a comparison.
+    /// Asks a replication worker to resend the failed keys. If some failures have no row, it also starts a comparison.
     #[n(2)]
     RetryFailures,
     /// Starts a deep comparison. Rejected with `ComparisonRunning` while a comparison that repairs is running.
@@ -53,7 +53,7 @@ pub enum ConsumerChange {
         #[n(1)]
         is_explained: bool,
     },
-    /// Starts a comparison as for new rules, which extends the locks of the replica after a correction of the time.
+    /// After a correction of the time, starts a comparison that extends the replica's Object Locks, as a rule change would.
     #[n(6)]
     CompareLocks,
     /// Accepted only from [`ConsumerRow::worker`].
@@ -62,7 +62,7 @@ pub enum ConsumerChange {
     /// The worker has found that the target lacks a witness, an object that it had received. This counts as a gap.
     #[n(8)]
     LostWitness,
-    /// Like `Compare`, but the pass relies on the listings where that is safe.
+    /// Like `Compare`, but compares only the object listings where that is safe.
     #[n(9)]
     CompareListings {
         #[n(0)]

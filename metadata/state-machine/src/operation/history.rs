@@ -29,7 +29,7 @@ pub struct Atomic {
     pub token: Option<CommitToken>,
 }
 
-/// `administrator` means that the caller may weaken the protection of history. The gateway checks that permission.
+/// An `administrator` field says that the caller may weaken the protection of history. The gateway checks that permission.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum HistoryChange {
     /// Replaces the settings by compare-and-set, also those of a deleted bucket. `None` switches history off, which is rejected
@@ -101,14 +101,14 @@ pub enum HistoryChange {
     /// Restores a deleted bucket under a free name, empty and private. The outcome is `BucketCreated`.
     #[n(7)]
     Undelete(#[n(0)] BucketName),
-    /// Releases past rows of a key, whatever protects them. Repeat it while the outcome is `Unfinished`.
+    /// Releases past rows of a key, regardless of what protects them. Repeat it while the outcome is `Unfinished`.
     #[n(8)]
     PurgeKey(#[n(0)] ObjectKey),
     /// Advances the horizon, removes old change rows, and releases what deleted snapshots kept. The state machine decides what is
     /// due. Repeat it while the outcome is `Unfinished`.
     #[n(9)]
     Expire {
-        /// Whether history beyond the guaranteed age must yield.
+        /// Whether history older than the guaranteed age must expire early to free space.
         #[n(0)]
         low_on_space: bool,
     },
@@ -133,8 +133,8 @@ pub enum HistoryChange {
         #[n(2)]
         version: VersionId,
     },
-    /// Ends a step. It belongs at the end of the proposal that has the step's other operations, because all are then rejected
-    /// alike: with `Conflict` if the step is over, and with `InsufficientCapacity` if the job must wait for space.
+    /// Ends a step of a rewind or fork. Put it last in the proposal that has the step's other operations, so that all are
+    /// rejected alike: with `Conflict` if the step is over, and with `InsufficientCapacity` if the job must wait for space.
     #[n(12)]
     AdvanceJob {
         #[n(0)]

@@ -23,7 +23,7 @@ pub enum MigrationChange {
         /// `None` keeps the report.
         #[n(2)]
         report: Option<MigrationReportRow>,
-        /// Ends the pass: copying is followed by the verification.
+        /// Ends the current copy pass or verification. A copy pass is followed by a verification.
         #[n(3)]
         is_complete: bool,
     },
@@ -60,7 +60,7 @@ pub enum PruneChange {
     Start,
     #[n(1)]
     Stop,
-    /// Records the job's progress. Compare-and-set. After a stop, it cannot add pending keys.
+    /// Records the progress of pruning, by compare-and-set on `step`. After `Stop`, it cannot add keys that are pending deletion.
     #[n(2)]
     Advance {
         #[n(0)]
@@ -111,10 +111,10 @@ pub struct Import {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum ImportPlace {
-    /// Beneath every client's version, with the [id of this rank](crate::rows::migration::ranked_version).
+    /// Older than every version that a client wrote, with the [id of this rank](crate::rows::migration::ranked_version).
     #[n(0)]
     Rank(#[n(0)] u16),
-    /// An ordinary write or delete, if no client has changed the key and this is still its newest version.
+    /// Applied as an ordinary write or delete, if no client has changed the key and the given version is still its newest.
     #[n(1)]
     After(#[n(0)] VersionId),
 }

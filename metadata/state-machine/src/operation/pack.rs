@@ -1,11 +1,11 @@
-//! The operations on copies of object data. See [`crate::rows::pack`].
+//! The operations on the external backup's copies of object data. See [`crate::rows::pack`].
 
 use cairn_core::{BucketId, ExtentId, LogIndex, ObjectKey, VersionId, WallTime, WriteId};
 use minicbor::{Decode, Encode};
 
 use crate::rows::pack::PackFile;
 
-/// The extents of one change. The budget of an operation suffices to drop a stripe for each.
+/// The most extents in one [`PackChange`]. The budget of an operation suffices to drop a stripe for each.
 pub const PACK_CHANGE_EXTENTS_MAX: usize = 16;
 
 /// Extents that no longer exist, or to which a change no longer applies, are skipped.
@@ -34,7 +34,7 @@ pub enum PackChange {
         #[n(1)]
         timeline: Option<LogIndex>,
     },
-    /// Records the offsets of extents in a pack that the same entry adds. Only a recovery may use a pack that was found.
+    /// Records the offsets of extents in a pack. The same entry must add the pack, unless a recovery has found it in the backup.
     #[n(4)]
     Copy {
         #[n(0)]
@@ -62,7 +62,7 @@ pub enum PackChange {
     /// compares the packs.
     #[n(10)]
     MetadataLost,
-    /// Takes extents of excluded buckets out of the queue. Their cut stays complete.
+    /// Takes extents of excluded buckets out of the backup's upload queue. The cut still counts as complete without them.
     #[n(11)]
     Skip(#[n(0)] Vec<ExtentId>),
 }

@@ -1,4 +1,4 @@
-//! The operations of paired sites, and which role each of the other operations requires.
+//! The operations of paired sites, and the role (such as primary) that a site needs for each of the other operations.
 
 use cairn_core::{BucketId, BucketName, LogIndex, ObjectKey, VersionId, WallTime};
 use minicbor::bytes::ByteVec;
@@ -28,7 +28,7 @@ pub enum StandbyChange {
     /// Rejected if the site is paired, or if it would become a standby and is not empty.
     #[n(0)]
     Pair(#[n(0)] Site, #[n(1)] PeerRow),
-    /// Uses up the invitation, and replaces its key.
+    /// Uses up the pairing invitation, and replaces the key for messages between the sites.
     #[n(1)]
     Accept(#[n(0)] Fence, #[n(1)] ByteVec),
     /// Succeeds also if the event changes nothing.
@@ -64,7 +64,7 @@ pub enum Received {
     /// An ordinary operation of [`Scope::Setting`].
     #[n(0)]
     Setting(#[n(0)] Box<Operation>),
-    /// Keeps the primary's time, by which the sites compare revocations.
+    /// Stores the primary's revocation time instead of the local time, because the sites compare revocations by time.
     #[n(1)]
     RevokeSessions(#[n(0)] EntityId, #[n(1)] WallTime),
     /// Creates a bucket, which cannot be read until its first round has finished.

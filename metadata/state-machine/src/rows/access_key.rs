@@ -22,8 +22,8 @@ pub struct AccessKeyRow {
     pub owner: EntityId,
     #[n(2)]
     pub created: WallTime,
-    /// The index at which its secret was set, or it was last enabled or disabled. Logins and temporary credentials from
-    /// before that index are invalid.
+    /// The index at which the access key's secret was set, or the key was last enabled or disabled. Logins and temporary
+    /// credentials from before that index are invalid.
     #[n(5)]
     pub generation: LogIndex,
     /// The index at which the key or its user last changed. Decisions from before that index must be made again.

@@ -92,7 +92,7 @@ pub struct BackupOptions {
     /// How long each file stays under Object Lock after it was last needed.
     #[n(2)]
     pub lock_seconds: Option<u64>,
-    /// Set by a restore after an attack: the location is read as it was at this time, and not written.
+    /// Set by a restore after an attack: the backup's location is read as it was at this time, and not written.
     #[n(3)]
     pub as_of: Option<WallTime>,
 }
@@ -101,7 +101,7 @@ pub struct BackupOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum BucketBackup {
-    /// An operator has chosen to include it.
+    /// An operator has explicitly included the bucket in the backup.
     #[n(0)]
     Included,
     #[n(1)]
@@ -120,7 +120,7 @@ impl BucketBackup {
     }
 }
 
-/// The restore points with object data that the location has.
+/// The restore points with object data that exist in the external backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct KeptPoints {
     #[n(0)]
@@ -129,7 +129,7 @@ pub struct KeptPoints {
     pub oldest: Option<LogIndex>,
     #[n(2)]
     pub newest_complete: Option<LogPoint>,
-    /// The newest cut whose point file was written, or never will be.
+    /// The newest cut whose restore point file was written, or never will be.
     #[n(3)]
     pub published: LogIndex,
     /// Whether the location also has another timeline, which may need any pack that the current timeline did not write.
@@ -164,7 +164,7 @@ pub enum BackupFailureKind {
     /// The backup is retried.
     #[n(0)]
     Temporary,
-    /// Another copy of the cluster has written to the location. The backup stops.
+    /// Another copy of the cluster has written to the backup's location. This cluster's backup stops.
     #[n(1)]
     Displaced,
 }
@@ -197,13 +197,13 @@ pub struct BackupProgress {
     /// The bytes done and in total, while a long upload of runs is in progress.
     #[n(3)]
     pub upload: Option<(u64, u64)>,
-    /// Another copy of the cluster was refused at the location. It was last backed up at this index.
+    /// Set if another copy of the cluster was refused at the backup's location: the index at which that copy was last backed up.
     #[n(4)]
     pub rival: Option<LogIndex>,
-    /// The hold has moved to this point early, so the older part of the restore window lacks its data.
+    /// Garbage up to this index was released early, so the older part of the restore window lacks its object data.
     #[n(5)]
     pub shortened_to: Option<LogIndex>,
-    /// `None` until the location has been listed.
+    /// `None` until the files at the backup's location have been listed.
     #[n(6)]
     pub points: Option<KeptPoints>,
 }
@@ -219,7 +219,7 @@ impl BackupProgress {
     }
 }
 
-/// What distinguishes this history of the cluster from its copies at the external location.
+/// Identifies this cluster as the writer of the external backup, as opposed to other copies of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct BackupOwner {
     /// The timeline that the latest change of owner began, or 0.
@@ -233,7 +233,7 @@ pub struct BackupOwner {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct BackupRow {
-    /// The index at which the settings last changed. A report must name it.
+    /// The index at which the settings last changed. A progress report with another index is rejected.
     #[n(0)]
     pub configured: LogIndex,
     #[n(1)]
@@ -243,7 +243,7 @@ pub struct BackupRow {
     pub destination: Option<BackupDestination>,
     #[n(3)]
     pub progress: BackupProgress,
-    /// Only for the external backup. It outlasts changes of the settings, which may name the same location in another way.
+    /// Only for the external backup. Kept when the settings change, because new settings may still refer to the same location.
     #[n(4)]
     pub owner: Option<BackupOwner>,
 }

@@ -194,7 +194,7 @@ impl BucketRow {
         }
     }
 
-    /// Whether its first copy from another site is unfinished.
+    /// Whether the bucket is still being copied from the other site for the first time.
     pub fn is_incomplete(&self, id: BucketId) -> bool {
         self.round == Some(creation_position(id).0)
     }

@@ -1,6 +1,6 @@
 //! The change feed: one row for each change of a key, written by the operation that makes the change (invariant 24).
 //!
-//! The rows are also history's index by time and its expiry queue. They hold no reference to content.
+//! History also uses the change rows as its time index and its expiry queue. They hold no reference to content.
 
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
@@ -124,7 +124,7 @@ pub struct ChangeRow {
 }
 
 impl ChangeRow {
-    /// Only lifecycle rules, rewinds and migrations delete without a client's request.
+    /// Whether a lifecycle rule made this delete, which is inferred: no client, rewind, migration or other site made it.
     pub fn by_lifecycle(&self) -> bool {
         let is_internal = self.author.is_none() && !self.by_rewind && self.imported.is_none() && self.round.is_none();
         is_internal && matches!(self.event, Event::Delete | Event::DeleteMarker)

@@ -1,6 +1,6 @@
 //! The dates that rows store, and the corrections that apply to them after a clock was wrong (ADR 0098).
 //!
-//! A correction rewrites no row. It changes what the dates of earlier entries count as, and preserves their order.
+//! A correction rewrites no row. It changes how the stored dates of earlier entries are interpreted, and preserves their order.
 
 use cairn_core::{LogIndex, WallTime};
 use minicbor::{Decode, Encode};

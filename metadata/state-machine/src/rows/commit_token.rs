@@ -1,5 +1,5 @@
-//! The results of atomic commits that had an idempotency token. A session's slots do not cover a client that retries through
-//! another gateway.
+//! The results of atomic commits that had an idempotency token. Deduplication by session does not cover a client that retries
+//! through another gateway.
 //!
 //! The rows are grouped by the hour of their commit, and are kept until the end of the following hour.
 

@@ -34,7 +34,7 @@ pub const REASON_BYTES_MAX: usize = 512;
 pub const DIFFERENCES_MAX: usize = 100;
 pub(crate) const DIFFERENCES_BYTES_MAX: usize = 12 * 1024;
 
-/// The most uploads of a consumer that its next worker can resume.
+/// The most unfinished multipart uploads to a replica that are recorded for the consumer's next worker to resume.
 pub const UPLOADS_MAX: usize = 16;
 pub const UPLOAD_ID_BYTES_MAX: usize = 512;
 
@@ -83,7 +83,7 @@ pub struct Difference {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum ComparisonCause {
-    /// The consumer is new, its rules have changed, or its locks were corrected.
+    /// The consumer is new, its rules have changed, or a correction of the time has affected the bucket's Object Locks.
     #[n(0)]
     Configured,
     #[n(1)]
@@ -111,7 +111,7 @@ pub struct Comparison {
     /// The last key that was compared.
     #[n(5)]
     pub after: Option<String>,
-    /// Whether there was a gap during this pass, so that another must follow.
+    /// Whether the consumer missed changes (a gap) during this comparison, so that another must follow.
     #[n(6)]
     pub repeat: bool,
     #[n(7)]
@@ -193,7 +193,7 @@ pub struct ConsumerRow {
     /// The number of its [`FailureRow`]s.
     #[n(13)]
     pub failures: u32,
-    /// Failures for which there was no room.
+    /// The number of failures that have no [`FailureRow`], because the limit on those rows was reached.
     #[n(14)]
     pub unlisted_failures: u64,
     /// The position at which an administrator asked to retry the failures, until that is done.
@@ -231,8 +231,8 @@ impl ConsumerRow {
         rules.iter().find(|rule| rule.matches(change))
     }
 
-    /// The rule by which the state of a key is sent, given its newest version: the matching one with the highest priority.
-    /// There is none for a deleted key or an existing object if that rule excludes them.
+    /// The highest-priority replication rule that matches a key, given its newest version. `None` if the key is deleted or its
+    /// object predates the consumer, and that rule excludes such keys.
     pub fn replication_rule(&self, key: &str, newest: Option<&ObjectRow>) -> Option<&ReplicationRule> {
         let Rules::Replication(rules) = &self.rules else { return None };
         let object = newest.and_then(ObjectRow::object).map(|(attributes, _)| attributes);

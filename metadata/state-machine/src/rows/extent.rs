@@ -60,7 +60,7 @@ pub struct ExtentRow {
 }
 
 impl ExtentRow {
-    /// Where its copy is, if it has been uploaded.
+    /// Where the extent's copy is in the external backup, if it has been uploaded.
     pub fn packed(&self) -> Option<PackPosition> {
         if let Some(ExtentCopy::Packed(position)) = self.copy { Some(position) } else { None }
     }
@@ -69,7 +69,7 @@ impl ExtentRow {
         if self.place == ExtentPlace::Remote { self.length.into() } else { 0 }
     }
 
-    /// The length that the ranges of objects address.
+    /// The uncompressed length, to which the extent ranges of objects refer.
     pub fn logical_length(&self) -> u32 {
         self.frames.as_ref().map_or(self.length, |frames| frames.logical_length)
     }

@@ -23,7 +23,7 @@ pub const FOREIGN_ID_BYTES_MAX: usize = 1024;
 /// The length of an id that is made from an [`IdPrefix`].
 const UUID_BYTES: usize = 36;
 
-/// The id that clients see. Every response, event and page gets it from here.
+/// The version id that clients see. All responses, events and pages format it with this function.
 pub(crate) fn format_version_id(version: VersionId, null: bool, foreign_id: Option<&ForeignId>) -> String {
     match foreign_id {
         Some(id) => id.as_str().to_owned(),
@@ -120,7 +120,7 @@ pub type ForeignIdKey = (BucketId, ObjectKey, (u64, VersionId));
 pub struct ForeignIdRow {}
 
 impl ForeignIdRow {
-    /// `None` if the version needs no row, because its id shows its position.
+    /// `None` if the version needs no index row, because its log position can be read from its id.
     pub fn key_of(bucket: BucketId, key: &ObjectKey, row: &ObjectRow) -> Option<ForeignIdKey> {
         let id = row.foreign_id.as_ref().filter(|id| id.position() != Some(row.version))?;
         Some((bucket, key.clone(), (id.hash(), row.version)))

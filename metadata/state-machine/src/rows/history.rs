@@ -26,7 +26,7 @@ use crate::rows::standby::Tracking;
 /// The longest window, guaranteed age or feed retention: 100 years.
 pub const HISTORY_SECONDS_MAX: u64 = 100 * 365 * 86_400;
 
-/// The most snapshots of one bucket. Administrators and the schedule can create as many again.
+/// The most snapshots of one bucket. For administrators and scheduled snapshots, the limit is twice this.
 pub const SNAPSHOTS_MAX: u64 = 1000;
 
 /// The most snapshots that a schedule keeps.
@@ -46,7 +46,7 @@ pub const FEED_BYTES_MAX: u64 = 1 << 30;
 /// How long a change row waits for a consumer: seven days.
 pub const UNCONSUMED_SECONDS: u64 = 7 * 86_400;
 
-/// How long a listener's mark lasts, and how long change rows are kept meanwhile.
+/// How long one `Listen` operation keeps a bucket recording changes, and how long change rows are kept meanwhile.
 pub const LISTEN_SECONDS: u64 = 120;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -131,7 +131,7 @@ pub struct HistoryRow {
     pub change_bytes: u64,
     #[n(9)]
     pub snapshots: u64,
-    /// The snapshot rows that running jobs hold.
+    /// The number of snapshot rows by which running rewinds and forks keep an index readable.
     #[n(10)]
     pub pins: u64,
     #[n(11)]
@@ -142,7 +142,7 @@ pub struct HistoryRow {
     /// The lowest cursor of the bucket's consumers, if it has any.
     #[n(13)]
     pub consumed: Option<VersionId>,
-    /// When a listener last renewed its mark. Expiry clears it.
+    /// The time of the last `Listen` operation. `Expire` clears it after [`LISTEN_SECONDS`].
     #[n(14)]
     pub listened: Option<WallTime>,
     /// The migrations that no longer have a row, oldest first.
@@ -280,7 +280,7 @@ impl HistoryRow {
         (age == 0 && clock.provisional.is_some()) || is_older(clock.period_start(change.time, position.index), age, now)
     }
 
-    /// Whether a change row may be removed. While the metadata drives are full, none waits for a consumer or a listener.
+    /// Whether a change row may be removed. While the metadata drives are full, rows are not kept for consumers or listeners.
     pub fn may_trim(
         &self,
         (position, change): (VersionId, &ChangeRow),
@@ -426,7 +426,7 @@ impl Row for PastRow {
     }
 }
 
-/// Keeps one index readable. A job's pin is such a row without a [`SnapshotNameRow`].
+/// Keeps one log index of a bucket readable. A rewind or fork pins an index with such a row, without a [`SnapshotNameRow`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct SnapshotRow {
     #[n(0)]
@@ -443,7 +443,7 @@ impl SnapshotRow {
     pub const BYTES: u64 = 192;
 }
 
-/// Returns what is wrong with a snapshot name. A valid name fits in an alias, and is no other form of moment.
+/// Returns what is wrong with a snapshot name. A valid name fits in a bucket alias, and cannot be read as a time or an index.
 pub fn validate_snapshot_name(name: &str) -> Result<(), &'static str> {
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let is_word =
@@ -496,7 +496,7 @@ pub struct DeletedBucketRow {
     pub row: BucketRow,
     #[n(1)]
     pub deleted: WallTime,
-    /// The configurations that it gets back: profile, default encryption, ownership and public access block.
+    /// The configurations that an undelete restores: profile, default encryption, ownership and public access block.
     #[n(2)]
     pub configs: Vec<BucketConfig>,
 }

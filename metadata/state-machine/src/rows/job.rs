@@ -59,19 +59,20 @@ pub struct JobCounts {
     pub refused: u64,
 }
 
-/// The latest job that writes to a bucket.
+/// The latest rewind or fork that writes to a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct JobRow {
-    /// The position of the operation that started it. A rewind also pins this index.
+    /// The position of the operation that started the job. A rewind also pins this index.
     #[n(0)]
     pub id: VersionId,
     #[n(1)]
     pub kind: JobKind,
-    /// The index that it reads, which is pinned while it runs.
+    /// The past index that the job reads from. It is pinned while the job runs.
     #[n(2)]
     pub index: LogIndex,
-    /// Whether an administrator started it. It then reads disposed records, and a rewind ignores a lack of space.
+    /// Whether an administrator started the job. If so, it can read removed versions that had an Object Lock, and a rewind
+    /// ignores a lack of space.
     #[n(3)]
     pub administrator: bool,
     #[n(4)]
@@ -91,7 +92,7 @@ pub struct JobRow {
     /// The first skipped or refused keys, each with the reason.
     #[n(10)]
     pub exceptions: Vec<(ObjectKey, String)>,
-    /// The user who started it, and who is the writer of its versions.
+    /// The user who started the job, and who counts as the writer of the versions that it creates.
     #[n(11)]
     pub writer: Option<EntityId>,
 }
@@ -112,7 +113,7 @@ impl JobRow {
         }
     }
 
-    /// The indexes that it pins in its source while it runs.
+    /// The indexes of the source bucket that the job keeps readable while it runs.
     pub fn pins(&self) -> Vec<LogIndex> {
         match self.kind {
             JobKind::Rewind { .. } => vec![self.index, self.id.index],

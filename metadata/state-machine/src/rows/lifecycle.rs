@@ -72,7 +72,7 @@ pub struct Transition {
     pub class: String,
     #[n(1)]
     pub time: TransitionTime,
-    /// Smaller objects stay, unless the rule's filter tests the size.
+    /// Smaller objects are not transitioned, unless the rule's filter tests the size.
     #[n(2)]
     pub bytes_min: u64,
 }
@@ -226,8 +226,8 @@ impl LifecycleRule {
     }
 }
 
-/// The objects of the Iceberg catalog. The age of a file does not show whether a table still needs it, so in a bucket that has a
-/// catalog, they never expire.
+/// The key prefix of the Iceberg catalog's objects. In a bucket that has a catalog, lifecycle rules never expire them, because a
+/// file's age does not show whether a table still needs it.
 pub const TABLES_PREFIX: &str = ".iceberg/";
 
 /// The records of namespaces, tables and views. A bucket has a catalog if it has an object with this prefix.
@@ -259,8 +259,8 @@ pub fn noncurrent_expiration(
 /// The storage class to which a version of class `class` must move at `now`, if any. `newer` is the number of newer noncurrent
 /// versions of its key, or `None` if it is current.
 ///
-/// Of the transitions that are due, the latest applies. Storage classes have no rank of their own, so the rules define one: a version
-/// never moves to a class that the transitions of current or of noncurrent versions reach before the one that it has.
+/// Of the transitions that are due, the latest applies. A version never moves backward: that is, to a class that the rules
+/// schedule before its present class, for either current or noncurrent versions.
 pub fn due_transition<'r>(
     rules: &'r [LifecycleRule],
     (day, now): (Day, WallTime),

@@ -70,8 +70,8 @@ impl VersionLock {
         retained || self.legal_hold == Some(true)
     }
 
-    /// Whether it adds a legal hold, or more than doubles the remaining retention and adds a day. Few such changes can follow
-    /// each other, so they are accepted even when there is no room for history.
+    /// Whether this lock adds a legal hold, or its remaining retention exceeds twice that of `old` plus a day. Few such changes
+    /// can follow each other, so they are accepted even when there is no room for history.
     pub fn is_much_stronger_than(&self, old: Option<Self>, now: WallTime) -> bool {
         let remaining = |lock: &Self| lock.retention.map_or(0, |retention| retention.until.0.saturating_sub(now.0));
         (self.legal_hold == Some(true) && old.is_none_or(|old| old.legal_hold != Some(true)))

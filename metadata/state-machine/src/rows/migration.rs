@@ -104,7 +104,7 @@ pub struct MigrationSettings {
     /// versioning was enabled.
     #[n(5)]
     pub unversioned: Option<bool>,
-    /// Set exactly if the target consists of files.
+    /// Set exactly if the migration's source is a directory of files rather than an S3 server.
     #[n(7)]
     pub files: Option<FileSource>,
 }
@@ -212,7 +212,7 @@ pub struct MigrationRow {
     /// The number of the latest copy pass, from 1.
     #[n(3)]
     pub pass: u32,
-    /// The position of the last change. The job names it, so that no progress is recorded twice.
+    /// The position of this row's last change. Each progress report must match it, so that no progress is recorded twice.
     #[n(4)]
     pub step: VersionId,
     #[n(5)]
@@ -228,7 +228,8 @@ pub struct MigrationRow {
     /// `Some(true)` while a verification runs that finishes the migration if it finds no difference.
     #[n(9)]
     pub finishes: Option<bool>,
-    /// `Some(true)` if versions keep the source's ids: all versions are copied, and it started under version 11 or later.
+    /// `Some(true)` if versions keep the source's ids: the migration copies all versions, and began at state machine version 11
+    /// or later.
     #[n(10)]
     pub keeps_ids: Option<bool>,
 }
@@ -284,8 +285,9 @@ pub struct MigrationKeyRow {
     /// A client has replaced or deleted the null version, so that of the source is not imported.
     #[n(1)]
     pub null_replaced: bool,
-    /// Lower ranks are not imported: one more than the highest rank that was removed, or [`RANKS_MAX`] after a client's write or
-    /// delete without versioning. Also after a client has removed an import without a rank, which follows all ranks.
+    /// The lowest rank that may still be imported: one more than the highest removed rank. It is [`RANKS_MAX`] after a client's
+    /// write or delete without versioning, and after a client has removed an unranked import, which is newer than all ranked
+    /// ones.
     #[n(2)]
     pub next_rank: u16,
     /// The position of a client's first change. Versions from there on are not imports, even if they look like one.

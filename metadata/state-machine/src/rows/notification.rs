@@ -43,7 +43,7 @@ pub struct NotificationRule {
 }
 
 impl NotificationRule {
-    /// What a migration imports is no event.
+    /// Changes that a migration imports never match, so they cause no notification.
     pub fn matches(&self, change: &ChangeRow) -> bool {
         let (key, name) = (change.key.as_str(), event_name(change));
         change.imported.is_none()

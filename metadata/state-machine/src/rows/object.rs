@@ -265,7 +265,7 @@ pub struct ObjectRow {
     /// The user whose quota it counts against. `None` if no user's access key was involved.
     #[n(5)]
     pub writer: Option<EntityId>,
-    /// The position of the row's last write, unless that is its version.
+    /// The log position of the row's last write. `None` if that equals `version`.
     #[n(6)]
     pub since: Option<VersionId>,
     #[n(7)]

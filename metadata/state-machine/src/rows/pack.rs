@@ -1,7 +1,7 @@
 //! Copies of object data at the location of the external backup (ADR 0130).
 //!
-//! A **pack** is a file there that holds many extents. New extents wait in a queue. A **cut** at a log index keeps the queued extents
-//! of that index until they are copied, which makes the index a restore point.
+//! A **pack** is a file there that holds many extents. New extents wait in an upload queue. A **cut** is a log index.
+//! The extents queued at that index are kept until they are uploaded, even if deleted. The cut is then a restore point.
 
 use cairn_core::{ExtentId, LogIndex, WallTime, WriteId};
 use minicbor::{Decode, Encode};
@@ -116,7 +116,7 @@ pub struct Cut {
     /// Whether every extent that existed at the cut's index is inline, copied or still pending.
     #[n(3)]
     pub is_complete: bool,
-    /// The lowest and the highest id of the packs that have received its extents.
+    /// The lowest and the highest id of the packs that have received this cut's extents.
     #[n(4)]
     pub packs: Option<(WriteId, WriteId)>,
 }
@@ -183,7 +183,7 @@ impl Arithmetic for PackTotals {
     }
 }
 
-/// The state of all copies. It is absent until object data is first sent to the location.
+/// The state of all backup copies of extents. Absent until object data is first sent to the external backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CopyLedgerRow {
     /// Whether new extents are queued for upload. This duplicates a setting in the backup's row, which is too large for every
@@ -211,7 +211,7 @@ pub struct CopyLedgerRow {
     /// When the work on the next complete restore point began.
     #[n(7)]
     pub behind_since: Option<WallTime>,
-    /// Every needed file is under Object Lock until then, by the clock of the location.
+    /// Every needed backup file is under Object Lock until this time, by the clock of the server that stores the backup.
     #[n(8)]
     pub locked_until: Option<WallTime>,
     /// When a pack last became the only copy of an extent.
@@ -227,12 +227,12 @@ impl CopyLedgerRow {
         Ok(Self::get(rows, &())?.unwrap_or_default())
     }
 
-    /// The newest restore point whose data is all at the location, as far as is known.
+    /// The newest restore point whose data is all in the external backup, as far as is known.
     pub fn complete_point(&self, backup: &BackupRow) -> Option<LogPoint> {
         backup.progress.points?.newest_complete.filter(|point| Some(point.index) > self.last_loss)
     }
 
-    /// The cut, if its point file may still be written.
+    /// The current cut, if its restore point file may still be written.
     pub fn unpublished_cut(&self, backup: &BackupRow) -> Option<Cut> {
         self.cut.filter(|cut| backup.progress.points.is_none_or(|points| points.published < cut.point.index))
     }

@@ -68,8 +68,8 @@ impl Row for ProfileRow {
 
 /// The stripes of a profile, and the size of their chunks (invariant 11).
 ///
-/// The row is created with its profile. A profile that is older than state machine version 10 therefore has none. Nor has
-/// STANDARD: its stripes are those that the drives' ledgers count beyond the other profiles.
+/// The row is created with its profile, so a profile from before state machine version 10 has none. STANDARD has none either: its
+/// totals are those of the drives' ledgers minus those of the other profiles.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ProfileLedgerRow {
     #[n(0)]

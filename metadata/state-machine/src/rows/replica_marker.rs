@@ -9,7 +9,7 @@ use minicbor::{Decode, Encode};
 /// The most markers of a bucket. Beyond that the oldest is dropped, which makes its source site run a comparison.
 pub const MARKERS_MAX: usize = 1024;
 
-/// Only the newest witness is checked. The others take its place when it is deleted.
+/// A witness is an object that the target has received. Only the newest is checked; the others replace it if it is deleted.
 pub const WITNESSES_MAX: usize = 4;
 
 /// Each interrupted worker can leave one pending token. Forgetting one costs at most a needless comparison.
@@ -50,7 +50,8 @@ pub struct Witness {
     pub revision: VersionId,
 }
 
-/// The target had an unexpected token or lacked a witness, and no comparison since has ended without differences.
+/// The target had an unexpected marker token or lacked an object that it had received, and no later comparison has ended without
+/// differences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Mismatch {
     /// When the last one was found.

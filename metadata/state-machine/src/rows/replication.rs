@@ -61,7 +61,7 @@ pub struct ReplicationRule {
 }
 
 impl ReplicationRule {
-    /// `object` is `None` for a key that has no current object. A rule with tags never matches that.
+    /// `object` is `None` for a key that has no current object. A rule with tags never matches such a key.
     pub fn matches(&self, key: &str, object: Option<&Attributes>) -> bool {
         self.enabled && self.filter.matches(key, object.map(Into::into))
     }
@@ -88,7 +88,7 @@ pub struct Stamp {
     /// The position in that site's log. It orders the changes of one millisecond.
     #[n(1)]
     pub position: VersionId,
-    /// It is compared last, so that no change of attributes outranks newer content.
+    /// Stamps compare this field last, so that a change of tags or lock never outranks newer content.
     #[n(2)]
     pub amended: Option<Amendment>,
 }

@@ -1,8 +1,8 @@
-//! The roles of two paired sites. docs/design/standby.md has this table in words, and a model enumerates it.
+//! The roles of two paired sites, and their transitions. docs/design/standby.md describes them, and a model test enumerates them.
 
 use minicbor::{Decode, Encode};
 
-/// A higher term is ignored, so that no peer can use up the terms.
+/// A term above this limit is ignored, so that the other site cannot exhaust the term numbers.
 const TERM_MAX: u64 = 1 << 62;
 
 #[derive(Debug, Clone, Copy, Hash, PartialEq, Eq, Encode, Decode)]

@@ -28,7 +28,7 @@ const SHORT_HOLD_SECONDS: u64 = 60;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Pairing {
-    /// No site has used the invitation yet.
+    /// No site has accepted the pairing invitation yet.
     #[n(0)]
     Invited,
     #[n(1)]
@@ -41,7 +41,7 @@ pub enum Pairing {
 /// Identifies how much of the primary's log the standby has seen. A site that was rolled back or cloned has other tokens.
 #[derive(Debug, Clone, Copy, Hash, PartialEq, Eq, Encode, Decode)]
 pub struct Tokens {
-    /// Changes when the sites are found to have diverged, which invalidates all bases.
+    /// Changes when the sites are found to have diverged, which invalidates every bucket's [`Base`].
     #[n(0)]
     pub epoch: u64,
     #[n(1)]
@@ -240,16 +240,16 @@ pub struct Tracking {
     /// The last change of any version.
     #[n(1)]
     pub changed: LogIndex,
-    /// The last change that has no change row.
+    /// The last rewrap of a data key, which changes a version without writing a change row.
     #[n(2)]
     pub rewrapped: LogIndex,
     /// Earlier indexes may lack versions.
     #[n(3)]
     pub purged: LogIndex,
-    /// The last change that a round has made.
+    /// The index of the last change that was received from the other site.
     #[n(4)]
     pub received: LogIndex,
-    /// The epoch in which the last round began.
+    /// The value of [`Tokens::epoch`] when the bucket's last round began.
     #[n(5)]
     pub epoch: Option<u64>,
     #[n(6)]
@@ -275,7 +275,7 @@ impl Tracking {
         !is_resumed && base.is_none_or(|base| self.changed > base.local)
     }
 
-    /// The snapshot that the current round began with.
+    /// The index of the snapshot of unsent writes that was taken for the current round, if any.
     pub(crate) fn unsent_of_round(&self) -> Option<LogIndex> {
         self.unsent.filter(|unsent| self.round.is_some_and(|round| round <= *unsent))
     }

@@ -60,7 +60,7 @@ pub struct StripeLiveRow {
     pub extents: u32,
     #[n(1)]
     pub bytes: u64,
-    /// How many of the extents are also in a pack. Never zero.
+    /// How many of the extents also have a copy in a backup pack. Zero is stored as `None`.
     #[n(2)]
     pub copied: Option<u32>,
 }

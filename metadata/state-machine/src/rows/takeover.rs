@@ -21,7 +21,7 @@ pub const KEPT_KEYS_MAX: usize = 20;
 pub struct UsageDigests(#[n(0)] pub Vec<u64>);
 
 impl UsageDigests {
-    /// Whether it is certain that MinIO has not run in between.
+    /// Whether it is certain that MinIO has not run since `earlier` was recorded.
     pub fn is_unused_since(&self, earlier: &Self) -> bool {
         !self.0.is_empty() && self == earlier
     }
@@ -80,7 +80,7 @@ pub struct PruneProgress {
     pub freed_bytes: u64,
     #[n(5)]
     pub kept_keys: u64,
-    /// The first keys that were kept, each with the reason.
+    /// The first keys that pruning left at the source, each with the reason.
     #[n(6)]
     pub kept: Vec<(String, String)>,
     /// What the job waits for.

@@ -23,7 +23,7 @@ pub struct NodeRow {
     /// diagnostics while it is down. Replication and chunk traffic use the address from gossip.
     #[n(4)]
     pub address: Option<String>,
-    /// From version 12. It need not be unique.
+    /// The node's name, from state machine version 12 on. It need not be unique.
     #[n(5)]
     pub name: Option<String>,
 }

@@ -102,8 +102,8 @@ impl Harness {
         }
     }
 
-    /// Applies an entry twice, once from cold rows, to check determinism. Commits its effects and checks all invariants.
-    /// The entry is also applied to rows near their limits.
+    /// Applies an entry twice, once with no rows cached, to check determinism. Commits its effects and checks all invariants. The
+    /// entry is also applied to a copy of the rows whose counters are close to overflow.
     pub(super) fn entry(&mut self, proposals: Vec<Proposal>) -> Vec<Vec<Outcome>> {
         self.index.0 += 1;
         let batch = Batch { machine_version: self.machine_version, time: self.time(), proposals, confirmed_time: None };

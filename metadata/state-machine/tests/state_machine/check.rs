@@ -136,7 +136,7 @@ pub(crate) fn history() -> HistoryRow {
     HistoryRow { feed: Some(60), ..HistoryRow::new(version(2), WallTime(0)) }
 }
 
-/// Adds a past row of "a" that shares the content of the live row, and counts it nowhere.
+/// Adds a past row of "a" that shares the content of the live row, without updating any counter.
 pub(crate) fn add_past(rows: &mut MapRows, since: u64, until: u64) {
     let row = ObjectRow { version: version(since), ..ObjectRow::get(rows, &key("a")).unwrap().unwrap() };
     let id = PastId { older: None, since: version(since) };

@@ -248,7 +248,7 @@ fn feed_pages_keep_groups_whole_and_report_a_gap() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
-    /// First within the window, and then from snapshots, when the diff must compare all keys.
+    /// Reads the past first within the history window, and then from snapshots, for which the diff must compare all keys.
     #[test]
     fn listings_and_diffs_of_the_past_match_copies(
         names in prop::collection::btree_set(text(1..4), 6),

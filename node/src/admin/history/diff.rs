@@ -132,7 +132,7 @@ fn free_beside_history(scope: &Scope, row: &BucketRow) -> Result<Option<u64>> {
     Ok(free.into_iter().min())
 }
 
-/// The bytes and the versions that the quotas of a bucket and its account leave.
+/// How many more bytes and versions the quotas of a bucket and its account allow.
 fn free_quota(Scope { view, .. }: &Scope, id: BucketId, row: &BucketRow) -> Result<(Option<u64>, Option<u64>)> {
     let (ledger, uploads) = (BucketLedgerRow::get(view, &id)?, BucketUploadsRow::get(view, &id)?);
     let usage = Usage::of(&ledger.unwrap_or_default(), &uploads.unwrap_or_default());

@@ -31,7 +31,7 @@ pub struct Deps {
     pub clock: Arc<dyn Clock>,
 }
 
-/// A view, and the caller according to it.
+/// A view of the metadata, and the caller with the permissions that it has in that view.
 pub struct Scope {
     pub view: View,
     pub caller: Caller,
@@ -45,8 +45,8 @@ impl Deps {
         Ok(Scope { view, caller: Caller { principal, context: caller.context.clone() }, now: self.clock.wall() })
     }
 
-    /// Commits the operations that `decide` authorizes and derives, with the bucket on which it authorized them, if there is one.
-    /// Returns their outcomes unless one is rejected. `name` stands for the bucket in errors.
+    /// Commits the operations that `decide` returns, and fails if one is rejected. `decide` must authorize them, and also returns
+    /// the bucket on which it did so, if any. `name` is the bucket's name in errors.
     pub async fn commit(
         &self,
         caller: &Caller,

@@ -21,7 +21,7 @@ const NAMES_MAX: usize = 100;
 /// The most entities that a listing reads at a time.
 const PAGE_MAX: usize = 100;
 
-/// The listings of this API have no pages, so a longer one fails.
+/// MinIO's admin API has no pagination, so a listing larger than this fails.
 pub(super) const LISTING_BYTES_MAX: usize = 4 << 20;
 
 /// The most members of a group, or attachments of a policy, that are listed.
@@ -108,7 +108,8 @@ pub(super) fn check_count(names: usize) -> Result<()> {
     if names > NAMES_MAX { Err(invalid(format_args!("a request has at most {NAMES_MAX} names"))) } else { Ok(()) }
 }
 
-/// The names of the users and of the groups that belong to a group or have a policy. The caller has opened `target`.
+/// The names of the users and groups that are members of `target` (a group) or have it attached (a policy). The caller has opened
+/// `target`.
 pub(super) fn referrers(access: &Access<'_>, target: &Stored) -> Attempt<(Vec<String>, Vec<String>)> {
     let (mut users, mut groups, mut count, mut after) = (Vec::new(), Vec::new(), 0, None::<String>);
     while count < REFERRERS_MAX {

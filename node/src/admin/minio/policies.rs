@@ -12,7 +12,7 @@ use super::call::{Call, LISTING_BYTES_MAX, check_count, referrers};
 use crate::admin::identity::{self, Attempt};
 use crate::api_error::{Result, conflict, invalid};
 
-/// The name of a policy that is changed or removed.
+/// The policy name in a request to change or remove a policy. Rejects the name of a built-in policy.
 fn own_name(call: &Call) -> Result<&str> {
     let name = call.required("name")?;
     builtin::find(name)

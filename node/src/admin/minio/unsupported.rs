@@ -4,7 +4,7 @@
 const SERVICES: [&str; 7] =
     ["admin/v1/", "admin/v2/", "admin/v3/", "kms/v1/", "v2/metrics/", "metrics/v3", "prometheus/metrics"];
 
-/// Prefixes of the path below the version of the admin API, or else below `/minio/`, and their replacements.
+/// Maps path prefixes to what Cairn offers instead. A prefix follows `/minio/admin/VERSION/`, or else `/minio/`.
 const REPLACEMENTS: &[(&[&str], &str)] = &[
     (&["trace"], "`cairn trace`"),
     (&["heal", "background-heal", "scanner"], "`cairn repair` or `cairn scrub`"),

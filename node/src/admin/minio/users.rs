@@ -62,7 +62,7 @@ pub(super) async fn list(call: Call) -> Result<Value> {
     call.list(EntityKind::User, |access, user| describe(access, &user.name)).await.map(Value::Object)
 }
 
-/// Disables all keys of a user, or enables the one with its name. Another key may have been disabled because it leaked.
+/// Disables all keys of a user, but enables only the key named after the user: another may have been disabled because it leaked.
 pub(super) async fn set_status(call: Call) -> Result<Value> {
     let name = call.required("accessKey")?;
     let enable = match call.required("status")? {

@@ -20,7 +20,7 @@ const ATTEMPTS_EXPIRE_AFTER: Duration = Duration::from_secs(3600);
 pub(super) struct Handover {
     zone: String,
     term: u64,
-    /// The end of the log in the previous round. A voter keeps up if it has reached that.
+    /// The end of the log at the previous call of `successor`. A voter that has reached it counts as keeping up.
     previous_end: LogIndex,
     stable_since: BTreeMap<u64, Instant>,
     attempts: u32,
@@ -28,7 +28,7 @@ pub(super) struct Handover {
 }
 
 impl Handover {
-    /// Called in each round by the leader, with the voters that could take over in the preferred zone.
+    /// The leader calls this periodically, with the voters in the preferred zone that could take over.
     pub(super) fn successor(
         &mut self,
         zone: &str,

@@ -1,6 +1,6 @@
-//! Keeps the drill of a cluster away from production, whose id, secret and addresses it has (ADR 0101).
+//! Keeps a recovery drill from contacting the production cluster, whose id, secret and addresses it shares (ADR 0101).
 //!
-//! Its drives are marked before the new generation exists. A node with a marked drive has no network to other nodes.
+//! The drill's drives are marked before the new generation exists. A node with a marked drive cannot reach other nodes.
 
 use std::io;
 use std::net::IpAddr;

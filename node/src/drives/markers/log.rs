@@ -13,9 +13,9 @@ use crate::drives::locked::LockedDrives;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogMarker {
-    /// The log was closed cleanly. The value is its last group at that time, so the marker stays true after a restart.
+    /// The log was closed cleanly. The value is the last log group at that time, so the marker stays true after a restart.
     Closed,
-    /// The member had applied no entry after this log index when it wrote [`Self::Closed`]. Void once the log has grown.
+    /// The value is an upper bound on the applied index when [`Self::Closed`] was written. Invalid once the log has grown.
     Applied,
     /// The member has diverged. The value is a log index at which it differs.
     Diverged,
@@ -53,7 +53,7 @@ impl LogMarker {
         on_working_drives(locked.dirs(), |dir| self.raise(dir, member, 0))
     }
 
-    /// Durably writes the marker to one drive, unless that has a higher value.
+    /// Durably writes the marker to one drive, unless that drive already has the marker with a higher value.
     pub fn raise(self, dir: &DriveDir, member: u64, value: u64) -> Result<(), DirError> {
         let files = dir.reserve();
         let path = |value: u64| dir.runs().join(format!("{}{value}", self.prefix(member)));

@@ -33,7 +33,7 @@ impl LogEnd {
         }
     }
 
-    /// The last group that was acknowledged, or 0 without a record.
+    /// The last acknowledged log group according to the `log-end` file, or 0 if there is no such file.
     pub fn read(&self) -> io::Result<u64> {
         let Some(dir) = &self.state_dir else { return Ok(0) };
         let entries = match self.files.list(dir) {

@@ -1,4 +1,5 @@
-//! Keeps a server from starting on the drives of an interrupted restore. It would begin an empty store with the id of production.
+//! Keeps a server from starting on the drives of an interrupted restore, where it would create an empty store with the production
+//! cluster's id.
 //!
 //! The drives are marked before they are formatted. Removing the first marker commits the restore.
 

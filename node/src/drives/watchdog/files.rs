@@ -127,7 +127,7 @@ impl WatchedFile {
         self.watchdog.run(&self.drive, move || call(&*file))
     }
 
-    /// A worker needs a buffer of its own, because it may outlive the caller.
+    /// Gives the worker thread a buffer of its own, because the worker may outlive the caller.
     fn read(&self, buffer: &mut [u8], offset: u64, read: ReadCall) -> io::Result<()> {
         if !self.watchdog.is_active() {
             return read(&**self.file()?, buffer, offset);

@@ -268,7 +268,7 @@ fn open_network(config: &NodeConfig, env: &Environment) -> anyhow::Result<Arc<dy
     Ok(tls.network())
 }
 
-/// The creator of a cluster is its only voter for a moment. If its drives are lost then, the others wait forever.
+/// Prints advice if a new cluster stalls: if its creator loses its drives while it is the only voter, the others wait forever.
 async fn explain_stalled_formation(has_served: bool) -> std::convert::Infallible {
     tokio::time::sleep(Duration::from_secs(45)).await;
     if !has_served {

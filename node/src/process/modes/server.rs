@@ -207,7 +207,7 @@ fn describe(skipped: &SkippedDir) -> String {
     format!("{} {}", skipped.path.display(), skipped.reason)
 }
 
-/// How to continue with the history on these drives.
+/// Advice on how to keep the log history that is on `drives`, and give up the history on the other drives.
 fn keep_history(drives: &[DriveId], discovery: &Discovery, process: &Process) -> String {
     let latest = WitnessFile::new(process.env.files.clone(), &process.config.state).drives();
     let (own, others): (Vec<_>, Vec<_>) =
@@ -233,7 +233,7 @@ fn add_advice(failure: StartFailure, discovery: &Discovery, process: &Process) -
     let advice = match &failure {
         // Add no advice after a panic: the halted server stays up, and prints its own remedy.
         _ if failure.panic().is_some() => Vec::new(),
-        // The log may be intact, so nothing that rebuilds it is advised.
+        // A write has failed, but the log itself may be intact. Do not advise a remedy that rebuilds the log.
         StartFailure::Store(StoreError::Log(OpLogError::Rejected {
             rejection: RecoveryRejection::LogLost { .. },
             failed,

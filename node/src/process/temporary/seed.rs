@@ -28,7 +28,7 @@ const CONCURRENT_FILES: usize = 16;
 pub struct Seed {
     root: PathBuf,
     buckets: Vec<String>,
-    /// The bucket and the key of each.
+    /// The bucket and the object key of each file.
     files: Vec<(String, String)>,
 }
 

@@ -26,8 +26,8 @@ pub(super) fn plan(evidence: &Evidence, log: &OpenLog, registry: &Registry, is_w
         // An unusable drive counts as failing rather than missing, unless the log has continued without it.
         let is_failing = dirs.is_unusable(drive) && (log.is_read_only || !dispensable.contains(&drive));
         if !dirs.present.contains(&drive) && !is_failing {
-            // Recovered rows may name any number of drives that were drained and detached later. Adoption finds their data, so
-            // they do not prevent the start.
+            // Missing drives do not prevent a start during a recovery: the recovered rows may name drives that were later drained
+            // and detached, and adoption finds their data.
             let is_needed = !registry.empty.contains(&drive)
                 && !dispensable.contains(&drive)
                 && (!registry.is_recovering || is_given_up(drive));
@@ -66,7 +66,7 @@ fn is_gone(row: &DriveRow) -> bool {
 
 /// The failed drives that a writable log has dropped, if no stripe needs them.
 ///
-/// This follows from the log's drive set, so that a start also completes the work of one that crashed after forcing its epoch.
+/// They are derived from the log's drive set, so that they are also found after an earlier start dropped them and then crashed.
 fn dropped_and_unneeded(evidence: &Evidence, log: &OpenLog, registry: &Registry) -> Rule<BTreeSet<DriveId>> {
     let present = &evidence.dirs.present;
     let is_reduced = log.drive_set.len() <= registry.parity || log.was_forced;

@@ -85,7 +85,7 @@ impl RaftStart<'_> {
         }
     }
 
-    /// Returns the store if it has opened one.
+    /// Adds `fact` to the evidence. Returns the metadata store if that required opening it.
     async fn observe(&mut self, fact: Fact) -> Result<Option<MetadataStore>, StartFailure> {
         match fact {
             Fact::Marker => {
@@ -208,7 +208,7 @@ impl RaftStart<'_> {
         Ok(())
     }
 
-    /// If the stop cannot record a divergence, the start begins again and finds it a second time.
+    /// Stops the store. If that fails to record a divergence, the start is repeated and detects the divergence again.
     async fn stop(&self, store: MetadataStore) -> Result<(), StartFailure> {
         let failure = store.node.status().failure;
         stop_raft(self.options, self.peers, store).await.map_err(|error| match failure {

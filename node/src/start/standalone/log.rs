@@ -40,7 +40,7 @@ struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// Each round excludes or drops another drive, or is the last one.
+    /// The loop ends, because each attempt to open the log either excludes or drops another drive, or is the last.
     async fn run(&mut self) -> Result<MetadataStore, StartFailure> {
         loop {
             match (decide(self.evidence), self.store.clone()) {
@@ -104,7 +104,7 @@ impl Opening<'_> {
                 self.evidence.round.marker = Some(file.map(Marker::Abandoned));
             }
             (Fact::Log, None) => {
-                // A log that is complete is continued, even if a loss would be accepted.
+                // Try without `accept_loss` first, so that a complete log is continued even if the operator would accept a loss.
                 let asked = self.evidence.policy.directives.clone();
                 let strict = RecoveryDirectives { accept_loss: false, ..asked };
                 let started = Box::pin(self.start_store(strict)).await;

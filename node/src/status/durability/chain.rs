@@ -21,12 +21,12 @@ pub(super) struct Chain {
     pub failure_rate: f64,
     /// From a failure to the start of its repair.
     pub delay_seconds: f64,
-    /// From then until one failure is repaired.
+    /// From the start of a repair until one failure is repaired.
     pub rebuild_seconds: f64,
 }
 
 impl Chain {
-    /// For each state, the rates per year at which it is left upwards and downwards.
+    /// For each state (the number of missing chunks), the yearly rates of a further failure and of a repair.
     fn rates(&self) -> Vec<(f64, f64)> {
         let mut rebuild_seconds = self.rebuild_seconds;
         let of_state = |state: usize| {

@@ -11,7 +11,7 @@ use cairn_state_machine::rows::profile::ProfileId;
 
 use super::{Findings, Observations, links, saturate};
 
-/// How many more drive failures can destroy a voter's log, if the drives in `also_failed` fail too. 0 if it does not count.
+/// How many more drive failures destroy the node's log, once `also_failed` have failed. 0 unless it is a working voter.
 fn copies_left(seen: &Observations<'_>, node: &Node, also_failed: &BTreeSet<DriveId>) -> usize {
     if !node.is_voter || !node.is_alive() || node.storage_only || node.diverged.is_some() {
         return 0;

@@ -9,7 +9,7 @@ use cairn_core::NodeId;
 use super::*;
 use crate::drives::report::LogReport;
 
-/// Three voters with two drives each and 4+2, after a change of the status and one of the other observations.
+/// The verdict for three voters with two drives each and 4+2, after the closures edit the status and the observations.
 fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&mut Observations<'_>)) -> Verdict {
     let (mut status, mut reports) = (ClusterStatus::default(), BTreeMap::new());
     (status.data.as_of_index, status.metadata.voters) = (Some(1), 3);

@@ -1,6 +1,6 @@
-//! The stripes that may be worth compacting. It follows the rows as this member applies them, so an idle cluster reads none.
+//! The queue of stripes that may be worth compacting. It is updated as row changes are applied, so an idle cluster reads no rows.
 //!
-//! The queue is bounded and is not stored. When it is new or has overflowed, a scan of all stripes completes it.
+//! The queue is bounded and kept only in memory. When it is new or has overflowed, a scan of all stripes refills it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct CompactionQueue(Mutex<Lists>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum List {
-    /// New stripes, and those that have lost data.
+    /// Stripes to examine, because they are new or their live data has shrunk.
     Changed,
     Sparse,
     Small,

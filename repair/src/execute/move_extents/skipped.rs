@@ -20,7 +20,7 @@ struct Walk {
 }
 
 impl SkippedExtents {
-    /// Records a step that began with these chunks `unavailable`, and skipped this many `extents`.
+    /// Records one step of the walk over a bucket: the chunks `unavailable` at its start, and how many `extents` it skipped.
     pub fn record(&mut self, bucket: BucketId, unavailable: Arc<Unavailable>, extents: u64, has_ended: bool) {
         let walk = match self.0.remove(&bucket).filter(|walk| !walk.has_ended) {
             Some(walk) => Walk {

@@ -62,7 +62,7 @@ impl Workers {
         self.slots.clone().acquire_many_owned(weight).await.expect("the semaphore is never closed")
     }
 
-    /// The first of the candidates with the fewest tasks, unless all are busy or excluded.
+    /// Picks the candidate with the fewest tasks, the first on a tie. `None` if all are at their limit or excluded.
     pub fn assign(&self, candidates: impl Iterator<Item = NodeId>) -> Option<Assignment> {
         let mut loads = self.loads.lock();
         let now = Instant::now();

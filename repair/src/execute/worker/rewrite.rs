@@ -65,13 +65,13 @@ pub struct RewriteReport {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum RewriteOutcome {
-    /// Every chunk is durable and was read back (invariants 4 and 10). Has the new offset of each extent.
+    /// Every chunk is durable and was read back (invariants 4 and 10). The vector has each extent's offset in the new stripe.
     #[n(0)]
     Written(#[n(0)] StripeShape, #[n(1)] Vec<u64>),
     /// These sources cannot be read, and nothing was written.
     #[n(1)]
     Undecodable(#[n(0)] BTreeMap<StripeId, String>),
-    /// The chunks that were written are orphans.
+    /// These target drives failed. The chunks that were written are orphans.
     #[n(2)]
     TargetsFailed(#[n(0)] BTreeMap<DriveId, TargetFault>),
 }

@@ -92,7 +92,7 @@ impl FaultVerifier {
         let view = self.deps.client.read().await?;
         let mut by_drive: BTreeMap<DriveId, Vec<(Position, ChunkName)>> = BTreeMap::new();
         if !self.deps.damage.to_survey().is_empty() {
-            // This drops the entries of chunks that were rebuilt before their survey.
+            // Called for its side effect: it drops the entries of chunks that were rebuilt before their bad blocks were located.
             self.deps.damage.current(&view, view.index())?;
         }
         let known = self.deps.damage.to_survey().into_iter().chain(known);
@@ -149,7 +149,7 @@ impl FaultVerifier {
             }
         }
         let store = self.deps.drives.get(drive)?;
-        // Each bad sector can take seconds to fail. A survey that does not finish leaves the chunk's blocks unknown.
+        // Limit the time, because each bad sector can take seconds to fail. After a timeout, the bad blocks remain unknown.
         let blocks = with_timeout(drive, SURVEY_TIMEOUT, BadBlocks::survey(&*store, chunk)).await?;
         damage.set_bad_blocks(chunk, blocks, index);
         Ok(())

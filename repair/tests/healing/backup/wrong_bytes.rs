@@ -5,7 +5,7 @@ use futures::future::BoxFuture;
 
 use super::*;
 
-/// Truncates what it reads, except for files as small as the label and the claims.
+/// Truncates what it reads, except for files as small as the backup's label file and claim files.
 #[derive(Debug)]
 struct Truncating(Arc<DirectoryStore>);
 

@@ -1,4 +1,4 @@
-//! The summary against an exhaustive search, and the tracking of rows between walks.
+//! Checks the summary of margins against an exhaustive search, and tests how row changes are tracked between walks.
 
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{DriveId, Entropy as _, NodeId, StripeId};

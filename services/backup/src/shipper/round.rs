@@ -37,7 +37,7 @@ const DELETE_BATCH: usize = 64;
 /// base. By default, that is four hours of delay on a cluster that changes in every round. The log is shipped meanwhile.
 const PEER_WAIT_FACTOR: usize = 4;
 
-/// The rounds between two surveys of the members' checkpoints. Each response lists all runs.
+/// The rounds of shipping between two requests for the other members' checkpoints. Each response lists all runs.
 const ROUNDS_PER_SURVEY: u32 = 3;
 
 /// Short, because a survey delays the shipping of the log.
@@ -53,7 +53,8 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    /// Whether the location still has the newest files. A rollback removes those first. After any error, a new listing decides.
+    /// Whether the store still has the newest listed files, which a rollback would remove first. False after any error, so that
+    /// the store is listed again.
     async fn is_confirmed(&self, repository: &Repository, timeline: Timeline) -> bool {
         let base = self.catalog.newest_base(timeline).map(FileName::Base);
         let segment = self.catalog.segments(timeline).last().map(FileName::Segment);
@@ -75,7 +76,7 @@ pub(super) struct Round<'a> {
     ownership: Ownership,
     /// Whether the next base comes from another member. A part of it may have been uploaded.
     waits_for_peer: bool,
-    /// The cut that this round has published, or 0.
+    /// The log index of the cut that this round has published as a restore point, or 0.
     published: LogIndex,
 }
 
@@ -192,7 +193,7 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    /// Records a loss if the location lacks what was last reported to be there. It may then lack packs too.
+    /// Records a loss if the backup ends before the index that was last reported as shipped. Packs may then be missing too.
     async fn compare_with_progress(&mut self) -> Result<(), BackupError> {
         let Assignment { row, copies, timeline, .. } = &*self.assignment;
         if row.progress.points.is_none_or(|points| points.timeline != *timeline) {
@@ -206,7 +207,8 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    /// Ends the round. No earlier point counts as complete any more, and the uploader compares all packs before the next cut.
+    /// Records that backup files were lost, and fails the round. No earlier restore point counts as complete any more, and the
+    /// uploader checks all packs before the next cut.
     async fn record_loss(&mut self) -> Result<(), BackupError> {
         let configured = self.assignment.row.configured;
         self.shipper
@@ -291,7 +293,8 @@ impl<'a> Round<'a> {
         })
     }
 
-    /// The timelines below this one may be the only copy of another history. Only a finished recovery gives them up.
+    /// The timelines below the returned one are kept, because each may be the only copy of another history. Only a finished
+    /// recovery releases them.
     fn spared_timelines(&self) -> Timeline {
         let Assignment { timeline, generation, recovered, .. } = *self.assignment;
         let expired = self.older_than(RECOVERY_RETENTION);
@@ -416,7 +419,8 @@ impl<'a> Round<'a> {
 
     /// Whether a restore from this base may need entries of release 0.1.0, and would be refused (ADR 0140).
     ///
-    /// A base without rows is followed by the log from its beginning. If this node still has that, it has no such entries.
+    /// A base without rows needs the log from its first entry. If this node has never purged its log, that log has no such
+    /// entries.
     fn may_be_outdated(&self, base: &BaseName) -> bool {
         let is_log_purged = || self.shipper.deps.node.first_log_index() > LogIndex(1);
         self.catalog.outdated.get(base).copied().unwrap_or_else(is_log_purged)
@@ -492,7 +496,7 @@ impl<'a> Round<'a> {
         self.ship_log(&name, LogIndex(0)).await
     }
 
-    /// `base` is the one after which the log is being shipped.
+    /// Reports the upload progress of a new base. `base` is the older base whose log is being shipped meanwhile.
     async fn report_upload(&mut self, base: &BaseName, upload: (u64, u64)) -> Result<(), BackupError> {
         self.ship_log(base, LogIndex(0)).await?;
         let before = &self.assignment.row.progress;
@@ -564,7 +568,7 @@ impl<'a> Round<'a> {
             if self.ownership.rival(self.assignment.timeline).is_some() {
                 break;
             }
-            // The lease is checked after the listing, so no file of a later leader is in the batch.
+            // Check the repair lease after the store was listed, so that the batch has no file that a later leader wrote.
             if self.shipper.current_assignment().await?.is_none() {
                 break;
             }

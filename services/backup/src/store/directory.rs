@@ -28,10 +28,10 @@ const BUSY_DIRECTORIES_MAX: usize = 8;
 /// Each page reads the whole directory.
 const PACKS_PER_PAGE: usize = 50_000;
 
-/// Followed by the time of creation and a random number.
+/// A temporary file's name is this prefix, the time of creation and a random number.
 const TEMPORARY_PREFIX: &str = ".cairn-tmp-";
 
-/// A younger temporary file may belong to a write on another node.
+/// Only older temporary files are removed, because a younger one may belong to a write on another node.
 const TEMPORARY_AGE_MAX_MS: u64 = 3_600_000;
 
 /// The interfaces that the external stores use. A process has one; clones share its limit on threads.

@@ -21,7 +21,7 @@ use super::{BackupStore, StoreError};
 /// Smaller files get small checksum blocks, which lets stripe compaction merge them.
 const LARGE_FILE_BYTES: usize = 1 << 20;
 
-/// The placer of a store that is written to must have a repair session, so that a scan finds the stripes.
+/// For writing, the placer must have a repair session: a recovery looks for backup files only in such sessions' stripes.
 #[derive(Debug)]
 pub struct DriveStore(pub Arc<StripePlacer>);
 
@@ -73,8 +73,8 @@ impl DriveStore {
         Ok(lost)
     }
 
-    /// Rewrites the files whose stripes are wider than `standard`, which would keep an operator from draining drives. Repair
-    /// does not, because that can lower their parity. Returns false if it ran out of time.
+    /// Rewrites the files in stripes that are wider than `standard`, because those would block draining drives. Repair does not
+    /// narrow them, because that can lower their parity. Returns false if the deadline has passed.
     pub(crate) async fn narrow_to(&self, standard: Geometry, deadline: Instant) -> Result<bool, StoreError> {
         for (name, _) in self.list().await? {
             if locate(&self.0.client.read_stale(), &name)?.1.positions.len() > standard.positions() {

@@ -39,7 +39,7 @@ pub enum LocationError {
 /// How to reach an S3 bucket. It is the type of the admin API, which does not print its secrets.
 pub use cairn_admin_api::api::backup::S3Access;
 
-/// How the versions of files protect a backup against a holder of its key and credentials.
+/// How S3 object versions protect a backup against an attacker who has its key and credentials.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Protection {
     /// For how long a file must outlast its deletion.
@@ -48,7 +48,7 @@ pub struct Protection {
     pub as_of: Option<WallTime>,
 }
 
-/// Its text identifies the place, and contains no secret.
+/// Where an external backup is stored. The displayed form identifies the place, and contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Location {
     Directory(PathBuf),

@@ -37,7 +37,7 @@ pub struct ScannedDrives {
     /// The number of stripes that could hold backup files, but have too few chunks here. A write or a deletion that was
     /// interrupted leaves such a stripe too. If one held the newest entries, the recovery ends before them.
     pub unreadable_stripes: u64,
-    /// When the newest of them was written.
+    /// When the newest of the unreadable stripes was written.
     newest_unreadable: Option<WallTime>,
 }
 
@@ -75,8 +75,8 @@ impl ScannedDrives {
         }
     }
 
-    /// Whether the backup probably goes well beyond `time` in stripes that these drives do not suffice to read. Old stripes
-    /// can be narrower than new ones, so a few drives may hold a complete but outdated backup.
+    /// Whether unreadable stripes probably hold backup files from well after `time`. Old stripes can be narrower than new ones,
+    /// so a few drives may hold a complete but outdated backup.
     pub fn misses_files_after(&self, time: WallTime) -> bool {
         self.newest_unreadable.is_some_and(|newest| newest.0.saturating_sub(time.0) > INTERRUPTED_WRITE_AGE_MAX_MS)
     }

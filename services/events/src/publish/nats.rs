@@ -21,7 +21,7 @@ use super::{Message, TEST_EVENT, document};
 use crate::error::TargetError;
 use crate::settings::{BrokerUrl, TargetSettings};
 
-/// For a line or a message from the server.
+/// The size limit of a line or a message from the server.
 const INPUT_BYTES_MAX: usize = 64 << 10;
 
 /// JetStream's code for a message that exceeds the stream's limit.

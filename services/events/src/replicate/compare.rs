@@ -27,7 +27,7 @@ const EMPTY_PAGES_MAX: usize = 10_000;
 /// The time from the end of one comparison to the start of the next.
 const DAY_MS: u64 = 86_400_000;
 
-/// Keys, and the last key that they cover unless the listing has ended.
+/// A page of a listing: its keys, and the last key that it covers (`None` if the listing has ended).
 type Page<T> = (BTreeMap<String, T>, Option<String>);
 
 impl Worker<'_> {
@@ -63,7 +63,7 @@ impl Worker<'_> {
         self.replace_obsolete_comparison(&row).await
     }
 
-    /// Returns the steps to report, in order.
+    /// Compares the next page of keys with the replica. Returns the steps to report, in order.
     pub(super) async fn compare_page(
         &self,
         row: &ConsumerRow,
@@ -89,7 +89,7 @@ impl Worker<'_> {
         keys.retain(|key| end.as_ref().is_none_or(|end| key <= end));
         let equal = self.equal_in_listings(local, remote, pass.delivered_through).await;
         let cause = Cause { trigger, position: pass.id, time: pass.started };
-        // A key that Cairn cannot hold was not replicated from here.
+        // Skip a key that is invalid in Cairn: it cannot have been replicated from here.
         let tasks = keys.difference(&equal).filter_map(|key| ObjectKey::new(key).ok()).map(|key| async move {
             let finding = self.replicate(&key, cause).await?;
             Ok::<_, WorkerError>(finding.map(|(kind, repaired)| Difference {
@@ -102,7 +102,7 @@ impl Worker<'_> {
         Ok(steps(pass.id, &keys, findings.into_iter().flatten().collect(), end))
     }
 
-    /// The keys that need no request. In a deep pass there are none.
+    /// The keys that the two listings show to be equal, so they need no request. Empty in a deep comparison.
     async fn equal_in_listings(
         &self,
         mut local: BTreeMap<String, ObjectRow>,

@@ -137,7 +137,7 @@ mod tests {
         all
     }
 
-    /// The cells of each row of the page's table of decisions.
+    /// The cells of each row of the decision table in `docs/design/replication.md`.
     fn table() -> Vec<Vec<&'static str>> {
         let lines = PAGE.lines().skip_while(|line| !line.starts_with("| Trigger | Replica |")).skip(2);
         let rows = lines.take_while(|line| line.starts_with('|'));

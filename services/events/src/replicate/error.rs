@@ -7,7 +7,7 @@ use crate::error::WorkerError;
 
 #[derive(Debug)]
 pub(super) enum AttemptError {
-    /// The target or this cluster does not work. Every key waits for it.
+    /// The target or this cluster is not working. All keys wait until it recovers.
     Unavailable(String),
     /// The cause may be this key or the target, for example a denied request.
     Suspect(String),

@@ -18,7 +18,8 @@ use crate::backoff::{Attempt, Backoff};
 use crate::error::{TargetError, WorkerError};
 use crate::properties::to_remote;
 
-/// A suspect key is listed as failed after this many attempts, if other keys were delivered meanwhile or it is listed already.
+/// A key that gets `Suspect` errors joins the failure list after this many attempts, if other keys were delivered meanwhile or it
+/// is already on the list.
 const SUSPECT_ATTEMPTS_MIN: u32 = 4;
 
 /// The limit on a suspect key's attempts in all other cases. They take about ten minutes.

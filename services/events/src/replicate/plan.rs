@@ -1,7 +1,8 @@
 //! The plan of a repair: the objects of the replica that the last verification has found to differ.
 //!
-//! A repair overwrites or deletes only these, so it spares whatever was written at the target after the administrator saw the plan.
-//! The plan is only in the worker's memory. After a restart, a move of the worker or a rollback, a repair destroys nothing.
+//! A repair overwrites or deletes only the planned objects, so it spares whatever was written at the target after the
+//! administrator saw the plan. The plan is only in the worker's memory. After a restart, a move of the worker or a rollback, a
+//! repair destroys nothing.
 
 use std::collections::BTreeSet;
 

@@ -22,7 +22,7 @@ const ERROR_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(super) struct Reporter {
     state: Mutex<State>,
-    /// Reports are proposed one at a time, in the order of their contents.
+    /// Held while a report is built and proposed, so that an older report never follows a newer one.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -108,7 +108,7 @@ impl Worker<'_> {
         }
     }
 
-    /// Reports everything that has been completed, with what `complete` adds. Proposes nothing if the row would not change.
+    /// Writes the unreported progress, as amended by `complete`, to the consumer's row, unless the row would not change.
     pub(super) async fn report(&self, complete: impl FnOnce(&mut ConsumerProgress)) -> Result<(), WorkerError> {
         let _turn = self.reporter.turn.lock().await;
         let (cursor, Unreported { gap, delivered, bytes, failures }) = {
@@ -146,7 +146,7 @@ impl Worker<'_> {
             }
         }
         drop(view);
-        // The cursor is in the last report, so that it never passes a failure that was not recorded.
+        // Only the last report moves the cursor, so that the cursor never passes a failure that was not recorded.
         progress = ConsumerProgress { to, gap, delivered, bytes, error, ..progress };
         complete(&mut progress);
         for progress in reports.into_iter().chain([progress]).filter(|progress| *progress != unchanged) {

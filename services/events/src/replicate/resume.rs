@@ -1,6 +1,6 @@
 //! Records multipart uploads in the consumer's row, so that a later attempt or worker sends only the missing parts (ADR 0129).
 //!
-//! A recorded upload is aborted only after it has left the row, so a deposed worker cannot abort that of its successor.
+//! A recorded upload is aborted only after its removal from the row, so a deposed worker cannot abort its successor's upload.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::Worker;
 use super::error::AttemptError;
 use crate::error::WorkerError;
 
-/// Dropping it aborts the upload, unless that is complete or can be resumed.
+/// A multipart upload at the target. It is aborted on drop, unless it is complete or can be resumed.
 pub(super) struct OpenUpload<'w> {
     worker: &'w Worker<'w>,
     pub upload: Upload,
@@ -61,7 +61,7 @@ fn abort(upload: Upload) {
 }
 
 impl Worker<'_> {
-    /// Resumes the upload with this fingerprint, or creates one. Without a fingerprint it is not recorded.
+    /// Resumes the multipart upload with this fingerprint, or creates one. An upload without a fingerprint cannot be resumed.
     pub(super) async fn open_upload(
         &self,
         key: &ObjectKey,

@@ -15,8 +15,8 @@ use crate::properties::Properties;
 /// The S3 limit on user metadata, counting names and values.
 const METADATA_BYTES_MAX: usize = 2 * 1024;
 
-/// The value of [`SOURCE_ENTRY`]. It identifies what a replica was made from, because its ETag depends on the part size and the encryption. It has no digest
-/// of the bytes, which would disclose something about encrypted content.
+/// The value of [`SOURCE_ENTRY`], which identifies the version that a replica was made from. The ETag cannot: it depends on the
+/// part size and the encryption. There is no digest of the bytes, which would disclose something about encrypted content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Source {
     cluster: String,
@@ -98,7 +98,7 @@ pub(super) fn corrected_retention(row: &ObjectRow, clock: &ClockRow, now: WallTi
     corrected.retention.filter(|retention| corrected != stored && retention.until > now)
 }
 
-/// The properties of an object's replica. The source is left out if the object's own metadata leaves no room for it.
+/// The properties of an object's replica. `SOURCE_ENTRY` is omitted if the object's own metadata leaves no room for it.
 pub(super) fn properties(
     attributes: &Attributes,
     rule: &ReplicationRule,
@@ -121,8 +121,8 @@ pub(super) fn properties(
     }
 }
 
-/// Compares what every server returns as it was sent. A lock counts only if both sides report one, because the replica's
-/// bucket may have no Object Lock, or a default retention.
+/// Compares only the properties that every server returns unchanged. A lock counts only if both sides report one, because the
+/// replica's bucket may have no Object Lock, or a default retention.
 pub(super) fn has_properties(replica: &Properties, wanted: &Properties) -> bool {
     fn metadata(properties: &Properties) -> Vec<(&str, &str)> {
         let pairs = properties.metadata.iter().map(|(name, value)| (name.as_str(), value.trim()));
@@ -144,7 +144,7 @@ pub(super) fn has_properties(replica: &Properties, wanted: &Properties) -> bool 
         && agree(replica.lock.legal_hold, wanted.lock.legal_hold)
 }
 
-/// Multipart and encrypted objects have other ETags.
+/// Whether the ETag is the MD5 of the content. For multipart and encrypted objects it is not.
 pub(super) fn has_md5_etag(remote: &ObjectHead) -> bool {
     remote.etag.len() == 32
         && remote.etag.bytes().all(|byte| byte.is_ascii_hexdigit())

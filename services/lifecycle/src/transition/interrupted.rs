@@ -1,4 +1,5 @@
-//! Finds the versions that an interrupted transition has left with an outdated class. Its rule may be gone before it can resume.
+//! Finds the versions that an interrupted transition has left with an outdated class. The lifecycle rule may be removed before
+//! the transition can resume.
 
 use cairn_core::BucketId;
 use cairn_metadata::query::{self, LocatedPlace};

@@ -1,5 +1,5 @@
-//! Transitions to a remote storage class. It has one copy, so data that another object shares stays on the drives, as for any weaker
-//! profile. So does an inline extent, until it is moved into a stripe.
+//! Transitions to a remote storage class. Such a class keeps one copy, so data that another object shares stays on the drives, as
+//! for any weaker profile. An inline extent also stays, until it is moved into a stripe.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ const BATCH_EXTENTS: usize = 16_000;
 #[derive(Default)]
 struct LocalExtents {
     ids: Vec<ExtentId>,
-    /// Whether one of them cannot move. The others then stay too, because the version keeps its class.
+    /// Whether some extent cannot move. The others then stay too, because the version keeps its class.
     must_stay: bool,
 }
 

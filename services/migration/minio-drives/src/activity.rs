@@ -17,7 +17,7 @@ use crate::{Drives, Kind, SYSTEM_DIRECTORY};
 /// Bounds the expansion of one argument.
 const PATHS_MAX: usize = 4096;
 
-/// Another Cairn holds the lock for an instant when it runs the same test, so one attempt proves nothing.
+/// Attempts to lock `format.json`. One failure does not prove that MinIO runs: another Cairn may be making the same test.
 const LOCK_ATTEMPTS: usize = 5;
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -26,7 +26,7 @@ const PATH_VARIABLES: [&str; 3] = ["MINIO_VOLUMES=", "MINIO_ARGS=", "MINIO_ENDPO
 
 impl Drives {
     /// Describes a MinIO that is running on these drives. With erasure sets MinIO holds no lock and no open file, so it is found
-    /// only if this process may inspect it, which excludes one in a sibling container.
+    /// only if Cairn may inspect its process. A MinIO in a sibling container is then missed.
     pub fn running_server(&self) -> Option<String> {
         let mut processes = process::with_name_containing("minio").into_iter();
         processes.find_map(|process| self.describe_server(&process)).or_else(|| self.describe_lock())

@@ -12,7 +12,7 @@ pub(crate) const BLOCK_BYTES: usize = 1 << 20;
 /// Must not be used after an error.
 pub(crate) type Blocks = Box<dyn Iterator<Item = Result<Bytes>> + Send>;
 
-/// Reads given numbers of bytes from blocks of any size. The end of the blocks is an error.
+/// Reads exact numbers of bytes from a stream of blocks of any size. Reading past the end is an error.
 pub(crate) struct Input {
     blocks: Blocks,
     current: Bytes,

@@ -23,7 +23,7 @@ const PACKAGES_PER_BLOCK: u64 = BLOCK_BYTES as u64 / PAYLOAD_BYTES;
 
 pub(crate) type SecretBytes = Zeroizing<[u8; 32]>;
 
-/// Returns `None` if no stream has this size.
+/// Returns `None` if no valid encrypted stream can be `stored` bytes long.
 pub(crate) fn plaintext_size(stored: u64) -> Option<u64> {
     let is_valid = !(1..=OVERHEAD_BYTES).contains(&(stored % PACKAGE_BYTES));
     is_valid.then(|| stored - stored.div_ceil(PACKAGE_BYTES) * OVERHEAD_BYTES)

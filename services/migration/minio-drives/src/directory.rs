@@ -1,4 +1,4 @@
-//! Access to files that cannot leave a directory: each component of a path is opened separately, and no symbolic link is followed.
+//! File access that is confined to a directory: each component of a path is opened separately, and no symbolic link is followed.
 
 use std::fs::File;
 use std::io::{self, Read as _};

@@ -115,7 +115,7 @@ impl Drive {
 
     fn failure<T>(&self, path: &str, error: &io::Error) -> Result<Lookup<T>> {
         match Error::of_file(format_args!("{}/{path}", self.name), error) {
-            // A drive that has failed as a whole must not make every key look damaged.
+            // Report a drive that has failed as a whole as offline. Otherwise every key would look damaged.
             Error::Unreadable(_) if self.root.as_ref().is_none_or(|root| self.is_complete(root).is_err()) => {
                 Ok(Lookup::Offline)
             }

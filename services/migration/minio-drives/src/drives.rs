@@ -231,7 +231,7 @@ impl Drives {
         }
     }
 
-    /// Whether the key has a path of its own.
+    /// Whether the source could store this key, under a valid path that no other key maps to.
     pub(crate) fn can_exist(&self, key: &str) -> bool {
         key.len() <= KEY_BYTES_MAX
             && key.strip_suffix('/').unwrap_or(key).split('/').all(|name| is_name(name) && !self.is_hidden(name))

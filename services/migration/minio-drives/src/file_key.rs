@@ -101,7 +101,7 @@ pub(crate) fn read(drive: &Arc<Drive>, bucket: &str, key: &str, secrets: &Secret
     Ok(found)
 }
 
-/// MinIO treats an empty `fs.json` like none.
+/// MinIO treats an empty `fs.json` like a missing one.
 pub(crate) fn describe(bucket: &str, key: &str, meta: &[u8], size: u64, secrets: &Secrets) -> Result<Version> {
     let damaged =
         || unreadable(format_args!("{SYSTEM_DIRECTORY}/{}/{META_FILE} is damaged; restore it", meta_path(bucket, key)));
@@ -127,7 +127,7 @@ impl SourceFile {
         let failed =
             |error: io::Error| Error::of_file(format_args!("{}/{}/{}", self.drive.name, self.bucket, self.key), &error);
         let result = file.read_exact_at(block, offset);
-        // Checked after the read, so that no block mixes two states of the file.
+        // Check the size and time after the read, so that no block mixes old and new contents of the file.
         let stat = rustix::fs::fstat(file).map_err(|error| failed(error.into()))?;
         if size_and_time(&stat) == self.size_and_time { result.map_err(failed) } else { Err(Error::Changed) }
     }

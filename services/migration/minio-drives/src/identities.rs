@@ -40,7 +40,7 @@ const PREDEFINED: [(&str, &[&str]); 5] = [
 ];
 
 impl Drives {
-    /// Returns all seven tables. Any unreadable file is an error, because it could hold a Deny.
+    /// Returns all seven IAM tables. Any unreadable file is an error, because it could hold a policy's Deny statement.
     pub fn identities(&self) -> Result<BTreeMap<&'static str, BTreeMap<String, Value>>> {
         let mut tables = BTreeMap::from(TABLES.map(|(table, ..)| (table, BTreeMap::new())));
         if self.layout.kind == Kind::Plain {

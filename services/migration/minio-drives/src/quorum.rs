@@ -17,7 +17,7 @@ pub(crate) struct Decision<'a> {
 }
 
 impl<'a> Copies<'a> {
-    /// Tags and locks change in place, so the copies can differ in them. Returns the first with the most common metadata.
+    /// Returns the first record with the most common metadata. The drives can disagree, because tags and locks change in place.
     pub fn record(&self) -> &'a Record {
         let votes = |record: &Record| self.0.iter().filter(|(_, other)| other.metadata == record.metadata).count();
         let (_, first) = self.0[0];

@@ -17,7 +17,7 @@ use crate::error::{Result, unreadable};
 const COMPRESSED: u8 = 0;
 const UNCOMPRESSED: u8 = 1;
 
-/// Types from here on carry no data: padding, an index, or the stream's identifier.
+/// Chunk types from this value up carry no data: they are padding, an index, or the stream's identifier.
 const SKIPPABLE: u8 = 0x80;
 
 /// The format's limit.

@@ -33,7 +33,7 @@ pub struct Secrets {
     /// `USER:PASSWORD` of MinIO's root user.
     pub root: Option<Zeroizing<String>>,
     pub kms: Option<KmsKey>,
-    /// Each is tried on an object with SSE-C.
+    /// The SSE-C keys. Each is tried in turn on an object that is encrypted with SSE-C.
     pub customer_keys: Vec<Zeroizing<[u8; 32]>>,
 }
 
@@ -88,7 +88,7 @@ fn binary(field: &Value) -> Option<Vec<u8>> {
     BASE64.decode(field.as_str()?).ok()
 }
 
-/// A context is associated data, so its JSON must have exactly MinIO's escapes.
+/// An encryption context is authenticated as associated data, so its JSON must be escaped exactly as MinIO does.
 fn encode_context(context: &BTreeMap<String, String>) -> String {
     let quote = |text: &str| {
         String::from_iter(text.chars().map(|character| match character {
@@ -167,7 +167,7 @@ impl Secrets {
         })
     }
 
-    /// Records in `encryption` which customer's key was used.
+    /// Decrypts an object's key. For SSE-C, also records in `encryption` which customer key was used.
     pub(crate) fn object_key(
         &self,
         bucket: &str,

@@ -8,7 +8,7 @@ use crate::{Drives, Kind, SYSTEM_DIRECTORY};
 
 type Settings = BTreeMap<&'static str, String>;
 
-/// The subresource, its field in `.metadata.bin`, and its own object in releases before May 2020.
+/// For each setting: its S3 subresource, its field in `.metadata.bin`, and the object that held it before May 2020.
 const DOCUMENTS: [(&str, &str, &str); 9] = [
     ("policy", "PolicyConfigJSON", "policy.json"),
     ("versioning", "VersioningConfigXML", "versioning.xml"),

@@ -34,7 +34,8 @@ pub(crate) struct Shard {
     pub index: usize,
     pub drive: Arc<Drive>,
     pub inline: Option<Bytes>,
-    /// Without this mark, which old releases do not set, `inline` may belong to an overwritten null version.
+    /// Whether MinIO marked the version as inline; old releases never do. If not, `inline` may belong to an overwritten null
+    /// version.
     pub is_marked_inline: bool,
 }
 

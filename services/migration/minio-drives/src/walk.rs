@@ -1,7 +1,8 @@
 //! Lists the keys of a bucket in S3 order.
 //!
 //! A subdirectory `a` stands for the key `a` and for the keys below `a/`. These are separate entries, because `a-b` sorts between
-//! them. A directory is unordered, so each scan keeps a window of its smallest remaining entries, and a large one is scanned again.
+//! them. A directory is unordered, so each scan keeps only a window: the next entries in key order. A large directory is scanned
+//! again for each window.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +16,10 @@ use crate::erasure_key::{FOLDER_SUFFIX, LEGACY_META_FILE, META_FILE, key_path};
 use crate::error::{Result, unreadable};
 use crate::{Drives, Kind};
 
-/// The first window of a directory is enough for one page of a listing.
+/// How many entries the first scan of a directory keeps: enough for one page of a listing.
 const WINDOW_MIN: usize = 2048;
 
-/// The later windows of all levels share this many entries, which is about 40 MiB with names of ordinary length.
+/// How many entries later scans keep, over all directory levels together: about 40 MiB with names of ordinary length.
 const WINDOW_MAX: usize = 256 << 10;
 
 /// Yields the names of candidate keys in ascending order, and ends after an error.
@@ -51,7 +52,7 @@ enum Role {
     Invalid,
 }
 
-/// A path in the bucket. That of a subtree ends with a slash.
+/// A path in the bucket, and its role. The path of a subtree ends with a slash.
 type Entry = (String, Role);
 
 #[derive(Debug)]
@@ -67,8 +68,8 @@ struct Level {
 }
 
 impl Drives {
-    /// The keys with this prefix that are greater than `after`. A candidate may have no version that MinIO would serve. A new walk
-    /// scans the directories on its path, so keep one for successive pages.
+    /// The keys with this prefix that are greater than `after`. A key may turn out to have no version that MinIO would serve. A
+    /// new walk scans the directories on its path, so reuse the walk for successive pages of a listing.
     pub fn walk(self: &Arc<Self>, bucket: &str, prefix: &str, after: Option<&str>) -> Walk {
         Walk { drives: self.clone(), cursor: Some(Cursor::new(self, bucket, prefix, after)) }
     }
@@ -149,7 +150,7 @@ impl Cursor {
         Ok(None)
     }
 
-    /// A key that a damaged drive may hold is a candidate, so that its lookup reports the damage.
+    /// Whether to list the key. A key that a damaged drive may hold is listed, so that its lookup reports the damage.
     fn is_candidate(&self, drives: &Drives, key: &str, sets: &[usize]) -> Result<bool> {
         let is_erasure = drives.layout.kind == Kind::Erasure;
         if !is_erasure && !key.ends_with('/') {
@@ -219,7 +220,7 @@ impl Level {
     }
 }
 
-/// Offers the entries that one name in a directory stands for.
+/// Calls `offer` with each key or subtree that one name in a directory stands for.
 fn classify(drives: &Drives, name: &[u8], file_type: FileType, offer: &mut impl FnMut(&str, &str, Role)) {
     let Ok(name) = str::from_utf8(name) else { return offer(&String::from_utf8_lossy(name), "", Role::Invalid) };
     if drives.is_hidden(name) {

@@ -1,7 +1,7 @@
 //! Decides whether the source files of one key may be deleted.
 //!
-//! Each version at the source must be here with the same bytes. One that a client has removed is no exception, because its bytes
-//! cannot be compared.
+//! Each version at the source must exist in this cluster with the same bytes. If a client has removed a copied version, its bytes
+//! cannot be compared, so the files stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ use crate::files::{FileBucket, listed, version_id};
 use crate::import::{read_key, reveal_etags};
 use crate::object::{SourceObject, attributes};
 
-/// How much of a copy is read in one view, and in how many extents at most.
+/// The most bytes and extents of a copied version that are read in one view.
 const STEP_BYTES: u64 = 256 * MIB;
 const STEP_EXTENTS: usize = 256;
 

@@ -4,7 +4,7 @@
 //! read the stripes -> encrypt -> PUT -> read the table of contents back -> commit   [-> read the extents back -> Offload]
 //! ```
 //!
-//! No view is open during a call to the location, so a slow one delays no garbage collection.
+//! No view is open during a request to the external backup, so a slow request does not delay garbage collection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -123,7 +123,7 @@ impl Offsite {
     async fn write_pack(&self, copies: &Copies, extents: Extents, reads_back: bool) -> Result<(), BackupError> {
         let repository = &copies.repository;
         let timeline = current_timeline(&self.client().read_stale(), &copies.backup)?;
-        // Until the ticket is dropped, the listing does not take the pack for an unknown one.
+        // While the ticket is held, the comparison of listed packs with rows does not treat the new pack as unknown.
         let ticket = self.client().begin_write();
         let (codec, id, owner_timeline) = (repository.pack_codec()?, ticket.id(), copies.owner_timeline());
         let work_bytes = extents.iter().map(|(_, data)| data.len()).sum();
@@ -190,7 +190,7 @@ impl Offsite {
         let mut extents = Vec::new();
         for run in runs(&entries) {
             let parts = reader.read(&placement, span(run)).await?;
-            // Copying a pack on a network thread would delay the requests of clients by tens of milliseconds.
+            // Join the parts in the thread pool. On a network thread, the copy would delay clients by tens of milliseconds.
             let joined = self
                 .context
                 .stripes

@@ -142,7 +142,7 @@ impl Salvage {
         Ok(())
     }
 
-    /// Like [`Self::read`], for all of an extent's bytes in the object.
+    /// Like [`Self::read`], but reads the whole extent and decompresses it if necessary.
     async fn read_extent(&mut self, location: &str, extent: &SalvageExtent) -> anyhow::Result<Result<Vec<u8>, String>> {
         let mut stored = Vec::new();
         while (stored.len() as u64) < extent.length {

@@ -7,8 +7,8 @@
 //! manifest.jsonl, skipped.jsonl
 //! ```
 //!
-//! Clients choose the keys, so a name is only derived from its key, and the manifest has the exact one. The write id makes every
-//! name unique, even on a filesystem that ignores case. A `~` in a key is escaped, so no directory has the name of a file.
+//! Clients choose the keys, so a file name only approximates its key, and the manifest file has the exact key. The write id makes
+//! every name unique, even on a filesystem that ignores case. A `~` in a key is escaped, so no directory has the name of a file.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -63,7 +63,7 @@ impl SalvageDir {
         options().truncate(true).open(self.path.join(PARTIAL))
     }
 
-    /// Adds the file that was begun last to the manifest, and then gives it its name, so that no file is unlisted.
+    /// Lists the downloaded file in the manifest file, and only then renames it, so that no file is unlisted.
     pub fn commit_file(&mut self, name: &Path, record: &serde_json::Value) -> io::Result<()> {
         let mut dir = self.path.clone();
         for component in name.parent().into_iter().flatten() {

@@ -26,7 +26,7 @@ impl Writer<'_> {
         run(Command::new("cp").args(["-a", "location", "offsite"]).current_dir(home));
         self.expected.offsite = self.expected.reads.iter().cloned().chain([remote]).collect();
 
-        // The drives in the archive must not depend on the location.
+        // Delete the remote object, because the archived drives must not depend on the external backup.
         self.send("DELETE", "/remote/cold", &[], Bytes::new()).await;
         self.wait_for_remote_bytes(0);
         cli(self.server, "backup disable --yes").await;

@@ -10,7 +10,7 @@ use std::fmt::Write;
 use super::reference::{Code, Prepared, State, Version};
 use super::request::{Condition, Fields, Key, Outcome, Reply, Request};
 
-/// Far more than the bound on unknown outcomes allows.
+/// Limit on the states that the checker visits in one search. `UNDECIDED_MAX` keeps the real number far lower.
 const SEARCH_MAX: usize = 500_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]

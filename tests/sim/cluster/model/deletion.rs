@@ -1,4 +1,5 @@
-//! Deletes a bucket and brings it back, or deletes a key and purges its history. Both begin only in a known state with a snapshot.
+//! Deletes and undeletes a bucket, or deletes a key and purges its history. Both require that the model knows the bucket's exact
+//! state, and that the bucket has a snapshot.
 
 use serde_json::{Value, json};
 

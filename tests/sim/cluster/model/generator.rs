@@ -55,9 +55,9 @@ pub enum Kind {
     Tables,
     Undelete,
     Purge,
-    /// The client also reads the buckets that it has left, and changes their settings.
+    /// The client also reads the buckets that it used earlier, and changes their settings.
     Revisit,
-    /// A sixth member, so that one can be lost for good.
+    /// A sixth Raft member, so that one member can be lost for good.
     SpareMember,
     SeveralDrives,
     Standby,
@@ -185,7 +185,7 @@ pub const ENCRYPTIONS: [&str; 2] = ["AES256", "aws:kms"];
 pub struct Generator {
     pub rng: StdRng,
     pub kinds: Vec<Kind>,
-    /// The longest pause between two turns of the client.
+    /// The client's longest pause between two batches of random requests.
     pub pause_millis: u64,
     /// While set, random requests change neither the default encryption nor the quota, because each import depends on their
     /// values at that moment.
@@ -209,7 +209,7 @@ impl Generator {
         generator
     }
 
-    /// Only the requests that change or read a listing, on these keys.
+    /// A generator that uses `keys`, and draws only the requests that change or read a listing.
     pub fn with_keys(rng: StdRng, keys: &'static [Key]) -> Self {
         use Kind::{Copy, Delete, DeleteMany, Multipart, Put, Read, Versioning};
         let kinds = vec![Put, Read, Delete, DeleteMany, Copy, Multipart, Versioning];
@@ -426,7 +426,7 @@ impl Generator {
 
     fn data(&mut self) -> Data {
         let size = self.pick(&[0, 40, 700, 4_096, 9_000, 20_000, 70_000]);
-        // Inline data reaches the backup's packs only after it has been moved into a stripe.
+        // The backup's packs take data only from stripes, so often choose a size that is too large to be inline.
         let needs_stripe = (self.has(Kind::Backup) || self.has(Kind::RemoteClass)) && self.one_in(2);
         self.data_of(if needs_stripe { 100_000 } else { size })
     }

@@ -82,7 +82,7 @@ impl Listing {
             Api::Uploads => state.uploads.iter().any(|upload| upload.key == *key),
         };
         let prefixes = KEYS.into_iter().filter(is_present).filter_map(|key| self.common_prefix(key));
-        // If the start lies within a common prefix, that prefix is omitted although later keys have it.
+        // If `after` lies within a common prefix, the listing omits that prefix although later keys have it.
         let prefixes = BTreeSet::from_iter(prefixes.filter(|prefix| *prefix > self.after).map(String::from));
         let is_listed =
             |key: Key| key.starts_with(self.prefix) && key > self.after && self.common_prefix(key).is_none();
@@ -124,7 +124,7 @@ impl Listing {
 }
 
 impl ModelClient<'_> {
-    /// Gives every key an object and an upload, and every third key a second upload.
+    /// Gives every key an object and a multipart upload, and every third key a second upload.
     async fn fill_bucket(&mut self) {
         self.round(vec![Request::CreateBucket { lock: false }], false).await;
         for key in KEYS {

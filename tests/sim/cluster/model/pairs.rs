@@ -1,7 +1,9 @@
-//! Records which features have acted on each object, for the coverage report. It checks only that a refused pair does not occur.
+//! Records which features have acted on each object, for the coverage report. The only check is that no object has a pair of
+//! features that Cairn refuses to combine.
 //!
-//! An object is identified by its label, which renames, forks, rewinds, migrations, replicas and plain copies preserve. A feature counts
-//! when a response or a row shows its effect, not when it is switched on. An object of the table catalog is identified by its key.
+//! An object is identified by its label, a metadata value that renames, forks, rewinds, migrations, replicas and plain copies
+//! preserve. A feature counts when a response or a row shows its effect, not when it is switched on. An object of the table
+//! catalog is identified by its key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -29,13 +31,13 @@ pub const FEATURES: [Kind; 31] = [
     DeepMetadata, Tables, Undelete, Purge, Kind::Standby,
 ];
 
-/// The pairs that Cairn refuses in this simulation, with the reason.
+/// The pairs of features that Cairn refuses to combine in this simulation, with the reason.
 pub const REFUSED: [(Kind, Kind, &str); 2] = [
     (Lock, RemoteClass, "locked data can be remote only if the backup is locked, and a directory cannot be locked"),
     (RemoteClass, Kind::Standby, "a paired site cannot have a remote storage class"),
 ];
 
-/// The labels of the catalog's objects begin here.
+/// The bit that is set in the label (the numeric id) of every object of the table catalog.
 const TABLE_LABELS: u32 = 1 << 31;
 
 /// The LSM tree counts as deep if it has at least this many levels, and a merge has put several runs in one level.

@@ -24,13 +24,13 @@ pub struct Object {
     pub etag: String,
     pub attributes: Attributes,
     is_public: bool,
-    /// The id of the upload that created it.
+    /// The id of the multipart upload that created the object.
     upload: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
-    /// `None` until a response has shown it.
+    /// `None` until a response has revealed the version id.
     pub id: Option<Rc<str>>,
     /// `None` is a delete marker.
     pub object: Option<Rc<Object>>,
@@ -63,7 +63,7 @@ pub enum Prepared {
     Nothing,
     Failure(Code),
     Object(Object),
-    /// A copy onto itself, with the ETag that it must still find.
+    /// An object that is copied onto itself, and the ETag that it must still have when the copy takes effect.
     InPlace(Object, String),
     /// The labels of uploads.
     Uploads(Vec<u32>),
@@ -89,7 +89,7 @@ fn text(value: Option<impl ToString>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
 }
 
-/// Takes an id from a response if it is not known yet, and returns the known one.
+/// If `id` is still unknown, sets it to the id that a response has `shown`. Returns `id` as text.
 fn learn(id: &mut Option<Rc<str>>, shown: Option<&String>) -> String {
     *id = id.take().or(shown.filter(|shown| *shown != "null").map(|shown| shown.as_str().into()));
     text(id.as_ref())
@@ -157,7 +157,7 @@ impl State {
         require(!has_lock || self.config("object-lock").is_some(), "InvalidRequest")
     }
 
-    /// The alternatives for what a request reads in this state.
+    /// Each possible result of the reads that `request` makes in this state before it takes effect.
     pub fn prepare(&self, request: &Request) -> Vec<Prepared> {
         let encrypted = |attributes: &Attributes| Attributes {
             encryption: attributes.encryption.clone().or(self.config("encryption").map(Into::into)),
@@ -212,7 +212,7 @@ impl State {
             }
             _ => vec![Prepared::Nothing],
         };
-        // S3 does not specify which of several errors is reported.
+        // S3 does not specify which of several applicable errors is reported, so accept any of them.
         let other_error = match request {
             Request::Part(upload, ..) => self.upload(upload).err(),
             Request::Write { attributes, .. } => self.check_lock_enabled(attributes).err(),
@@ -321,7 +321,7 @@ impl State {
         Ok(Fields::new())
     }
 
-    /// Adds the newest version of a key. Returns whether it has an id of its own.
+    /// Adds the newest version of a key. Returns the response field `versioned`, which is false for a `null` version.
     fn add(&mut self, key: Key, object: Option<Object>, ids: &[String]) -> (&'static str, String) {
         let is_versioned = self.config("versioning") == Some("Enabled");
         let mut version = Version { id: (!is_versioned).then(|| "null".into()), object: object.map(Rc::new) };

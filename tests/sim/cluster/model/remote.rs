@@ -1,7 +1,7 @@
 //! Replication and migration, with the simulated cluster as its own remote site.
 //!
-//! A migrated bucket starts from the model's state of its source. A replica must end with the current objects of its source.
-//! An operator repairs it only after a recovery, or where a late request may have undone a newer one.
+//! A migrated bucket starts from the model's state of its source. A replica must end with the current objects of its source. An
+//! operator repairs the replica only after a recovery, or where a late request may have undone a newer one.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -66,7 +66,7 @@ impl RemoteSite {
             let machine = world.members().choose(&mut rng).unwrap();
             let (delay, fate) = rng.random::<(u8, u8)>();
             async move {
-                // A few requests arrive after their retry has.
+                // Delay a few requests so long that their retry arrives first.
                 let is_late = fate < 6 && world.until.get().is_none();
                 let responder = (!is_late).then_some(responder);
                 sleep(Duration::from_millis(u64::from(delay) * if is_late { 16 } else { 1 } / 4)).await;
@@ -157,7 +157,7 @@ impl ModelClient<'_> {
         }
     }
 
-    /// Goes on in a new bucket, into which the current one is migrated, unless that may still change.
+    /// Migrates the current bucket into a new one, and switches to it. Does nothing if the source may still change.
     pub(super) async fn start_migration(&mut self) {
         let (source, state) = (self.bucket, self.state().clone());
         if !state.exists || self.checker().reachable_states().iter().any(|other| other.versions != state.versions) {
@@ -246,8 +246,8 @@ impl ModelClient<'_> {
         match migration["state"].as_str().unwrap() {
             "finished" => self.migrating = None,
             "verified" => {
-                // The machines' clocks differ, so an object that the client replaced may seem newer than the migration.
-                // The model still checks the content of those keys.
+                // The machines' clocks differ, so the source's version of a key that the client replaced may seem newer than the
+                // migration. Tolerate those findings: the model still checks the content of the keys.
                 let is_undecided = |finding: &&Value| {
                     finding["reason"].as_str().is_some_and(|it| it.contains("after the migration began"))
                 };

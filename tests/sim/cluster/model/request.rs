@@ -1,4 +1,4 @@
-//! What the clients of the model send and receive, apart from its encoding.
+//! The requests and responses of the model's clients, independent of their HTTP encoding.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -81,7 +81,7 @@ pub struct Attributes {
 #[derive(Debug, Clone)]
 pub enum Source {
     Body(Data),
-    /// With the first and the last byte, for a part.
+    /// The source object, and for UploadPartCopy the first and the last byte to copy.
     Copy(Target, Option<(usize, usize)>),
 }
 
@@ -106,12 +106,12 @@ pub enum Request {
         lock: bool,
     },
     DeleteBucket,
-    /// Never sent. DeleteBucket may do this first, even if it then fails.
+    /// Never sent. Models that DeleteBucket may abort the multipart uploads first, even if it then fails.
     AbortUploads,
     /// Sets the named bucket subresource or the quota, or deletes it with `None`. The string is the one variable value in the
     /// subresource's document, or the quota in bytes.
     Configure(&'static str, Option<String>),
-    /// A copy takes the label and the tag from its source, unless it `replaces` them.
+    /// A copy takes the label and the tag in [`Attributes`] from its source, unless `replaces` is set.
     Write {
         key: Key,
         source: Source,
@@ -194,8 +194,8 @@ pub enum Outcome {
     Replied(Reply),
     /// The server refused the request for a reason outside the model, such as a full disk. It must have no effect.
     Refused,
-    /// It may have taken effect, but cannot do so any more.
+    /// The request may already have taken effect, but cannot take effect later.
     Optional,
-    /// It may take effect at any later time.
+    /// The request may take effect at any later time.
     Unknown,
 }

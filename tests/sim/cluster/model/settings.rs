@@ -29,7 +29,7 @@ const KINDS: [Kind; 7] =
 const WAREHOUSE_KINDS: [Kind; 6] =
     [Kind::Versioning, Kind::Encryption, Kind::Profile, Kind::Compression, Kind::Tiers, Kind::RemoteClass];
 
-/// Enough for a pass of the lifecycle rules and a round of the backup.
+/// Long enough for the lifecycle job and the backup job to run once each.
 const OFFLOAD_TIME: Duration = Duration::from_secs(3);
 
 impl ModelClient<'_> {
@@ -99,7 +99,7 @@ impl ModelClient<'_> {
         }
     }
 
-    /// Returns the names of the buckets that must have the warehouse's objects: its own, a snapshot's and a fork's.
+    /// Snapshots and forks the warehouse, if the seed has those features. Returns all buckets that must have its objects.
     pub async fn copy_warehouse(&mut self) -> Vec<String> {
         let mut buckets = vec![WAREHOUSE.to_owned()];
         for (kind, path, bucket) in [

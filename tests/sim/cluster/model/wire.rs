@@ -243,7 +243,7 @@ pub fn encode(bucket: &str, request: &Request) -> Call {
     }
 }
 
-/// The steps that a request consists of, with their outcomes. The last one is representative.
+/// Splits a request into steps, each with its outcome. The last step's outcome stands for the whole request.
 pub fn decode(request: &Request, response: Option<&Response>) -> Vec<(Request, Outcome)> {
     let outcome = response.map_or(Outcome::Unknown, |response| outcome(request, response));
     match request {

@@ -1,7 +1,7 @@
 //! A running cluster is cloned into another network, and both copies keep the location of the external backup.
 //!
-//! Both write, lose power and take the location over. Every timeline must then be the log of one of them, and a restore of
-//! production's must have all its objects and none of the clone's.
+//! Both clusters write, lose power and take over the backup location. Every timeline in the backup must then match the log of one
+//! cluster. A restore of production's timeline must have all its objects and none of the clone's.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -102,9 +102,9 @@ pub(super) fn clone_of(world: &World) -> World {
     clone
 }
 
-/// Ends with production as the owner, and with the clone switched off.
+/// Ends with production as the owner of the backup location, and with the clone switched off.
 async fn compete(world: &World, clone: &World, files: &FaultyFs, repository: &Repository) {
-    // A restart gives the clone an equal chance to write first.
+    // Usually restart production too, so that the clone has an equal chance to write to the backup first.
     if world.draw(|rng| rng.random_bool(0.7)) {
         world.machines.iter().for_each(|machine| machine.cut_power());
     }
@@ -159,7 +159,7 @@ async fn write(world: &World, prefix: &str) {
     }
 }
 
-/// Waits until the external backup is current, or the cluster reports that it has lost the location.
+/// Returns true once the external backup is current, or false once another cluster has taken over its location.
 pub(super) async fn is_backed_up(world: &World) -> bool {
     let is_displaced = |status: &Value| status["backups"][1]["displaced"] == true;
     let is_settled = |status: &Value| is_displaced(status) || status["backups"][1]["pending"] == false;
@@ -172,11 +172,11 @@ pub(super) async fn take_over(world: &World) {
     }
 }
 
-/// Compares all entries of each timeline with the logs of the two copies.
+/// Compares all entries of each backup timeline with the logs of production and the clone.
 async fn check_timelines(repository: &Repository, copies: [&World; 2]) {
     let catalog = repository.catalog().await.unwrap();
     let mut timelines = Vec::new();
-    // Reading the store never yields, so no file is deleted meanwhile.
+    // Reading the backup store never yields to other tasks, so no file is deleted during this loop.
     for range in catalog.ranges() {
         let chosen = catalog.choose(range.timeline).unwrap();
         let point = repository.restore_point(chosen, RestoreTarget::Index(range.first.index)).await.unwrap();

@@ -31,7 +31,7 @@ const MACHINES: usize = 5;
 const INTERVAL: Duration = Duration::from_secs(1);
 const SEGMENTS_PER_BASE: usize = 8;
 
-/// Every file that the location has had, with its size.
+/// Every file that the backup location has ever had, with its size.
 struct Uploads {
     store: Arc<DirectoryStore>,
     files: BTreeMap<String, u64>,
@@ -46,7 +46,7 @@ impl Uploads {
         self.files.values().sum()
     }
 
-    /// Writes an object in each round, until there are `more` new files with this prefix.
+    /// Keeps writing objects until the backup has `more` new files with this prefix.
     async fn write_until(&mut self, machine: &Machine, prefix: &str, more: usize) {
         let wanted = self.count(prefix) + more;
         while self.count(prefix) < wanted {
@@ -135,7 +135,7 @@ async fn change_leader(world: &World) {
     uploads.write_until(old, "base-", 1).await;
     let size = uploads.bytes();
 
-    // A base becomes due while the old leader is away.
+    // A new base (a checkpoint in the backup) becomes due while the old leader is down.
     old.cut_power();
     sleep(POLL_INTERVAL).await;
     let new = repair_leader(world).await;

@@ -1,7 +1,9 @@
-//! A backup with object data, under power cuts, clock steps, a target that drops files, and a clone that competes for the location.
+//! A backup with object data, under power cuts, clock steps, a backup location that loses files, and a cloned cluster that
+//! competes for that location.
 //!
-//! Every complete point is restored onto an empty machine, from the location as it was when the point was first and last offered.
-//! Dropped packs are set aside. Without them a restore may report a loss. With them it must be exact, or Cairn has deleted too much.
+//! Every complete restore point is restored onto an empty machine, from the backup as it was when it first and last offered that
+//! point. The test keeps the packs that it drops. Without them a restore may report a loss. With them the restore must be exact,
+//! or Cairn has deleted too much.
 
 pub mod rollback;
 
@@ -101,7 +103,7 @@ async fn write_under_faults(world: &World, target: &Target) -> [Model; 2] {
     let clone = clone_of(world);
     let mut rival = Site { world: &clone, target, model: site.model.clone() };
     let compete = async {
-        // A restart gives the clone an equal chance to write first.
+        // Restart production too, so that the clone has an equal chance to write to the backup first.
         world.machines.iter().for_each(|machine| machine.cut_power());
         futures::join!(start(world, &target.files), start(&clone, &target.files));
         futures::join!(site.write(8), rival.write(8));
@@ -166,7 +168,7 @@ impl Site<'_> {
             assert!(deleted.is_empty() || self.target.is_rolled_back, "rows refer to deleted packs: {deleted:?}");
             sleep(Duration::from_millis(world.draw(|rng| rng.random_range(0..1500)))).await;
         }
-        // A dead pack is deleted only after checkpoints.
+        // Request checkpoints, because a backup pack without live data is deleted only after them.
         world.machines.iter().filter_map(|machine| machine.running()).for_each(|it| it.metadata.request_checkpoint());
     }
 
@@ -288,7 +290,7 @@ impl Target {
         }
     }
 
-    /// Reading the store does not yield, so this sees one state of the location.
+    /// Records the backup's packs and restore points. The reads never yield, so they see one consistent state.
     async fn observe(&self, world: &World) {
         self.packs_seen.borrow_mut().extend(packs(&self.files, BACKUP_DIR));
         let offered = open(world, &self.files).catalog().await.unwrap().points();
@@ -358,7 +360,7 @@ async fn restore(
     restore_and_check(world, files, point, force, check).await
 }
 
-/// Waits for a point with every change so far, switches the cluster off, and restores that point onto an empty machine.
+/// Waits for a restore point with every change so far, stops the cluster, and restores that point onto an empty machine.
 pub(in crate::cluster) async fn restore_newest(world: &World, check: impl AsyncFnOnce(&RunningNode)) {
     let written = world.machines[0].wait_until_running().await.log.last_change().0;
     let is_current = |status: &Value| status["backups"][1]["data"]["complete_point"]["index"].as_u64() >= Some(written);

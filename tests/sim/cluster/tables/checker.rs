@@ -16,13 +16,13 @@ use crate::cluster::{POLL_INTERVAL, World};
 const CATALOG: &str = ".iceberg/catalog/";
 const FILES: &str = ".iceberg/files/";
 
-/// A request that adds one snapshot to some tables.
+/// A request that adds one Iceberg snapshot to some tables.
 pub struct Commit {
     pub tables: usize,
     pub status: Option<u16>,
 }
 
-/// The objects at one index. Those that are not JSON are null.
+/// The warehouse's objects at one log index. An object that is not JSON is stored as null.
 #[derive(Clone, Default)]
 pub struct Warehouse {
     index: u64,
@@ -146,7 +146,7 @@ fn only_purges_delete_data(before: &Warehouse, now: &Warehouse) {
     }
 }
 
-/// A snapshot first appears in all of its tables at once, on top of what they had.
+/// A new Iceberg snapshot must appear in all tables of its commit at once, on top of their previous snapshots.
 fn transactions_are_atomic_and_serial(
     before: &Warehouse,
     now: &Warehouse,

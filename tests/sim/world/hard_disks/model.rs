@@ -1,7 +1,8 @@
 //! Disks of 7,200 rpm below a page cache. Each serves one request at a time, in the order of arrival.
 //!
-//! A call cannot block, so it queues its requests, and its task waits for them at the next [`DelayPoint::AfterCalls`] or in
-//! [`HardDisks::charge`]. All I/O occupies the disk, also that on runs. Each file is contiguous, and far from all others.
+//! A filesystem call cannot block, so it queues its disk requests. The calling task waits for them at the next
+//! [`DelayPoint::AfterCalls`] or in [`HardDisks::charge`]. All I/O occupies the disk, including I/O on LSM runs. Each file is
+//! contiguous, and far from all others.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -26,7 +27,7 @@ const SEEK_WITHIN_FILE: Duration = Duration::from_millis(1);
 
 const PAGE_BYTES: u64 = 4096;
 
-/// Linux reads this much when a miss continues the previous read.
+/// Linux reads ahead this many pages when a page cache miss continues the previous read.
 const READ_AHEAD_PAGES: u64 = 32;
 
 #[derive(Debug, Default)]
@@ -47,7 +48,7 @@ struct CachedFile {
 struct State {
     disks: BTreeMap<PathBuf, Disk>,
     cache: BTreeMap<PathBuf, CachedFile>,
-    /// When the requests of each task are complete.
+    /// For each task, the time at which its queued disk requests complete.
     tasks: HashMap<Option<tokio::task::Id>, Instant>,
     /// The number of seeks, keyed by the top-level directory or file within a drive.
     seeks: BTreeMap<String, u64>,

@@ -153,7 +153,7 @@ fn object_pattern(resource: &str) -> Option<&str> {
     match path.split_once('/') {
         Some((bucket, "*")) => Some(bucket),
         Some(_) => Some(path),
-        // Only a wildcard can extend the name of a bucket to its objects.
+        // A resource without a slash can match objects only if it contains a wildcard.
         None => path.contains(['*', '?']).then_some(path),
     }
 }

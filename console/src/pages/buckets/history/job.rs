@@ -18,7 +18,7 @@ use crate::reply::Reply;
 use crate::ui::{self, Command, Field, Form, Tone};
 use crate::url::url;
 
-/// A plan stops counting after this many pages.
+/// The plan of a rewind stops counting keys after this many API pages.
 const PLAN_PAGES_MAX: usize = 50;
 
 /// The most keys that a plan shows.
@@ -37,7 +37,7 @@ fn count(count: u64, noun: &str) -> String {
     counted(ui::number(count), noun)
 }
 
-/// The running or the most recent job.
+/// The card for the running or the most recent rewind or fork.
 pub fn card(cx: &Context<'_>, history: &BucketHistory) -> Markup {
     let Some(job) = &history.job else { return html! {} };
     let (title, noun, verb, action) = match job.kind {

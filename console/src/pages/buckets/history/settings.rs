@@ -15,7 +15,7 @@ use crate::reply::Reply;
 use crate::ui::{self, Command, Field, Form, Tone};
 use crate::url::url;
 
-/// The window that a form proposes: one week.
+/// The history window that the form proposes: one week.
 const DEFAULT_WINDOW_SECONDS: u64 = 7 * 24 * 3600;
 
 fn button(cx: &Context<'_>, history: &BucketHistory, route: &'static str, verb: &str, object: &str) -> Markup {

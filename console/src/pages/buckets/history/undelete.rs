@@ -14,7 +14,7 @@ use crate::reply::Reply;
 use crate::ui::{self, Command, Field, Form};
 use crate::url::url;
 
-/// The most pages of the API that are read in search of one that is not empty.
+/// The API can return empty pages. At most this many are read to find a page with results.
 const PAGES_MAX: usize = 20;
 
 /// Nothing if there are none.

@@ -100,7 +100,7 @@ pub(super) fn validate_classes(rules: &[LifecycleRule], decision: &Decision) -> 
             let (class, defined) = (names::xml_text(class.clone()), Vec::from_iter(defined).join(", "));
             return Err(s3_error!(InvalidStorageClass, "The storage class {class} is not one of {defined}.").into());
         };
-        // A bucket that has used a remote class in release 0.2.0 keeps that permission.
+        // A bucket that used a remote storage class in release 0.2.0 may keep doing so without `allow-remote`.
         let bucket = &decision.target().row;
         if profile.is_remote()
             && bucket.allows_remote.or(bucket.has_offloaded) != Some(true)
@@ -127,7 +127,7 @@ pub(super) fn validate_classes(rules: &[LifecycleRule], decision: &Decision) -> 
     Ok(())
 }
 
-/// Small objects are stored in shared stripes and are cheap to move, so a minimum size applies only on request.
+/// Small objects are stored in shared stripes and are cheap to move, so a minimum size applies only if the client asks for one.
 pub(super) fn set_minimum_size(rules: &mut [LifecycleRule], requested: Option<&MinimumSize>) {
     if requested.is_some_and(|size| size.as_str() == MinimumSize::ALL_STORAGE_CLASSES_128K) {
         rules.iter_mut().flat_map(|rule| rule.transitions.iter_mut().flatten()).for_each(|it| it.bytes_min = 128 * KIB);

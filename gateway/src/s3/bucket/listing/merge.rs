@@ -13,10 +13,10 @@ use futures::TryStreamExt as _;
 
 use crate::protocol::error::GatewayError;
 
-/// Bounds the entries of the source that are read for one page. Clients may have deleted any number of them.
+/// Bounds the entries read from the migration source for one listing page. Any number may be skipped as deleted locally.
 const SCANNED_MAX: usize = 16 * 1024;
 
-/// What a request for the keys of a common prefix counts towards [`SCANNED_MAX`].
+/// Listing one common prefix at the migration source counts as this many entries towards [`SCANNED_MAX`].
 const PROBE_COST: usize = 256;
 
 /// Whether every key with this prefix, up to `end`, has been copied.
@@ -72,13 +72,13 @@ impl Merge<'_> {
         Ok(ListPage { entries, next })
     }
 
-    /// The key, if it is valid here and only the source knows its current object.
+    /// Returns `name` as a key if it is valid in Cairn, and its current object is still only at the migration source.
     fn pending(&self, name: String) -> Result<Option<ObjectKey>, GatewayError> {
         let Ok(key) = ObjectKey::new(name) else { return Ok(None) };
         Ok(self.migration.is_pending(self.view, self.request.bucket, &key)?.then_some(key))
     }
 
-    /// Converts an entry that the local page lacks, unless it has been deleted here.
+    /// Converts a source entry that the local listing lacks. Returns `None` if it has been deleted locally.
     async fn visible(&mut self, RemoteEntry { name, object }: RemoteEntry) -> Result<Option<ListEntry>, GatewayError> {
         let Some(RemoteObject { attributes, modified, .. }) = object else {
             return Ok(self.has_pending_keys(&name).await?.then_some(ListEntry::CommonPrefix(name)));

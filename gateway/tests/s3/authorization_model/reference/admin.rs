@@ -8,7 +8,7 @@ const READS: &str = "s3:GetObject s3:GetObjectVersion s3:GetObjectTagging s3:Get
 const WRITES: &str = "s3:PutObject s3:DeleteObject s3:PutObjectTagging s3:DeleteObjectTagging s3:PutObjectAcl";
 
 impl World {
-    /// Whether the caller has an action on the cluster.
+    /// Whether the caller is allowed a cluster-wide action.
     pub(super) fn allows_cluster(&self, request: &Request, action: &str) -> Truth {
         let request = &Request { operation: "AdminCluster", account: 0, ..request.clone() };
         self.allows_by_identity(&Need::new(action, request, &request.place), "*")

@@ -71,7 +71,7 @@ fn read_ahead_reads_no_block_twice() {
 
 #[test]
 fn rebuild_rejects_corrupt_block_with_matching_fingerprint() {
-    // No other test has this length, so none shares these entries of the process-wide cache.
+    // No other test uses this length, so no other test shares this stripe's entries in the process-wide verified-block cache.
     let stripe = Fixture::new("4+2", LARGE_BLOCK_BYTES, &[40_000]);
     let (intact, whole) = ([0, 1].map(|at| chunk_bytes(&stripe, at)), 0..stripe.places.shape.chunk_bytes);
     stripe.damage(1, 0);

@@ -23,7 +23,7 @@ pub(super) struct RealDirectory {
 }
 
 impl RealDirectory {
-    /// Opens the directory `name` in `base`, which callers know as `path`.
+    /// Opens the directory `name` relative to `base`. Callers refer to the opened directory as `path`.
     pub fn open_at(base: impl AsFd, name: &Path, path: &Path) -> io::Result<Arc<dyn FileSystem>> {
         let descriptor = rustix::fs::openat(base, name, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         Ok(Arc::new(Self { path: path.to_owned(), descriptor }))

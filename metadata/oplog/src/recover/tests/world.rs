@@ -470,7 +470,7 @@ impl World {
         ChangeOutcome::NewEpoch(kept.next())
     }
 
-    /// Returns the drives that leave in a change, and those that are available for the next epoch.
+    /// Randomly picks the drives that leave in a change of the drive set, and those available for the next epoch.
     fn draw_drives(&mut self, ready: &[DriveId], epoch: &EpochRecord) -> (BTreeSet<DriveId>, Vec<DriveId>) {
         let mut leaving: BTreeSet<DriveId> = self.lost.clone();
         if self.random.one_in(2) {

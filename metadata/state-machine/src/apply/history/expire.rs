@@ -28,7 +28,7 @@ use crate::rows::history::{HistoryRow, PastRow, Sweep, bucket_prefix};
 const CHANGES_PER_PAGE: usize = 32;
 const PAST_ROWS_PER_PAGE: usize = 4;
 
-/// Enough for a page of either kind, or for the change rows of an atomic group, and for the final write.
+/// The budget reserved for one page of change rows or past rows, or an atomic group's change rows, plus the final write.
 const SPARE_ROWS: usize = 512;
 const SPARE_BYTES: usize = 256 * 1024;
 
@@ -56,7 +56,7 @@ pub(super) fn step(
     if history.has_expired_listener(context.lock_time) {
         expiry.history.listened = None;
     }
-    // Trimming comes first, so that it keeps up with a bucket whose expiry never finishes.
+    // Trim change rows first, so that trimming progresses even if expiry uses up the budget of every operation.
     expiry.trim(false)?;
     let expired = expiry.expire(low_on_space)?;
     let finished = expiry.sweep()? & expiry.trim(expired)? & expired;

@@ -53,7 +53,7 @@ pub(super) fn start_fork(
     start(rows, context, fork, (JobKind::Fork { source }, index), administrator)
 }
 
-/// Rejects the operation while a job or a migration writes to the bucket.
+/// Rejects the operation while a rewind, a fork or a migration writes to the bucket.
 pub(crate) fn check_idle(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<(), Stop> {
     if rows.get::<MigrationRow>(&bucket)?.is_some_and(|migration| !migration.state.has_ended()) {
         return Err(Rejection::Migrating.into());
@@ -105,7 +105,7 @@ fn admit(rows: &mut Transaction<'_>, job: &JobRow) -> Result<(), Stop> {
     if is_exempt { Ok(()) } else { capacity::admit_row(rows) }
 }
 
-/// The job of a bucket, if it is running and at this step. The operation then acts for the job's writer.
+/// The bucket's rewind or fork, if it is running and at `step`. Attributes the operation's writes to the job's user.
 fn at_step(
     rows: &mut Transaction<'_>,
     context: &mut Context<'_>,

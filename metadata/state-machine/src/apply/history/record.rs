@@ -45,7 +45,8 @@ pub(crate) struct Recorder<'k> {
     pub(crate) stamp_time: Option<WallTime>,
 }
 
-/// No quota counts what is recorded only for a standby, what a round replaces, or what cannot expire before that.
+/// Whether new history counts against quotas. It does not if it is recorded only for a standby, during a standby's round, or
+/// while rows that a round replaced keep it from expiring.
 fn is_charged(history: &HistoryRow) -> bool {
     let has_readers = history.feed.is_some() || history.consumed.is_some() || history.listened.is_some();
     !history.keeps_received()
@@ -93,7 +94,7 @@ impl<'k> Recorder<'k> {
     ) -> Result<(), Stop> {
         let (content, removed) = (row.object().map(|(_, content)| content), fate == Fate::Removed);
         if let Some(history) = self.history.as_mut().filter(|history| history.settings.is_some()) {
-            // The writer of a version pays for its data for as long as it is stored.
+            // Charge a removed version to the user who wrote it, not to the one who removes it.
             let payers = usage::payers(self.account, if removed { row.writer } else { context.writer });
             let payers = payers.filter(|_| is_charged(history) && !history.is_implicit());
             let past = PastRow { until: context.version(), removed, row: row.clone(), payers };

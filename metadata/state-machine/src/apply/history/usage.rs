@@ -17,7 +17,7 @@ use crate::rows::bucket::USAGE_BYTES_MAX;
 use crate::rows::identity::EntityId;
 use crate::rows::limit::{HistoryPayers, HistoryUsageRow, LimitRow};
 
-/// The payers of a row that this operation adds.
+/// The account and the user whose quotas are charged for a row that this operation adds.
 pub(crate) fn payers(account: Option<EntityId>, user: Option<EntityId>) -> Option<HistoryPayers> {
     account.or(user).is_some().then_some(HistoryPayers { account, user })
 }
@@ -68,7 +68,7 @@ pub(crate) fn admit(rows: &mut Transaction<'_>, payers: Option<HistoryPayers>) -
     Ok(())
 }
 
-/// The live data and history of the payers that have a quota, before a write.
+/// The bytes of live data plus history before a write, for each charged account or user that has a quota.
 #[derive(Debug, Default)]
 #[must_use = "the totals must be checked after the write"]
 pub(crate) struct Totals(BTreeMap<EntityId, u64>);
@@ -89,7 +89,7 @@ impl Totals {
         Ok(())
     }
 
-    /// Rejects the operation if a total has grown and exceeds its quota. Both ledgers must have been written.
+    /// Rejects the operation if a total has grown and exceeds its quota. Write the live-data and history ledgers first.
     pub(crate) fn check(self, rows: &mut Transaction<'_>) -> Result<(), Stop> {
         for (payer, before) in self.0 {
             let after = total(rows, payer)?;

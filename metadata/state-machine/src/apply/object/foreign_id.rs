@@ -16,7 +16,7 @@ impl ObjectUpdate<'_> {
         Some(imported.unwrap_or_else(|| prefix.id_at(version)))
     }
 
-    /// Rejects an id that the key has, or that a later write could get.
+    /// Rejects a version id that another version of the key already has, or that a later write could be assigned.
     pub(super) fn check_imported_id(&self, rows: &mut Transaction<'_>, id: &ForeignId) -> Result<(), Stop> {
         if self.id_prefix.is_none_or(|prefix| prefix.position_of(id).is_some()) {
             return Err(malformed("the bucket cannot keep this version id"));

@@ -1,4 +1,5 @@
-//! Changes the versions of a key during a round. The caller has checked their locks. Quotas are counted, and not enforced.
+//! Changes the versions of a key during a standby's round. The caller has checked their Object Locks. Usage is counted, but
+//! quotas are not enforced.
 
 use cairn_core::{BucketId, ObjectKey};
 

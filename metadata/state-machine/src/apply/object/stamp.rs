@@ -1,6 +1,6 @@
-//! The stamps that entries of version 11 give to a version. Their effects must not change, because logs are replayed and a node of
-//! release 0.2.0 may apply the same entries. Later entries only keep the stamp that a source of that release has sent, which
-//! distinguishes its replicas from the writes of clients (ADR 0141).
+//! The replication stamps that log entries of state machine version 11 give to object versions. This behavior must not change,
+//! because logs are replayed and a node of release 0.2.0 may apply the same entries. Later entries only keep a stamp that a 0.2.0
+//! source has sent, which distinguishes its replicas from the writes of clients (ADR 0141).
 
 use cairn_core::WallTime;
 
@@ -14,7 +14,7 @@ use crate::rows::object::ObjectRow;
 use crate::rows::replication::{Amendment, Origin, Stamp};
 
 impl ObjectUpdate<'_> {
-    /// The origin of a version that is added on top of its key.
+    /// The [`Origin`] of the replication stamp of a version that is added as the newest of its key.
     pub(super) fn added_now(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Option<Origin>, Stop> {
         if !context.has_stamps() {
             return Ok(self.recorder.replica.map(Origin::Replica));
@@ -38,7 +38,7 @@ impl ObjectUpdate<'_> {
         if !context.has_stamps() {
             return Ok(None);
         }
-        // A key that stays deleted is not sent again, so its stamp must not rise.
+        // If both are delete markers, the key stays deleted and is not replicated again, so its stamp must not rise.
         if removed.object().is_none() && next.object().is_none() {
             return Ok(unchanged(context, removed));
         }
@@ -57,8 +57,8 @@ impl ObjectUpdate<'_> {
         Ok(Some(Origin::Changed(time.max(self.earliest_time(rows, context)?))))
     }
 
-    /// Must be called when the key's last row is removed. Another site may have that row, and its stamp may be ahead of the log's
-    /// time. Both this delete and the key's next version must outrank it.
+    /// Call it when the key's last row is removed. Another site may still have that row, with a stamp ahead of the log's time,
+    /// and both this delete and the key's next version must outrank that stamp.
     pub(super) fn keep_last_stamp(&mut self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
         if !context.has_stamps() {
             return Ok(());
@@ -78,7 +78,7 @@ impl ObjectUpdate<'_> {
         Ok(())
     }
 
-    /// The time that outranks every delete which has left no row in the bucket.
+    /// The earliest time that a new stamp needs to outrank every delete that removed a key's last row in this bucket.
     fn earliest_time(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<WallTime, Stop> {
         match self.stamp_floor.filter(|floor| floor.time > context.time) {
             Some(floor) => Ok(clock::read(rows)?.stamp(floor).time.max(context.time)),
@@ -97,7 +97,7 @@ impl ObjectUpdate<'_> {
         Some(Origin::Changed(context.time.max(earliest)))
     }
 
-    /// The origin of a version after a client has changed its attributes. Only those that are replicated raise the stamp.
+    /// The origin of a version after a client has changed its attributes. Only a change of tags or lock raises the stamp.
     pub(super) fn amended_now(&self, context: &Context<'_>, before: &ObjectRow, after: &ObjectRow) -> Option<Origin> {
         let [old, new] = [before, after].map(|row| row.object().map(|(it, _)| (&it.tags, it.lock)));
         if old == new || !context.has_stamps() {
@@ -115,13 +115,13 @@ fn is_acceptable(context: &Context<'_>, time: WallTime) -> bool {
     time.0.saturating_sub(context.time.0) <= STAMP_AHEAD_MS_MAX
 }
 
-/// The origin with which a row keeps its stamp under a new revision.
+/// The [`Origin`] to store when a row is rewritten but its replication stamp must stay the same.
 pub(super) fn unchanged(context: &Context<'_>, row: &ObjectRow) -> Option<Origin> {
     if row.is_replica() { row.origin } else { context.has_stamps().then(|| Origin::Local(row.stamp())) }
 }
 
-/// The origin of an import that is dated in the future. The key's next changes inherit its time, so that they also win at the
-/// source, which may become a replica.
+/// The origin of an imported version that is dated in the future. Later changes of the key inherit that time, so that they still
+/// outrank the version if the migration's source becomes a replica.
 pub(super) fn imported(context: &Context<'_>) -> Option<Origin> {
     let import = context.import.as_ref().filter(|_| context.has_stamps())?;
     let later = WallTime(import.modified.0.saturating_add(1));

@@ -1,4 +1,4 @@
-//! Received extents and manifests. They keep their ids, so a site that has one already only adds a reference.
+//! Extents and manifests received from the other site. They keep their ids, so one that exists here only gains a reference.
 
 use std::rc::Rc;
 

@@ -152,7 +152,8 @@ fn set_round(rows: &mut Transaction<'_>, id: BucketId, round: Option<LogIndex>) 
     update_tracking(rows, id, |tracking| tracking.round = round)
 }
 
-/// Finds a version, and checks that `next` may replace it. The primary decides about governance retention and legal holds.
+/// Finds a version, and checks that its compliance lock lets `next` replace it. Governance retention and legal holds are left to
+/// the primary.
 fn unlock(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

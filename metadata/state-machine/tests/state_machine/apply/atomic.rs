@@ -14,7 +14,7 @@ pub(super) fn group(bucket: BucketId, token: Option<CommitToken>, members: Vec<O
     [vec![Operation::Atomic(Atomic { bucket, members: members.len() as u16, token })], members].concat()
 }
 
-/// The members that rename the object that `from` has now.
+/// The operations of an atomic group that renames the current object at `from` to `to`.
 fn rename(harness: &Harness, bucket: BucketId, from: &str, to: &str) -> Vec<Operation> {
     let row = harness.get::<ObjectRow>(&(bucket, key(from))).unwrap();
     let content = NewContent::Shared { bucket, key: key(from), version: row.version, range: None, at: None };

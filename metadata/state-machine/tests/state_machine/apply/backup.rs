@@ -19,7 +19,7 @@ fn report(harness: &mut Harness, session: SessionId, target: BackupTarget, hold:
     harness.one(session, Operation::Backup(BackupChange::Report { target, configured, progress }))
 }
 
-/// Moves the hold of the backup on the drives, and returns where it is then.
+/// Moves the garbage collection hold of the backup on the drives, and returns the resulting hold.
 fn hold(harness: &mut Harness, at: Option<LogIndex>) -> Option<LogIndex> {
     assert_eq!(harness.one(REPAIR, Operation::TakeLease { lease: Lease::Repair, session: REPAIR }), Outcome::Done);
     assert_eq!(report(harness, REPAIR, BackupTarget::Drives, at), Outcome::Done);
@@ -61,7 +61,7 @@ pub(super) fn begin_recovery(harness: &mut Harness, node: NodeId) -> LogIndex {
     harness.index
 }
 
-/// Failed claims never displace the token that is in the location, and a change of owner voids the requests from before it.
+/// Checks that failed claims never evict the token of the backup's last claim file, and that a takeover voids earlier requests.
 fn claim_and_take_over(harness: &mut Harness) {
     set_external(harness, Some("/backup"));
     let configured = harness.index;

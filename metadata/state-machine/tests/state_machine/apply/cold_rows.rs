@@ -1,4 +1,4 @@
-//! A source that cannot supply rows at once learns many of them from each attempt, and the result does not change.
+//! With uncached rows, each attempt to apply an entry requests many rows at once, and the result is the same as with cached rows.
 
 use core::ops::ControlFlow;
 use std::cell::RefCell;

@@ -67,7 +67,7 @@ impl Harness {
         self.get(&(bucket, target.to_owned())).unwrap()
     }
 
-    /// A report that moves the cursor to the present.
+    /// A consumer's progress report that moves its cursor to the present.
     fn advance(&self, bucket: BucketId, target: &str, change: impl FnOnce(&mut ConsumerProgress)) -> Operation {
         let mut progress =
             ConsumerProgress { to: end_of(self.index), ..ConsumerProgress::new(&self.consumer(bucket, target)) };
@@ -525,8 +525,8 @@ fn marker_is_replaced_conditionally_and_the_oldest_is_dropped() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("CAIRN_LONG").is_some() { 2000 } else { 50 }))]
 
-    /// Every change that a consumer has not passed has its row, unless it is seven days old or the metadata was full, and
-    /// then the cursor is before the feed's start. In the end nothing remains.
+    /// Every change after a consumer's cursor keeps its row, unless it is seven days old or the metadata was full. In those cases
+    /// the cursor is before the feed's start, which shows the gap. In the end no rows remain.
     #[test]
     fn consumers_miss_no_change_without_a_gap(steps in prop::collection::vec((0..21, 0usize..12), 1..50)) {
         let (mut harness, bucket) = with_targets();

@@ -1,4 +1,4 @@
-//! Invariant 33: versions keep the ids of a migration's source. The harness checks the index after each entry.
+//! Invariant 33: versions keep the ids of a migration's source. The harness checks the index of foreign ids after each entry.
 
 use cairn_state_machine::operation::{GROUP_MEMBERS_MAX, HistoryChange, Import, ImportPlace, MigrationChange};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};

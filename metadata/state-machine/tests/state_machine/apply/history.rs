@@ -165,7 +165,7 @@ fn owner_cannot_destroy_guaranteed_history() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let schedule = Some(SnapshotSchedule { every: 60, keep: 5, protected: true });
     let strong = HistorySettings { window: 1000, guaranteed: 100, limit: Some(1 << 20), schedule };
-    // A protected schedule deletes older protected snapshots.
+    // Setting a protected schedule needs an administrator, because the schedule deletes older protected snapshots.
     assert!(needs_administrator(&harness.configure(bucket, Some(strong), false)));
     harness.configure(bucket, Some(strong), true);
     let (_, index, row) = (harness.put(bucket, "a"), harness.index, harness.newest(bucket, "a").unwrap());

@@ -225,7 +225,7 @@ fn largest_records_of_removed_imports_are_cleaned_in_steps() {
     let (mut harness, bucket) = Harness::bootstrapped();
     harness.one(GATEWAY, Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled });
     assert_eq!(start(&mut harness, bucket), Outcome::Done);
-    // A zero byte takes two bytes in the key of a record.
+    // Pad with zero bytes to get the longest row keys, because each is escaped to two bytes.
     let name = |number: usize| format!("{number:\0>1024}");
     harness.propose(GATEWAY, (0..450).map(|number| delete(bucket, &name(number))).collect());
     let mut operations = Vec::new();

@@ -142,7 +142,7 @@ pub(super) fn exercise(harness: &mut Harness, action: Action, bits: u32) {
         (Action::Defer, _) => (PackChange::Defer(extents), true),
         (Action::Skip, _) => (PackChange::Skip(extents), true),
         (Action::Exclude, _) => {
-            // The other steps expect copies between buckets to succeed, so the bucket is included again.
+            // Include each bucket in the backup again at once, because other steps expect copies between buckets to succeed.
             for (id, _) in all::<BucketRow>(&harness.rows) {
                 let changes = [
                     BackupChange::SetBucket(id, BucketBackup::Excluded),

@@ -8,7 +8,8 @@ const STRIPES: u64 = 10;
 const STRIPE_BYTES: u64 = 12;
 const MARGIN_BYTES: u64 = 48;
 
-/// Plans, executes and collects garbage until nothing moves. A stripe is on the first drives. Returns whether all have moved.
+/// Plans, executes and collects garbage until nothing moves, and returns whether all stripes have moved. Each stripe uses the
+/// first drives of the list.
 fn finishes(from: Geometry, to: Geometry, mut drives: Vec<DriveHeadroom>) -> bool {
     let mut stripe = super::reshape(1, 0, 1, STRIPE_BYTES);
     stripe.to = to;

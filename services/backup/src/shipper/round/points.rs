@@ -19,7 +19,7 @@ impl Round<'_> {
         self.assignment.copies.unpublished_cut(&self.assignment.row).filter(|_| self.is_external())
     }
 
-    /// Writes the point of a cut whose data is uploaded. The log must have been shipped.
+    /// Writes the restore point file for a cut whose object data is uploaded. The log must have been shipped.
     pub(super) async fn publish_point(&mut self) -> Result<(), BackupError> {
         let Some(cut) = self.unpublished_cut().filter(|cut| cut.pending_bytes == 0) else { return Ok(()) };
         let LogPoint { index, time } = cut.point;
@@ -71,7 +71,7 @@ impl Round<'_> {
         }
     }
 
-    /// Whether the location has all object data of some point.
+    /// Whether the backup has all the object data of at least one restore point.
     pub(super) fn has_complete_point(&self) -> bool {
         let copies = &self.assignment.copies;
         copies.is_enabled && copies.complete_point(&self.assignment.row).is_some()

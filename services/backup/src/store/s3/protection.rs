@@ -21,7 +21,7 @@ const CACHED_VERSIONS_MAX: usize = 16_384;
 const MODE: &str = "x-amz-object-lock-mode";
 const RETAIN_UNTIL: &str = "x-amz-object-lock-retain-until-date";
 
-/// A temporary file, and the header with which MinIO lets any writer choose its date.
+/// For the check that versions cannot be backdated: a temporary file, and MinIO's header that sets a file's date.
 const DATE_CHECK_NAME: &str = "date-check";
 const CHOSEN_DATE: &str = "x-minio-source-mtime";
 /// 2001-09-09.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use super::super::request::{Attributes, Condition, EXPIRES_IF_CURRENT, EXPIRES_IF_NONCURRENT, KEYS, Key};
 use super::{Code, Object, State, Version, require};
 
-/// What a fork or an undeleted bucket keeps.
+/// The bucket configurations that a fork or an undeleted bucket keeps.
 const INHERITED_CONFIGS: [&str; 3] = ["versioning", "encryption", "quota"];
 
 /// A key that a rewind has yet to visit.
@@ -13,12 +13,12 @@ const INHERITED_CONFIGS: [&str; 3] = ["versioning", "encryption", "quota"];
 pub struct PendingKey {
     wanted: Option<Version>,
     at_start: Option<Object>,
-    /// Whether any of its versions has been written since the start.
+    /// Whether any version of the key has been written since the rewind started.
     pub is_written: bool,
 }
 
 impl Object {
-    /// What a rewind or a fork preserves.
+    /// The object as a rewind or a fork restores it: without its retention, legal hold and upload id.
     fn restored(&self) -> Self {
         let attributes = Attributes { retention: None, hold: None, ..self.attributes.clone() };
         Self { attributes, upload: None, ..self.clone() }

@@ -1,12 +1,12 @@
-//! A location that returns to an earlier state or is emptied, while the cluster writes, idles or is switched off (ADR 0148).
+//! A backup location that is rolled back or emptied, while the cluster writes, idles or is switched off (ADR 0148).
 //!
-//! Every point that the location ever offers as complete must restore exactly. Remote objects that it has lost must be reported.
+//! Every restore point that the backup ever offers as complete must restore exactly. Lost remote objects must be reported.
 
 use super::*;
 
 const SNAPSHOT_DIR: &str = "/mnt/snapshot";
 
-/// It is not one of the model's keys.
+/// The key of the remote object. The model does not track this key.
 const REMOTE_KEY: &str = "remote";
 
 pub fn simulate(seed: u64) -> Vec<String> {
@@ -103,7 +103,8 @@ impl Site<'_> {
         until(first, "backup", |status| status["backups"][1]["data"]["remote_bytes"].as_u64() > Some(0)).await;
     }
 
-    /// Does what the status asks for until the location has every change. Returns whether it has reported lost remote data.
+    /// Follows the advice in the backup status until the backup has every change. Returns whether the status reported lost remote
+    /// data.
     async fn follow_advice(&self, settings: &Value) -> bool {
         let first = &self.world.machines[0];
         let mut has_lost_remote = false;

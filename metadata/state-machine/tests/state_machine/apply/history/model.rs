@@ -1,7 +1,8 @@
 //! Random operations on buckets with history, compared with a copy of the version tables at every index.
 //!
-//! After every entry: each readable index shows its copy, the horizon respects the settings, the change rows lead from the
-//! previous copy to the current one, and rejected operations had no effect. In the end no row may remain.
+//! After every entry: a read at each readable index matches the copy taken at that index, the horizon respects the settings, the
+//! change rows lead from the previous copy to the current one, and rejected operations had no effect. In the end no row may
+//! remain.
 
 use cairn_state_machine::operation::{Atomic, EtagCondition};
 use cairn_state_machine::past::is_placeholder;
@@ -92,7 +93,7 @@ struct Model {
     buckets: Vec<BucketId>,
     /// All rows after each entry.
     copies: BTreeMap<LogIndex, MapRows>,
-    /// The latest purge of a key. Earlier indexes are undefined for it.
+    /// The index of each key's latest purge. The key's state at earlier indexes is undefined.
     purged: BTreeMap<(BucketId, ObjectKey), LogIndex>,
     /// The outcomes of the group that each token committed.
     tokens: BTreeMap<[u8; 32], Vec<Outcome>>,
@@ -100,7 +101,7 @@ struct Model {
 
 impl Model {
     fn new(versioning: Option<Versioning>) -> Self {
-        // Only the history of a tenant has payers.
+        // Use a tenant's bucket, because only a tenant's history is charged to an account.
         let (mut harness, unpaid) = Harness::bootstrapped();
         harness.one(GATEWAY, Operation::DeleteBucket { id: unpaid });
         let bucket = quotas::tenant_bucket(&mut harness);
@@ -244,7 +245,7 @@ impl Model {
         outcomes
     }
 
-    /// The entry leaves the same rows without the operations that were rejected or repeated.
+    /// Checks that the entry produces the same rows if its rejected and repeated operations are left out.
     fn check_no_other_effects(&self, mut before: Harness, effective: &[Option<&Operation>]) {
         if effective.contains(&None) {
             let nothing = Operation::ExpireCommitTokens(Vec::new());
@@ -309,7 +310,8 @@ impl Model {
         }
     }
 
-    /// Compares a scan, lookups, and a cursor with a seek. Their bounds are today's keys and those of the copy.
+    /// Checks that scans, lookups and cursor seeks at `index` match `copy`. They use the present keys and those of `copy` as
+    /// bounds.
     fn compare<R: Row>(&self, bucket: BucketId, index: LogIndex, copy: &MapRows, name: fn(R::Key) -> ObjectKey) {
         let past = PastRows(&self.harness.rows, AsOf { bucket, index, administrator: false });
         let is_defined = |key: &[u8]| !self.is_purged(bucket, &name(R::parse_key(key).unwrap()), index);
