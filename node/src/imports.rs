@@ -128,7 +128,7 @@ impl Imports {
         }
     }
 
-    /// Refuses a path that overlaps with Cairn's own files, judging by the paths alone. The reader of the source also detects an
+    /// Refuses a path that overlaps with Cairn's own files, based on the paths alone. The reader of the source also detects an
     /// overlap through another mount or a hard link.
     fn require_no_own_files(path: &Path, own: &BTreeSet<PathBuf>) -> Result<(), String> {
         let mut own = own.iter().map(|own| resolve(own));

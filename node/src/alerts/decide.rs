@@ -16,7 +16,7 @@ const CHECKS_TO_CONFIRM_UNKNOWN: u32 = 90;
 const CHECKS_TO_END: u32 = 3;
 const DOUBLINGS_MAX: u32 = 10;
 
-/// Sightings of an intermittent problem accumulate until it has been absent for this many checks.
+/// Observations of an intermittent problem accumulate until it has been absent for this many checks.
 const CHECKS_TO_FORGET: u32 = 30;
 
 const DAY_MS: u64 = 24 * 3_600_000;

@@ -122,7 +122,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
     }
 }
 
-/// Whether the target is a Cairn bucket that is itself a replication source, judging by its first object below `prefix`.
+/// Whether the target is a Cairn bucket that is itself a replication source, based on its first object below `prefix`.
 pub async fn is_replication_source(deps: &Deps, name: &str, prefix: &str) -> Result<bool, WorkerError> {
     let view = deps.client.read_stale();
     // A drill contacts no target.

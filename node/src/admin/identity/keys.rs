@@ -102,7 +102,7 @@ pub async fn change(directory: Arc<Directory>, caller: Caller, request: ChangeKe
 
 pub fn change_key(access: &mut Access<'_>, request: &ChangeKeyRequest) -> Attempt<Key> {
     let ChangeKeyRequest { access_key: id, action, force, dry_run } = request;
-    // Only a caller with `cairn:GetAccount` can reach the keys of other accounts. Others are told that the key is unknown.
+    // Only a caller with `cairn:GetAccount` can reach the keys of other accounts. For other callers, the key is unknown.
     if access.caller().authorize_cluster("cairn:GetAccount").is_ok()
         && let Some(row) = AccessKeyRow::get(access.view(), id)?
     {

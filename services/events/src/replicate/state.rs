@@ -29,7 +29,7 @@ pub(super) struct Source {
     key_digest: Option<String>,
 }
 
-/// Ties a replica to its key. If a client at the target copies it with its metadata, the copy is then not taken for a replica.
+/// Binds a replica to its key. If a client at the target copies it with its metadata, the copy is then not taken for a replica.
 fn key_digest(key: &ObjectKey) -> String {
     blake3::hash(key.as_str().as_bytes()).to_hex()[..8].to_owned()
 }
