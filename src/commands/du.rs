@@ -49,7 +49,7 @@ pub async fn run(DuArgs { path, by, count, connection }: DuArgs) -> anyhow::Resu
     drop(progress);
 
     if path.is_none() && ranking.total.bytes() == 0 && !connection.json {
-        output::notice("without cairn:GetSpace, only the buckets on which you have cairn:ReadHistory are counted");
+        output::notice("only the buckets on which you have cairn:ReadHistory and s3:ListBucket are counted");
     }
     let entries = ranking.largest(count.into());
     let mut table =

@@ -356,7 +356,7 @@ endpoints! {
     GET_TRACE: GET "trace", trace::TraceRequest => OK trace::TracePage, SHORT, "cairn:GetTrace";
     /// Counts requests for two seconds, and lists the running ones. Callers without permission for this action see only their own requests.
     GET_CLIENTS: GET "usage/clients", clients::ClientsRequest => OK clients::Clients, SHORT, "cairn:GetTrace";
-    /// Returns a page of a scan of the used space. Callers without permission for this action see only the buckets whose history they may list.
+    /// Returns a page of a scan of the used space. It covers the buckets whose history the caller may list. The action is needed only to see other users' names.
     GET_SPACE: GET "usage/space", space::SpaceRequest => OK space::SpacePage, SHORT, "cairn:GetSpace";
     /// Returns the settings, drives, recent log lines and metrics of one node, without secrets and object names.
     GET_REPORT: GET "report", report::ReportRequest => OK report::ReportFiles, SHORT, "cairn:GetReport";

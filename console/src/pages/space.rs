@@ -30,7 +30,7 @@ const PARTS: [(&str, Tone); 4] = [
 ];
 
 pub fn is_offered(cx: &Context<'_>) -> bool {
-    cx.may("cairn:GetSpace") || cx.may(cairn_iam::history::READ_HISTORY)
+    cx.may(cairn_iam::history::READ_HISTORY)
 }
 
 /// The sizes of the folders below a prefix, if the user may see them and one space usage request covers them all.

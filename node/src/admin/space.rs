@@ -47,6 +47,7 @@ type Position = (BucketId, Vec<u8>);
 struct Scan {
     scope: Scope,
     request: SpaceRequest,
+    /// Whether the caller may see the names of other users.
     is_operator: bool,
     page: SpacePage,
     users: BTreeMap<Option<EntityId>, SpaceUsage>,
@@ -57,11 +58,11 @@ pub(super) async fn get((deps, turns): (Deps, Arc<Turns>), caller: Caller, reque
     if request.prefix.len() > request.bucket.as_ref().map_or(0, |_| OBJECT_KEY_BYTES_MAX) {
         return Err(invalid("a prefix needs a bucket, and cannot be longer than a key"));
     }
-    let may_see_all = |caller: &Caller| caller.authorize_cluster(GET_SPACE.route.action).is_ok();
-    let turn = if may_see_all(&caller) { &turns.operators } else { &turns.others }.clone().lock_owned().await;
+    let has_action = |caller: &Caller| caller.authorize_cluster(GET_SPACE.route.action).is_ok();
+    let turn = if has_action(&caller) { &turns.operators } else { &turns.others }.clone().lock_owned().await;
     let scope = deps.open(&caller).await?;
     let scope = Scope { view: scope.view.into_rows_only(), ..scope };
-    let is_operator = may_see_all(&scope.caller);
+    let is_operator = has_action(&scope.caller);
     let scan =
         Scan { scope, request, is_operator, page: SpacePage::default(), users: BTreeMap::new(), rows_left: PAGE_ROWS };
     let page = tokio::task::spawn_blocking(move || {
@@ -80,7 +81,6 @@ impl Scan {
         };
         let from = parse(self.request.after.as_deref().unwrap_or("0.")).ok_or_else(|| invalid("invalid `after`"))?;
         let next = match &self.request.bucket {
-            // `cairn:GetSpace` discloses only totals. The names of objects need the permission to list them.
             Some(name) if self.scope.caller.principal.is_root() => {
                 self.rows(bucket::find(&self.scope.view, name)?.0, None, &from.1)?
             }
@@ -115,7 +115,8 @@ impl Scan {
             if id != first {
                 from.clear();
             }
-            if !self.is_operator && !self.may_list(&row, is_deleted) {
+            // Even a scan for totals discloses keys, through its cursor, so it needs the permission to list them.
+            if !self.scope.caller.principal.is_root() && !self.may_list(&row, is_deleted) {
                 continue;
             }
             let name = format!("{}{}", row.name, if is_deleted { " (deleted)" } else { "" });

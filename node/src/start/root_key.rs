@@ -132,13 +132,14 @@ async fn replace(
     let site_key = Credentials::site_key(&client.read_stale(), secret_cipher)?;
     let known = Vec::from_iter(known.into_iter().filter(|key| Some(key) != site_key.as_ref()));
     // The other site may have the old secret in its settings, and would put it back after a switch.
-    let is_paired = Site::read(&client.read_stale())?.is_some_and(|site| site.pairing != Pairing::Removed);
-    anyhow::ensure!(
-        !is_paired || known.iter().all(|old| old.access_key != key.access_key),
-        "the root key {} has another secret, which cannot be changed while this site is paired: configure the current \
-         secret, or a key with another id",
-        key.access_key
-    );
+    let is_paired = Site::read(&client.read_stale())?.is_some_and(|site| site.pairing == Pairing::Paired);
+    if is_paired && let Some(current) = known.iter().find(|old| old.access_key == key.access_key) {
+        tracing::warn!(
+            access_key = key.access_key,
+            "ignoring the configured root key: a paired site keeps the key's current secret; to replace the key, use another id"
+        );
+        return Ok(current.clone());
+    }
     if known.is_empty() {
         tracing::warn!(access_key = key.access_key, "no root key can be decrypted with this cluster file: setting one");
     } else {
@@ -154,7 +155,9 @@ async fn replace(
     let encrypted = secret_cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?;
     let put = Operation::PutRootKey { id: key.access_key.clone(), encrypted_secret: ByteVec::from(encrypted) };
     let others = known.into_iter().filter(|other| other.access_key != key.access_key);
-    let removals = others.map(|other| Operation::from(IdentityChange::RemoveKey(other.access_key)));
+    // A retired key is ignored in the settings, so it cannot return as a site key after a switch.
+    let remove = if is_paired { IdentityChange::RetireKey } else { IdentityChange::RemoveKey };
+    let removals = others.map(|other| Operation::from(remove(other.access_key)));
     for outcome in client.propose(std::iter::once(put).chain(removals).collect()).await? {
         if let Outcome::Rejected(rejection) = outcome {
             anyhow::bail!("the root key cannot be replaced: {rejection}");

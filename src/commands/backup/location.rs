@@ -73,7 +73,7 @@ impl LocationArgs {
             anyhow::ensure!(
                 self.s3_access_key_file.is_some() || exported.trim_end_matches('/') == named.trim_end_matches('/'),
                 "the AWS variables of this shell are for {exported}: give the key for {named} with --s3-access-key-file and \
-                 --s3-secret-key-file, or unset AWS_ENDPOINT_URL"
+                 --s3-secret-key-file"
             );
         }
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());

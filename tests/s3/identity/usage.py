@@ -66,7 +66,7 @@ def test_tenants_see_only_their_own_space():
     assert run(f"du {other}", tenant).returncode == run(f"du {other}", new_user()).returncode == 1
     assert du("", new_user()) == {}
     monitor = new_user(allow("cairn:Get*"))
-    assert bucket in du("--count 200", monitor)
+    assert du("", monitor) == du("--by user", monitor) == {}, "the cursor of any scan would disclose keys"
     assert run(f"du {bucket}", monitor).returncode == run(f"du {other}/secret/", monitor).returncode == 1
 
 

@@ -435,16 +435,18 @@ fn key_of_the_primary_cannot_replace_a_site_key() {
 }
 
 #[test]
-fn paired_site_refuses_a_new_secret_for_its_root_key() {
+fn outdated_settings_do_not_bring_back_a_root_key_of_a_paired_site() {
     story(async |pair| {
+        let (mut new_secret, mut new_id) = (pair.root.clone(), pair.root.clone());
+        new_secret.secret_key.push('x');
+        new_id.access_key.push('X');
         let site = &mut pair.sites[A];
-        site.cut_power().await;
-        site.key = pair.root.clone();
-        site.key.secret_key.push('x');
-        assert!(site.try_start().await.unwrap_err().contains("while this site is paired"));
-        site.key = pair.root.clone();
-        site.files.crash();
-        site.start().await;
+        for (key, expected) in [(new_secret, 403), (new_id, 200), (pair.root.clone(), 403)] {
+            site.cut_power().await;
+            site.key = key;
+            site.start().await;
+            assert_eq!(s3(&site.own(), "GET /first/a", &[], "").await.0, expected);
+        }
     });
 }
 

@@ -123,10 +123,6 @@ impl Site {
     }
 
     pub async fn start(&mut self) {
-        self.try_start().await.unwrap();
-    }
-
-    pub async fn try_start(&mut self) -> Result<(), String> {
         let (dir, power) = (Path::new("/data"), Power::default());
         let files = PoweredFiles {
             files: self.files.clone(),
@@ -143,10 +139,9 @@ impl Site {
         let gateway =
             GatewayConfig { master_keys: self.master_keys.clone(), extent_bytes_max: 0, ..GatewayConfig::default() };
         let started = NodeRuntime::start_dev(env, dir, &plan, &self.cluster, key, RepairConfig::default(), gateway);
-        let runtime = Box::pin(started).await.map_err(|error| format!("{error:?}"))?;
+        let runtime = Box::pin(started).await.unwrap();
         self.incoming.0.lock().gateway = Some((runtime.gateway().clone(), power.clone()));
         self.running = Some((runtime, power));
-        Ok(())
     }
 
     pub async fn cut_power(&mut self) {
