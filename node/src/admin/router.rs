@@ -508,7 +508,12 @@ mod tests {
     async fn requests_are_decoded_from_path_query_and_body() {
         for (method, target, body, decoded) in [
             ("DELETE", "accounts/a%2Bb/c", "", r#"{"name":"a+b/c"}"#),
-            ("GET", "log?bucket=a-b.c&from=7&wait=20", "", r#"{"bucket":"a-b.c","from":7,"wait":20}"#),
+            (
+                "GET",
+                "log?bucket=a-b.c&from=7&wait=20",
+                "",
+                r#"{"bucket":"a-b.c","from":7,"wait":20,"since_ms":null,"key":null,"user":null,"hide_internal":false}"#,
+            ),
             ("POST", "audit", "", r#"{"physical":false}"#),
             (
                 "POST",
