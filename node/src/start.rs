@@ -118,7 +118,7 @@ struct CoreComponents {
     /// `None` on a standalone server.
     cluster_view: Option<ClusterView>,
     client: Client,
-    credentials: Credentials,
+    root_key: root_key::RootKey,
     notices: Vec<String>,
 }
 

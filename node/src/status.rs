@@ -76,6 +76,7 @@ pub struct StatusService {
     pub jobs: Jobs,
     pub imports: Arc<Imports>,
     pub memory: Arc<MemoryMonitor>,
+    pub root_key_warning: Option<String>,
     /// The other nodes; `None` on a standalone server.
     pub cluster_view: Option<ClusterView>,
     pub client: Client,
@@ -116,11 +117,14 @@ pub async fn for_operator(service: &StatusService) -> Result<ClusterStatus> {
     // Store the faults now, so that errors that an operator has seen survive a crash.
     service.local_drives.store_faults().await;
     let is_local = |node: &Node| cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id);
-    status.advice.extend(status.nodes.iter().filter_map(|node| {
-        let remote = || probes.get(node)?.as_ref().ok()?.memory_warning.clone();
-        let warning = if is_local(node) { service.memory.warning() } else { remote() }?;
-        Some(format!("node {} {warning}", node.name()))
-    }));
+    for node in &status.nodes {
+        let warnings = match probes.get(node) {
+            _ if is_local(node) => [service.memory.warning(), service.root_key_warning.clone()],
+            Some(Ok(response)) => [response.memory_warning.clone(), response.root_key_warning.clone()],
+            _ => continue,
+        };
+        status.advice.extend(warnings.into_iter().flatten().map(|warning| format!("node {} {warning}", node.name())));
+    }
     for node in &mut status.nodes {
         let remote = || serde_json::from_str(probes.get(node)?.as_ref().ok()?.metadata_location.as_ref()?).ok();
         node.metadata = if is_local(node) { service.local_drives.metadata().location() } else { remote() };

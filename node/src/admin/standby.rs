@@ -103,8 +103,12 @@ pub(super) async fn promote(
         let status = for_operator(&service).await?;
         let refusal =
             |reason| invalid(format!("the sites cannot switch now, because this one {reason}; see `cairn status`"));
-        if status.verdict.is_some_and(|verdict| verdict.level >= SafetyLevel::MayBeUnreadable) {
+        let verdict = status.verdict();
+        if verdict.level >= SafetyLevel::MayBeUnreadable {
             return Err(refusal("cannot read all of its data"));
+        }
+        if verdict.findings.iter().any(|finding| finding.level == SafetyLevel::Unknown) {
+            return Err(refusal("is still checking its data"));
         }
         if status.capacity.is_full() {
             return Err(refusal("is full"));

@@ -96,6 +96,9 @@ pub struct NodeInfoResponse {
     /// The index of the log entry that the node cannot apply.
     #[n(24)]
     pub halted_at: Option<u64>,
+    /// Set if the node ignores the root secret in its settings. The text is worded to follow the node's name.
+    #[n(25)]
+    pub root_key_warning: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -121,6 +124,7 @@ pub struct NodeInfoService {
     diverged: OnceLock<String>,
     jobs: OnceLock<Jobs>,
     memory: OnceLock<Arc<MemoryMonitor>>,
+    root_key_warning: OnceLock<Option<String>>,
     raft: Arc<RaftServer>,
     transport_security: TransportSecurity,
     version_max: u8,
@@ -143,6 +147,7 @@ impl NodeInfoService {
             diverged: OnceLock::new(),
             jobs: OnceLock::new(),
             memory: OnceLock::new(),
+            root_key_warning: OnceLock::new(),
             raft,
             transport_security,
             version_max,
@@ -167,6 +172,10 @@ impl NodeInfoService {
 
     pub fn set_memory(&self, memory: Arc<MemoryMonitor>) {
         assert!(self.memory.set(memory).is_ok(), "the memory monitor is already set");
+    }
+
+    pub fn set_root_key_warning(&self, warning: Option<String>) {
+        assert!(self.root_key_warning.set(warning).is_ok(), "the root key's warning is already set");
     }
 
     pub fn set_ready(&self, ready: bool) {
@@ -212,6 +221,7 @@ impl NodeInfoService {
             panics: recent_panics(),
             stuck_jobs: self.jobs.get().map(Jobs::stuck).unwrap_or_default(),
             memory_warning: self.memory.get().and_then(|memory| memory.warning()),
+            root_key_warning: self.root_key_warning.get().cloned().flatten(),
             metadata_location: self
                 .local
                 .get()

@@ -31,7 +31,6 @@ use futures::future::LocalBoxFuture;
 
 use self::raft::RaftStart;
 use crate::config::cluster_secret::ClusterSecret;
-use crate::config::credentials::Credentials;
 use crate::config::node::MetadataDriveSettings;
 use crate::control::storage_nodes::StorageNodeService;
 use crate::control::voters;
@@ -59,7 +58,7 @@ use crate::start::evidence::Evidence;
 use crate::start::failure::StartFailure;
 use crate::start::phase::{Phase, Startup};
 use crate::start::root_key;
-use crate::start::root_key::RootKeySources;
+use crate::start::root_key::{RootKey, RootKeySources};
 use crate::start::undo_start;
 use crate::start::{CoreComponents, DriveAddition, NodeRuntime};
 
@@ -184,7 +183,7 @@ impl NodeRuntime {
             peers.stop().await;
             local_drives.close().await?;
         };
-        let Joined { client, credentials, notices, view } = joined;
+        let Joined { client, root_key, notices, view } = joined;
         let log_drives = super::log_drives(&env, &locked, &store, &client, Some(MIN_PARITY));
         let components = CoreComponents {
             store,
@@ -199,7 +198,7 @@ impl NodeRuntime {
             },
             cluster_view: Some(view),
             client,
-            credentials,
+            root_key,
             notices,
         };
         let mut runtime =
@@ -261,7 +260,7 @@ pub enum Removal {
 
 struct Joined {
     client: Client,
-    credentials: Credentials,
+    root_key: RootKey,
     notices: Vec<String>,
     view: ClusterView,
 }
@@ -281,7 +280,7 @@ async fn finish_joining(
     peers.recovery.withdraw_consent().await;
     let is_joining = identity.membership().is_some_and(|it| it.stage == MemberStage::Joining);
     let sources = RootKeySources { is_joining, ..options.root_key.clone() };
-    let credentials = root_key::resolve(env, store, locked, sources, options.zone.clone()).await?;
+    let root_key = root_key::resolve(env, store, locked, sources, options.zone.clone()).await?;
     identity.mark_joined(locked)?;
     locked.mark_formed()?;
     let client =
@@ -302,7 +301,7 @@ async fn finish_joining(
     // `expected_nodes` includes storage-only nodes, which never vote, so cap it at the number of Raft members.
     let candidates = options.expected_nodes.min(store.node.status().members.len());
     wait_for_nodes(&client, options.expected_nodes, if candidates < 3 { 0 } else { 3 }, deadline).await?;
-    Ok(Joined { client, credentials, notices, view })
+    Ok(Joined { client, root_key, notices, view })
 }
 
 /// Locks the drives, counts this start in their member record, and adopts a newer generation if the node may.

@@ -51,6 +51,14 @@ pub struct RootKeySources {
     pub is_secret_unconfirmed: bool,
 }
 
+/// The root key in force.
+#[derive(Debug)]
+pub struct RootKey {
+    pub credentials: Credentials,
+    /// Set if the secret in the settings was ignored. The text is worded to follow the node's name.
+    pub warning: Option<String>,
+}
+
 /// Waits until the metadata is ready, bootstrapping the cluster in `zone` if it is new, and returns the root key in
 /// force.
 pub async fn resolve(
@@ -59,7 +67,7 @@ pub async fn resolve(
     locked: &LockedDrives,
     sources: RootKeySources,
     zone: String,
-) -> Result<Credentials, StartFailure> {
+) -> Result<RootKey, StartFailure> {
     let secret_cipher = SecretCipher::new(locked.secret().expose());
     match store.node.ready().await {
         Ok(()) => {}
@@ -81,7 +89,7 @@ async fn choose(
     store: &MetadataStore,
     secret_cipher: SecretCipher,
     RootKeySources { from_env, saved, is_joining, is_secret_unconfirmed }: RootKeySources,
-) -> anyhow::Result<Option<Credentials>> {
+) -> anyhow::Result<Option<RootKey>> {
     let client = store.node.client(SessionKind::Gateway).await?;
     let view = client.read().await?;
     let known = decryptable_root_keys(&view, &secret_cipher)?;
@@ -98,7 +106,9 @@ async fn choose(
         }
         other => other,
     };
+    let has_fixed_secret = from_env.as_ref().map_or(Ok(false), |key| has_fixed_secret(&view, &key.access_key))?;
     drop(view);
+    let mut warning = None;
     let credentials = match (from_env, known.first(), saved) {
         (Some(key), ..) | (None, _, Some(key)) if known.contains(&key) => key,
         // Do not let a joining node replace the root key: a mistake in its settings would lock out all clients.
@@ -106,12 +116,31 @@ async fn choose(
             "the configured root key is not a root key of the cluster that this node joins: give it the same key as the \
              other nodes, or none"
         ),
+        // Start anyway, because this site may be the only one that is left.
+        (Some(Credentials { ref access_key, .. }), Some(newest), _) if has_fixed_secret => {
+            tracing::warn!(access_key, "ignoring the configured root secret: a paired site needs a key with a new id");
+            warning = Some(format!(
+                "ignores its configured secret for the root key {access_key}, so any earlier secret of that key still works. \
+                 A site with a standby cannot change the secret of a key: restart the node with a new CAIRN_ROOT_ACCESS_KEY"
+            ));
+            known.iter().find(|key| key.access_key == *access_key).unwrap_or(newest).clone()
+        }
         (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, known).await?,
         (None, Some(key), _) => key.clone(),
         (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
     };
     client.close().await;
-    Ok(Some(credentials))
+    Ok(Some(RootKey { credentials, warning }))
+}
+
+/// Whether the id is that of a root key that a pair of sites shares, or has shared. The secret of such a key never changes,
+/// because the other site may have the old secret in its settings, and would put it back after a switch.
+fn has_fixed_secret(rows: &impl RowSource, id: &String) -> anyhow::Result<bool> {
+    Ok(is_paired(rows)? && AccessKeyRow::get(rows, id)?.is_some_and(|row| row.is_root() && row.is_site_key.is_none()))
+}
+
+fn is_paired(rows: &impl RowSource) -> anyhow::Result<bool> {
+    Ok(Site::read(rows)?.is_some_and(|site| site.pairing == Pairing::Paired))
 }
 
 /// Makes `key` the only root key that this cluster secret can decrypt.
@@ -123,23 +152,16 @@ async fn replace(
     known: Vec<Credentials>,
 ) -> anyhow::Result<Credentials> {
     // Check the new key first, because the old keys would be removed below even if the new key were rejected.
-    if AccessKeyRow::get(&client.read_stale(), &key.access_key)?.is_some_and(|row| !row.is_root()) {
+    let existing = AccessKeyRow::get(&client.read_stale(), &key.access_key)?;
+    if existing.as_ref().is_some_and(|row| !row.is_root()) {
         anyhow::bail!("{} is the access key of a user: configure another one as the root key", key.access_key);
     }
-    if Site::write_refusal(&client.read_stale())?.is_some() {
-        return add_site_key(env, client, secret_cipher, key, known).await;
+    let is_site_key = existing.is_some_and(|row| row.is_site_key.is_some() && row.active);
+    if is_site_key || Site::write_refusal(&client.read_stale())?.is_some() {
+        return put_site_key(env, client, secret_cipher, key).await;
     }
     let site_key = Credentials::site_key(&client.read_stale(), secret_cipher)?;
     let known = Vec::from_iter(known.into_iter().filter(|key| Some(key) != site_key.as_ref()));
-    // The other site may have the old secret in its settings, and would put it back after a switch.
-    let is_paired = Site::read(&client.read_stale())?.is_some_and(|site| site.pairing == Pairing::Paired);
-    if is_paired && let Some(current) = known.iter().find(|old| old.access_key == key.access_key) {
-        tracing::warn!(
-            access_key = key.access_key,
-            "ignoring the configured root key: a paired site keeps the key's current secret; to replace the key, use another id"
-        );
-        return Ok(current.clone());
-    }
     if known.is_empty() {
         tracing::warn!(access_key = key.access_key, "no root key can be decrypted with this cluster file: setting one");
     } else {
@@ -156,7 +178,7 @@ async fn replace(
     let put = Operation::PutRootKey { id: key.access_key.clone(), encrypted_secret: ByteVec::from(encrypted) };
     let others = known.into_iter().filter(|other| other.access_key != key.access_key);
     // A retired key is ignored in the settings, so it cannot return as a site key after a switch.
-    let remove = if is_paired { IdentityChange::RetireKey } else { IdentityChange::RemoveKey };
+    let remove = if is_paired(&client.read_stale())? { IdentityChange::RetireKey } else { IdentityChange::RemoveKey };
     let removals = others.map(|other| Operation::from(remove(other.access_key)));
     for outcome in client.propose(std::iter::once(put).chain(removals).collect()).await? {
         if let Outcome::Rejected(rejection) = outcome {
@@ -166,24 +188,14 @@ async fn replace(
     Ok(key)
 }
 
-/// Adds a new root key as a site key, because a standby's other root keys are copies of the primary's. An operator can thus
-/// always regain control.
-async fn add_site_key(
+/// Adds a site key, or changes its secret. A new root key at a standby becomes a site key, because the standby's other root keys
+/// are copies of the primary's. An operator can thus always regain control.
+async fn put_site_key(
     env: &Environment,
     client: &Client,
     cipher: &SecretCipher,
     key: Credentials,
-    known: Vec<Credentials>,
 ) -> anyhow::Result<Credentials> {
-    let is_copy =
-        AccessKeyRow::get(&client.read_stale(), &key.access_key)?.is_some_and(|row| row.is_site_key.is_none());
-    if is_copy && let Some(other) = known.into_iter().next() {
-        tracing::warn!(
-            access_key = key.access_key,
-            "ignoring the configured root key: it has another secret at the primary site"
-        );
-        return Ok(other);
-    }
     let encrypted = cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?;
     let change = StandbyChange::PutSiteKey(key.access_key.clone(), encrypted.into());
     crate::api_error::commit(client, vec![Operation::Standby(Box::new(change))]).await?;

@@ -104,7 +104,7 @@ impl NodeRuntime {
             gateway,
             admin,
             directory,
-            credentials: core.credentials,
+            credentials: core.root_key.credentials,
             notices,
             standard_geometry,
             registration: None,
@@ -171,7 +171,8 @@ impl<'a> Shared<'a> {
         let mut notices = self.core.local_drives.notices().to_vec();
         let undecryptable = self.secret_cipher.count_undecryptable(&self.core.client.read_stale())?;
         notices.extend(undecryptable_keys_advice(undecryptable));
-        notices.extend(self.memory.warning().map(|warning| format!("this node {warning}")));
+        let warnings = self.memory.warning().into_iter().chain(self.core.root_key.warning.clone());
+        notices.extend(warnings.map(|warning| format!("this node {warning}")));
         notices.extend(self.env.imports.keys_advice());
         Ok(notices)
     }
@@ -243,6 +244,7 @@ impl<'a> Shared<'a> {
             jobs: env.jobs.clone(),
             imports: env.imports.clone(),
             memory: self.memory.clone(),
+            root_key_warning: core.root_key.warning.clone(),
             cluster_view: core.cluster_view.clone(),
             client: core.client.clone(),
             drives: core.drives.clone(),
@@ -303,6 +305,7 @@ impl<'a> Shared<'a> {
         );
         peers.node_info.set_jobs(self.env.jobs.clone());
         peers.node_info.set_memory(self.memory.clone());
+        peers.node_info.set_root_key_warning(core.root_key.warning.clone());
         peers.node_info.set_ready(true);
     }
 

@@ -82,7 +82,7 @@ impl NodeRuntime {
             .filter(|_| evidence.policy.bootstrapped)
             .unwrap_or_else(|| Credentials::generate(&*env.entropy));
         let root_key = RootKeySources { saved: Some(saved), ..root_key };
-        let credentials = root_key::resolve(&env, &store, locked, root_key, String::new()).await?;
+        let root_key = root_key::resolve(&env, &store, locked, root_key, String::new()).await?;
         let client = store.node.client(SessionKind::Gateway).await.map_err(anyhow::Error::from)?;
         let registry = Registry::read(&client).await?;
         let registered = registry.drives.clone();
@@ -116,7 +116,7 @@ impl NodeRuntime {
             drive_addition,
             cluster_view: None,
             client,
-            credentials,
+            root_key,
             notices,
         };
         Ok(Self::start_services(&env, locked, components, Some(repair), gateway).await?)

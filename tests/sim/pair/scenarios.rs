@@ -441,12 +441,45 @@ fn outdated_settings_do_not_bring_back_a_root_key_of_a_paired_site() {
         new_secret.secret_key.push('x');
         new_id.access_key.push('X');
         let site = &mut pair.sites[A];
-        for (key, expected) in [(new_secret, 403), (new_id, 200), (pair.root.clone(), 403)] {
+        let site_key = site.key.clone();
+        // The last two keys have the id of the key that `new_id` has replaced.
+        let starts =
+            [(&new_secret, 403, true), (&new_id, 200, false), (&pair.root, 403, false), (&new_secret, 403, true)];
+        for (key, expected, is_reported) in starts {
             site.cut_power().await;
-            site.key = key;
+            site.key = key.clone();
             site.start().await;
             assert_eq!(s3(&site.own(), "GET /first/a", &[], "").await.0, expected);
+            let status = admin(&Client { credentials: site_key.clone(), ..site.own() }, "status", Value::Null).await;
+            assert_eq!(status.unwrap()["advice"].to_string().contains("ignores its configured secret"), is_reported);
         }
+    });
+}
+
+#[test]
+fn new_secret_for_a_site_key_changes_no_other_key() {
+    story(async |pair| {
+        for at in [A, B] {
+            let site = &mut pair.sites[at];
+            let old = site.key.clone();
+            site.cut_power().await;
+            site.key.secret_key.push('x');
+            site.start().await;
+            assert_eq!(get(&Client { credentials: old, ..site.own() }, "/").await, Err(403));
+            pair.run(at, "settings", json!({})).await.unwrap();
+            get(&pair.client(at), "/first/a").await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn switch_waits_until_the_standby_has_checked_its_data() {
+    story(async |pair| {
+        pair.sites[B].cut_power().await;
+        pair.sites[B].start().await;
+        assert_refused(pair.run(B, "promote", json!({})).await, "is still checking its data");
+        wait(10).await;
+        pair.run(B, "promote", json!({})).await.unwrap();
     });
 }
 
