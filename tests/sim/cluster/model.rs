@@ -24,7 +24,7 @@ mod settings;
 pub mod wire;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
@@ -39,7 +39,7 @@ use self::events::Subscription;
 use self::generator::{Generator, Kind};
 use self::pairs::ObjectFeatures;
 use self::reference::State;
-use self::request::{Condition, KEYS, Outcome, Request};
+use self::request::{Condition, KEYS, Key, Outcome, Request};
 use self::wire::{CONFIGS, Call, Response};
 use super::machine::RunningNode;
 use super::workload::REQUEST_TIMEOUT;
@@ -123,6 +123,8 @@ pub struct ModelClient<'w> {
     /// Requests that set up a feature. Each is repeated until it succeeds.
     setup: VecDeque<Call>,
     replicated: Vec<usize>,
+    /// The keys of which the client has tried to delete a particular version, each with the number of its bucket.
+    deleted_by_id: BTreeSet<(usize, Key)>,
     migrating: Option<usize>,
     /// A fork that is not complete yet.
     filling: Option<(usize, Checker)>,
@@ -145,6 +147,7 @@ impl<'w> ModelClient<'w> {
             highest_bucket: 0,
             setup: VecDeque::new(),
             replicated: Vec::new(),
+            deleted_by_id: BTreeSet::new(),
             migrating: None,
             filling: None,
             subscriptions: BTreeMap::new(),
@@ -289,6 +292,7 @@ impl<'w> ModelClient<'w> {
     async fn round(&mut self, requests: Vec<Request>, may_disconnect: bool) -> Vec<Request> {
         let (bucket, mut exchanges) = (self.bucket, Vec::new());
         for request in &requests {
+            self.deleted_by_id.extend(request.keys_deleted_by_id().map(|key| (bucket, key)));
             let (running, rng) = (random_node(self.world, &mut self.generator.rng).await, &mut self.generator.rng);
             let deadline = match rng.random_range(0..32) {
                 0 if may_disconnect => Deadline::Turns(rng.random_range(0..40)),

@@ -268,7 +268,8 @@ impl ModelClient<'_> {
     }
 
     pub(super) async fn check_replicas(&mut self) {
-        for bucket in self.replicated.clone().into_iter().map(bucket_name) {
+        for number in self.replicated.clone() {
+            let bucket = bucket_name(number);
             let (replica, started) = (format!("{bucket}-replica"), Instant::now());
             let query = format!("bucket={bucket}&target={replica}");
             loop {
@@ -276,11 +277,10 @@ impl ModelClient<'_> {
                 if wanted == found {
                     break;
                 }
-                let failures = self
-                    .until_success(&admin("GET", &format!("consumers/failures?{query}"), &Value::Null))
-                    .await
-                    .to_string();
-                if failures.contains("reason") {
+                let failures =
+                    self.until_success(&admin("GET", &format!("consumers/failures?{query}"), &Value::Null)).await;
+                let failed = failures.as_array().unwrap();
+                if !failed.is_empty() {
                     self.call(&admin(
                         "POST",
                         "consumers/failures/retry",
@@ -293,9 +293,16 @@ impl ModelClient<'_> {
                 let comparison = &consumer["comparison"];
                 // After a recovery, objects that exist only at the replica stay there until the operator discards them.
                 let is_extra = |difference: &Value| difference["kind"] == "extra";
+                // So does a version that the client has deleted by its id. The source then has an older version than the replica,
+                // exactly as if the recovery had lost the newer one (invariant 27).
+                let seems_lost = |failure: &Value| {
+                    failure["reason"].as_str().unwrap().contains("may have lost in a rollback")
+                        && KEYS.iter().any(|key| failure["key"] == *key && self.deleted_by_id.contains(&(number, key)))
+                };
                 let is_recovered = self.generator.has(Kind::Recovery)
                     && comparison["after_rollback"] == true
-                    && comparison["differences"].as_array().is_some_and(|all| all.iter().any(is_extra));
+                    && (comparison["differences"].as_array().is_some_and(|all| all.iter().any(is_extra))
+                        || failed.iter().any(seems_lost));
                 let is_late = consumer["lag_changes"] == 0 && self.differs_by_late_writes(&replica, &wanted, &found);
                 if comparison["finished"] == true && (is_recovered || is_late) {
                     self.verify_or_repair(&bucket, comparison).await;

@@ -166,6 +166,16 @@ pub enum Request {
 }
 
 impl Request {
+    /// The keys of which the request deletes a particular version.
+    pub fn keys_deleted_by_id(&self) -> impl Iterator<Item = Key> {
+        let targets = match self {
+            Self::Delete { target, .. } => std::slice::from_ref(target),
+            Self::DeleteMany { targets, .. } => targets,
+            _ => &[],
+        };
+        targets.iter().filter(|(_, version)| version.is_some()).map(|(key, _)| *key)
+    }
+
     pub fn is_read(&self) -> bool {
         use Request::{Get, GetAcl, GetConfig, GetTag, ListObjects, ListParts, ListUploads, ListVersions};
         if let Self::At(_, inner) = self {
