@@ -53,7 +53,7 @@ async fn main() {
         }
         ratios.push(notifying / plain);
         drains.push(stopped.elapsed().as_secs_f64());
-        // Wait while the delivered change rows are trimmed, so that trimming does not slow the next baseline.
+        // Give the server time to delete the delivered changes, so that this work does not slow the next round's plain PUTs.
         tokio::time::sleep(Duration::from_secs(3)).await;
     }
     println!("4 KiB PUTs with a webhook: {} times those without (target 0.85)", spread(ratios, 2));

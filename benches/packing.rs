@@ -15,7 +15,7 @@ use serde_json::Value;
 
 const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
-/// The bytes of these objects that fill one stripe.
+/// The total size of as many 1 KiB objects as one stripe can hold.
 const STRIPE_BYTES: u64 = STRIPE_EXTENTS_MAX as u64 * KIB;
 
 /// Time allowed for packing after the last write.
@@ -46,7 +46,7 @@ fn main() {
     println!("{:.3} bytes on disk per live byte; 1.5 are data and parity", taken / live);
 }
 
-/// Waits until less than a stripe remains inline. Returns the elapsed time.
+/// Waits until too few objects remain inline to fill a stripe. Returns the elapsed time.
 fn wait_until_packed(server: &Server) -> Duration {
     let started = Instant::now();
     while number(&cli_json(server, &["status", "--json"])["stored"]["bytes_in_metadata"]) >= STRIPE_BYTES as f64 {

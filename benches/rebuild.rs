@@ -73,7 +73,7 @@ fn disks(home: &Path) -> Vec<PathBuf> {
     (1..=DISKS).zip(mounts).map(|(number, mount)| mount.join(format!("disk-{number}"))).collect()
 }
 
-/// Runs clients during a rebuild. The reported CPU time includes both.
+/// Runs clients during a rebuild. The reported CPU time includes the rebuild and the clients' requests.
 fn under_load(server: &Server, rebuilding: Rebuild, clients: impl FnOnce()) {
     std::thread::scope(|scope| {
         let rebuilt = scope.spawn(|| rebuilding.wait(server));

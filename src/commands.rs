@@ -394,7 +394,8 @@ impl Cli {
     /// Parses the process's arguments. Exits after printing help or a usage error.
     pub fn from_arguments() -> anyhow::Result<Self> {
         let mut arguments: Vec<OsString> = std::env::args_os().collect();
-        // The default command of the container image, for platforms on which only variables can be set.
+        // The container image runs `cairn --command-from-env` by default, so that CAIRN_COMMAND can select the command on
+        // platforms that let the user set only environment variables.
         if arguments.len() == 2 && arguments[1] == "--command-from-env" {
             arguments.pop();
             arguments.extend(std::env::var("CAIRN_COMMAND").unwrap_or_default().split_whitespace().map(OsString::from));
@@ -411,7 +412,6 @@ impl Cli {
         Self::from_arg_matches_mut(&mut matches.map_err(|error| grammar::add_tip(error, definition, &arguments))?)
     }
 
-    /// Runs the command to completion.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self.command {
             Command::Dev(mut args) => {
@@ -481,17 +481,16 @@ impl Cli {
     }
 }
 
-/// Runs a client command. One that returns no exit code has succeeded.
+/// Runs a client command. A command that returns `Ok(())` exits with code 0.
 fn client(command: impl Future<Output = anyhow::Result<impl Termination>>) -> anyhow::Result<ExitCode> {
     block_on(command).map(Termination::report)
 }
 
-/// Runs a future on a single thread.
 fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     Builder::new_current_thread().enable_all().build()?.block_on(command)
 }
 
-/// Each drive and each pool limits its own threads. With tokio's default of 512, a few dozen busy drives would take them all.
+/// Far above tokio's default of 512, which a few dozen busy drives would use up. Each drive and pool has its own, lower limit.
 const BLOCKING_THREADS_MAX: usize = 4096;
 
 /// Runs a server until it shuts down.

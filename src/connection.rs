@@ -63,7 +63,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(15);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl ConnectionArgs {
-    /// A client for [`Self::targets`].
     pub fn client(&self) -> Result<Client, DiscoveryError> {
         let targets = self.targets()?;
         let exported =
@@ -79,8 +78,8 @@ impl ConnectionArgs {
         Ok(Client::new(targets, SystemClock::start()))
     }
 
-    /// The local targets. Without `--endpoint`, the cluster's other nodes follow as fallbacks, and all targets use the site key
-    /// if there is one.
+    /// The endpoints to try, in order: [`Self::local_targets`] and then, without `--endpoint`, the cluster's other nodes. Without
+    /// `--endpoint` they also use the site key, if the state directory has one.
     pub fn targets(&self) -> Result<Vec<Target>, DiscoveryError> {
         let mut targets = self.local_targets()?;
         // If the site key's file is unreadable, keep the operator's own credentials.
@@ -131,7 +130,7 @@ impl ConnectionArgs {
         let credentials = match Credentials::read(&dir) {
             Ok(Some(credentials)) => (credentials, None),
             Ok(None) => environment_credentials()?.ok_or_else(not_running)?,
-            // An operator with a key of their own may not be allowed to read the root key.
+            // The user may not be allowed to read the root key's file, but may have another key in the environment.
             Err(error) => environment_credentials()?.ok_or(error)?,
         };
         let serving = nodes.into_iter().filter(|node| !node.s3.is_empty());
@@ -155,8 +154,8 @@ impl ConnectionArgs {
     }
 }
 
-/// Retries a request that has made the server restart. Once the server has stopped accepting connections, the next attempt waits
-/// for the restart.
+/// Repeats `call` while the server responds that it is restarting. Once the server has stopped accepting connections, the next
+/// attempt waits until the restart is complete.
 pub async fn across_restart<T, F>(call: impl Fn() -> F) -> Result<T, ClientError>
 where
     F: Future<Output = Result<T, ClientError>>,
@@ -172,7 +171,7 @@ where
     call().await
 }
 
-/// The state directory of the server on this machine, unless one is given.
+/// The state directory to use: the one that `given` or a variable selects, or else that of the server on this machine.
 pub fn state_directory(given: Option<PathBuf>) -> PathBuf {
     if let Some(dir) = named_directory(given) {
         // The directory may be a drive of one of this user's servers. If so, use that server's state directory.

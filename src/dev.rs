@@ -16,7 +16,7 @@ use cairn_state_machine::rows::lifecycle::Day;
 pub use self::args::DevArgs;
 use crate::output;
 
-/// Resolves the settings. With `--temp` it also creates the directory, which must be kept until the server's threads have ended.
+/// Resolves the settings. With `--temp` it also creates the directory, whose guard must outlive the server's threads.
 pub fn prepare(args: &mut DevArgs) -> anyhow::Result<(NodeConfig, DevOptions, Option<TemporaryDir>)> {
     let options = DevOptions {
         parent: args.exit_with_parent.map(Parent::watch).transpose()?,

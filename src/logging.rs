@@ -17,9 +17,9 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-/// s3s logs every rejected request as an error; the gateway logs those itself. openraft warns about every call to an
-/// unreachable node, several times a second; the metadata node reports what matters. chitchat reports process exit as a
-/// socket error.
+/// Three dependencies are silenced. s3s logs every rejected request as an error, and the gateway logs those itself. openraft
+/// warns about every call to an unreachable node, and the metadata crate logs the important events. chitchat reports process exit
+/// as a socket error.
 const DEFAULT_FILTER: &str = "warn,s3s=off,openraft=off,chitchat=off";
 
 /// Wraps a formatter and appends the current request id. It also keeps the event for `cairn report`.
@@ -51,7 +51,7 @@ pub fn init(config: &LogConfig) -> anyhow::Result<()> {
     let filter: Targets = config.filter.as_deref().unwrap_or(DEFAULT_FILTER).parse().context("invalid log filter")?;
     // Drop the debug events of s3s: they have whole requests and responses, including secret keys and SSE-C keys.
     let no_secrets = filter_fn(|it| *it.level() <= Level::INFO || !it.target().starts_with("s3s"));
-    // Otherwise the subscriber panics when standard error is closed.
+    // Turn off the subscriber's reports of its own errors, because it panics if it writes one to a closed standard error.
     let builder = tracing_subscriber::fmt().log_internal_errors(false);
     let builder = builder.with_max_level(LevelFilter::TRACE).with_writer(std::io::stderr);
     let builder = builder.with_ansi(std::io::stderr().is_terminal());

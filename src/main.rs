@@ -16,7 +16,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     Cli::from_arguments().and_then(Cli::run).unwrap_or_else(|error| {
-        // Standard error may be closed.
+        // Not `eprintln!`, which panics if standard error is closed.
         writeln!(std::io::stderr(), "cairn: {}", with_connection(&one_line(&error))).unwrap_or_default();
         // The systemd unit does not restart the server after exit code 3.
         if error.is::<AlreadyRunning>() || error.is::<RefusedEarlier>() { ExitCode::from(3) } else { ExitCode::FAILURE }

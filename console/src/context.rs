@@ -43,8 +43,8 @@ impl Deref for Context<'_> {
     }
 }
 
-/// A context for code that reserves the memory for responses itself: the catalog, or a streamed response that outlives its
-/// handler.
+/// An owned copy of a [`Context`], for the Iceberg catalog and for a streamed response that outlives its handler. The responses
+/// that it reads are not charged to the request's memory: its user must reserve memory for them.
 #[derive(Debug)]
 pub struct Detached {
     visit: Visit,
@@ -77,8 +77,8 @@ impl<'a> Context<'a> {
         Detached { visit: self.visit.detach(), login: Arc::clone(self.login) }
     }
 
-    /// Whether to offer a feature that needs `action`. For an action that is not on the cluster, this is true if the user's own
-    /// policies allow it on at least one resource. A bucket policy may allow more.
+    /// Whether to offer a feature that needs `action`. A cluster action is authorized exactly. For any other action this is only
+    /// a guess: true if the user's own policies allow it on some resource. Bucket policies are not considered.
     pub fn may(&self, action: &str) -> bool {
         if action.starts_with("cairn:") && !cairn_iam::history::is_bucket_action(action) {
             self.caller.authorize_cluster(action).is_ok()

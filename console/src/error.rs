@@ -34,7 +34,7 @@ impl Error {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     }
 
-    /// Reads an error of the admin API or of S3. The response to a HEAD request has no body.
+    /// Reads an error response of the admin API or of S3. If the body is empty, as for HEAD, the message is the status text.
     pub fn from_response(status: StatusCode, body: &[u8]) -> Self {
         if let Ok(error) = serde_json::from_slice::<ApiError>(body) {
             return Self::new(status, error.message);

@@ -1,6 +1,7 @@
 //! The routes of the console. Each module has the pages and actions of one section, and lists them in its `ROUTES`.
 //!
-//! A GET never changes anything. A POST has its form among its parameters, and a PUT leaves its body to the handler.
+//! A GET never changes anything. The form fields of a POST are parsed into the request's parameters. The body of a PUT is left
+//! for its handler to read.
 
 mod access;
 mod activity;

@@ -67,10 +67,10 @@ pub enum Reply {
         fraction: Option<f64>,
         next: Url,
     },
-    /// For the script of one page.
+    /// A JSON response for a page's own script, such as `upload.js`.
     Json(serde_json::Value),
     Redirect(Url),
-    /// Sent as it is. The security headers are added, except those that it already has.
+    /// A response that is sent as it is, except that missing security headers are added.
     Raw(Box<Response<Body>>),
 }
 

@@ -76,7 +76,7 @@ async fn serve(visit: &mut Visit) -> Result<Response<Body>> {
         return Ok(response::asset(visit, asset));
     }
     if visit.address.has_path() && format!("{}/", visit.head.uri.path()) == visit.address.path {
-        // Relative links need the final slash.
+        // The console's path was requested without its final slash. Redirect, because relative links need that slash.
         return response::redirect(&visit.address.path);
     }
     if let Some(handler) = pages::login::find(&method, &route) {
@@ -102,7 +102,8 @@ async fn serve(visit: &mut Visit) -> Result<Response<Body>> {
         }
         resumed => resumed?,
     };
-    // Background requests renew the cookie only while there is no quorum, because the user could not log in again then.
+    // Background requests, such as automatic refreshes, do not extend the login, so that an idle login expires. They do while
+    // there is no quorum, because the user could not log in again then.
     if !visit.is_background() || report.is_some() {
         visit.set_cookie(CookieKind::Login, &site.logins.cookie(&login))?;
     }

@@ -1,6 +1,7 @@
 //! The components that pages are made of. Their styles are in `assets/components.css`.
 //!
-//! maud escapes every value. Text that a client has chosen goes through [`text`] in addition.
+//! maud escapes HTML in every value. Text that a client has chosen must also go through [`text`], which makes invisible and
+//! direction-changing characters visible.
 
 mod command;
 mod form;
@@ -36,7 +37,8 @@ impl Tone {
     }
 }
 
-/// Replaces hidden characters with escapes such as `\n`. For attributes and titles.
+/// Replaces invisible and direction-changing characters with escapes such as `\n`. Use it where [`text`] cannot go: in attributes
+/// and titles.
 pub fn printable(text: &str) -> String {
     let mut printable = String::with_capacity(text.len());
     for character in text.chars() {
@@ -45,7 +47,7 @@ pub fn printable(text: &str) -> String {
     printable
 }
 
-/// Text that a client has chosen. Its hidden characters are shown as marked escapes.
+/// Renders text that a client has chosen. Invisible and direction-changing characters are shown as highlighted escapes.
 pub fn text(text: &str) -> Markup {
     html! {
         bdi {
@@ -59,7 +61,7 @@ pub fn text(text: &str) -> Markup {
     }
 }
 
-/// A message of the server, which puts commands in backticks.
+/// Renders a message from the server, with its backticked parts as code.
 pub fn message(message: &str) -> Markup {
     html! {
         @for (index, piece) in message.split('`').enumerate() {

@@ -18,7 +18,7 @@ pub use self::cookies::CookieKind;
 use crate::config::{ConsoleConfig, PublicUrl};
 use crate::error::{Error, Result};
 
-/// Enough for the part ETags of the largest multipart upload.
+/// The size limit of a posted form. It is enough for the part ETags of the largest multipart upload.
 const FORM_BYTES_MAX: u64 = 512 * 1024;
 
 /// The limit of all fields together, except [`LIST_PARAMETERS`]. Parsing and showing text can multiply its size.
@@ -30,7 +30,7 @@ const LIST_PARAMETERS: [&str; 4] = ["object", "folder", "etags", "pending"];
 /// The size limit of a login form is much lower than that of other forms, because anyone can send it.
 const LOGIN_FORM_BYTES_MAX: u64 = 32 * 1024;
 
-/// More than the largest selection of objects.
+/// The limit on the fields of a form or query. It exceeds the number of objects that a user can select at once.
 const FIELDS_MAX: usize = 1100;
 
 /// Enough for a few object keys with every byte escaped.
@@ -41,7 +41,7 @@ const QUERY_BYTES_MAX: usize = 16 * 1024;
 const KEY_PARAMETERS: [&str; 5] = ["bucket", "key", "prefix", "search", "at"];
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// What all requests share.
+/// The state that all requests to the console share.
 #[derive(Debug)]
 pub struct Site {
     pub config: ConsoleConfig,

@@ -4,7 +4,7 @@ pub use cairn_s3_client::xml::Element;
 use cairn_s3_client::xml::escape;
 use maud::Render;
 
-/// Text in a request.
+/// Text that is escaped for XML when it is rendered into an S3 request.
 #[derive(Debug, Clone, Copy)]
 pub struct XmlText<'a>(pub &'a str);
 

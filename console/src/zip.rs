@@ -112,7 +112,7 @@ impl Writer {
         self.report.left_out(key, reason);
     }
 
-    /// The memory that grows with the number of entries. Writing the central directory needs no more than this.
+    /// The part of the writer's memory that grows with the number of entries. The central directory needs no more.
     pub fn memory_bytes(&self) -> usize {
         self.records.memory_bytes() + self.layout.names.peak_bytes()
     }
@@ -144,7 +144,7 @@ impl Writer {
     }
 }
 
-/// The second pass.
+/// Writes the central directory, in a second pass over the same keys.
 #[derive(Debug)]
 pub struct Directory {
     layout: Layout,

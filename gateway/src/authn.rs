@@ -98,7 +98,9 @@ impl Authenticator {
         if principal.check_expiry(now).is_ok() {
             transfer::set_share(principal.share());
         }
-        // A request that already holds memory has been charged for its principal, and must not wait again.
+        // A principal with large policies needs a memory reservation. Drop the principal while waiting for it, and load it again
+        // afterward. Skip this if the request already holds memory: it has then been charged, and must not wait while it holds
+        // memory.
         if let Some(bytes) = principal_bytes(&principal)
             && let Some(transfer) = transfer::current().filter(|transfer| !transfer.holds_memory())
         {
@@ -150,7 +152,8 @@ impl Authenticator {
         if described.is_none() {
             return Ok(Verification::Anonymous);
         }
-        // Bring the local rows up to date first. The key may have a new secret, and s3s checks the signature only once.
+        // Unless the signature was found valid above, bring the local rows up to date. They may lack the key's new secret, and
+        // s3s would then reject a valid signature without a second try.
         if !is_confirmed {
             Box::pin(self.keys.read_linearizable()).await?;
         }
@@ -177,7 +180,7 @@ impl Authenticator {
         Ok(Some((VerifiedKey { access_key: signed.access_key().to_owned() }, post_policy::parse(signed.policy)?)))
     }
 
-    /// The conditions under which a SigV4 signature is checked now.
+    /// The region and the current time against which a SigV4 signature is checked.
     pub fn signature_context(&self, bodiless: bool) -> SignatureContext<'_> {
         SignatureContext { bodiless, region: self.region.as_deref(), now: self.clock.wall() }
     }

@@ -61,11 +61,9 @@ pub enum Authorization {
     Write(AuthorizedWrite),
 }
 
-/// Authorizes requests against the current metadata.
 #[derive(Debug, Clone)]
 pub struct Authorizer {
     pub configs: Arc<AccessConfigCache>,
-    /// Reads policies, ACLs and access keys.
     pub client: Client,
     /// The source of time for policy conditions.
     pub clock: Arc<dyn Clock>,
@@ -77,7 +75,7 @@ fn redirect(principal: &Principal, operation: &str) -> Result<Option<String>, Ga
     let Some(warehouse) = principal.session().and_then(|session| session.redirect.as_ref()) else { return Ok(None) };
     match operation {
         "GetObject" | "HeadObject" => Ok(Some(warehouse.clone())),
-        // The key's policy also denies writes, but its error message would suggest granting access to the source bucket.
+        // The key's session policy would deny these writes anyway, but its error would wrongly suggest granting more access.
         "PutObject" | "CreateMultipartUpload" => {
             Err(s3_error!(AccessDenied, "This key is for a table that is read-only in {warehouse}.").into())
         }
@@ -86,9 +84,9 @@ fn redirect(principal: &Principal, operation: &str) -> Result<Option<String>, Ga
 }
 
 impl Authorizer {
-    /// Authorizes `principal` for a request whose operation has been validated. A request with a document as its body is
-    /// authorized again once the body has arrived. `throttle` is called with the request's rate limits before the source of a
-    /// migration is contacted.
+    /// Authorizes `principal` for a request whose operation has been validated. If its body is an XML or JSON document, the
+    /// request is authorized again once that has arrived. If the source of a migration must be contacted, `throttle` is first
+    /// called to apply the request's rate limits.
     pub async fn authorize(
         &self,
         principal: Principal,
@@ -104,7 +102,8 @@ impl Authorizer {
         if spec.requirement.grant == RequiredGrant::Account {
             principal.account().ok_or_else(signature_required)?;
             let mut access = AccountAccess { principal, uri: uri.clone(), headers: headers.clone(), peer, received };
-            // The handlers authorize in the view that they act on. CreateBucket is also checked here, before its body is read.
+            // The handlers of these operations authorize them later, in the view that they act on. CreateBucket is also checked
+            // here, so that it is denied before its body is read.
             if let Some(bucket) = path.get_bucket_name() {
                 access.authorize_create(&self.client.read().await?, bucket)?;
             }
@@ -130,7 +129,8 @@ impl Authorizer {
         if spec.existing_object == ExistingObject::Modified
             && let Err(missing) = decision.object()
         {
-            // A caller who is admitted only provisionally must not learn yet that the object is missing.
+            // Report the missing object now, unless the caller was allowed only on the assumption that the unread body will
+            // satisfy a policy condition. Such a caller must not learn yet whether the object exists.
             let strict = RequestContext { provisional: false, ..request_context.clone() };
             if !request_context.provisional || decision.for_member(path.1.unwrap_or_default(), strict).is_ok() {
                 return Err(missing);
@@ -159,7 +159,8 @@ impl Authorizer {
         let view = self.client.read().await?;
         match Decision::make(&self.configs, view.clone(), path, request_context) {
             Ok(decision) if !decision.involves_migration() => Ok(decision),
-            // Retry a denial too: it may concern an object that a migration has not copied yet.
+            // Decide again with the source of a migration, if there is one. A denial needs this too, because it may be due to an
+            // object that has not been copied yet.
             first @ (Ok(_) | Err(GatewayError::Denied(_))) => {
                 let authorizer = (&self.client, &self.configs);
                 Box::pin(self.sources.decide(authorizer, (first, view), path, request_context, throttle)).await
@@ -168,19 +169,22 @@ impl Authorizer {
         }
     }
 
-    /// Authorizes a small PutObject from the local rows, which saves a Raft ReadIndex (ADR 0126). Never denies a request.
+    /// Authorizes a small PutObject from the possibly stale local rows, which saves a Raft ReadIndex (ADR 0126). It never denies
+    /// a request: `None` means that the caller must decide in a linearizable view.
     fn decide_provisionally(
         &self,
         path: (&str, Option<&str>),
         request_context: &RequestContext<'_>,
     ) -> Option<Decision> {
         let RequestContext { operation, principal, headers, .. } = request_context;
-        // Exclude anonymous requests: authentication bounds the age of the local rows only for signed ones.
+        // Exclude anonymous requests. Authenticating a signed request ensures that the local rows are recent; nothing does that
+        // for others.
         if *operation != "PutObject" || principal.account().is_none() {
             return None;
         }
         let length: u64 = text(headers, "content-length")?.parse().ok()?;
-        // Exclude other storage classes and grant headers: the guard does not detect stale profiles or grantee accounts.
+        // Exclude other storage classes and grant headers. They depend on the rows of profiles and of other accounts, and the
+        // write's guard would not detect that those were stale.
         let is_guarded = text(headers, "x-amz-storage-class").is_none_or(|class| class == "STANDARD")
             && !headers.keys().any(|name| name.as_str().starts_with("x-amz-grant-"));
         // `If-Match` needs a linearizable read anyway, so a provisional decision would save nothing.

@@ -11,7 +11,6 @@ use sha2::Sha256;
 
 use crate::authz::read_through::Sources;
 
-/// The services and settings that are available to every S3 operation.
 #[derive(Debug)]
 pub struct Context {
     pub objects: Arc<ObjectStore>,

@@ -69,8 +69,8 @@ impl Client {
     /// or is that of the client's own request.
     pub async fn call(&self, request: Request<Body>, bytes_max: u64) -> Result<Response<Bytes>, BodyError> {
         let is_read = request.method() == Method::GET;
-        // Give the subrequest its own transfer if possible, because a request's record takes the response length from the
-        // transfer.
+        // Give the subrequest its own transfer, so that its log record counts only its own bytes. That is impossible if its body
+        // is streamed from the client, whose progress belongs to the client's transfer.
         let is_in_memory = request.body().bytes().is_some();
         let transfer = if is_in_memory { Arc::new(self.transfer.subrequest()) } else { Arc::clone(&self.transfer) };
         let (head, body) = self.respond(request, Arc::clone(&transfer)).await.into_parts();
@@ -81,8 +81,8 @@ impl Client {
         Ok(Response::from_parts(head, body))
     }
 
-    /// Charges an internal response to the request until its page has been sent, because a page can be built from any number of
-    /// reads. Fails instead of waiting, because the request may already hold memory of this budget.
+    /// Reserves memory for the response to an internal request until the front end's page has been sent, because a page can be
+    /// built from any number of them. Fails instead of waiting, because the request may already hold memory of this budget.
     fn retain(&self, bytes: u64) -> Result<(), BodyError> {
         let Some(unreserved) = &self.unreserved else { return Ok(()) };
         if unreserved.fetch_add(bytes, Ordering::Relaxed) + bytes > buffered::UNRESERVED_BYTES_MAX {
@@ -179,8 +179,8 @@ impl Client {
         self.service.query.api.sso()
     }
 
-    /// The JSON report of [`AdminApi::report_without_quorum`](crate::AdminApi::report_without_quorum). If there is none, the
-    /// local rows are current. This method checks no permission.
+    /// The JSON status report of [`AdminApi::report_without_quorum`](crate::AdminApi::report_without_quorum). `None` means that
+    /// there is a quorum, and that the local rows are now up to date. This method checks no permission.
     pub async fn report_without_quorum(&self) -> Option<Bytes> {
         self.service.diagnostics.api.report_without_quorum().await
     }
@@ -226,8 +226,8 @@ impl Handler for FrontendHandler {
                 self.service.request_metrics.limits.panics.inc();
                 return failure(StatusCode::INTERNAL_SERVER_ERROR, "internal error; see the server's log");
             };
-            // A large page counts against its caller's share until it is sent, and is dropped if there is no memory. The response
-            // to a change is too small to need a reservation, so it is never dropped.
+            // A large page counts against its caller's memory until it is sent, and is replaced by an error if there is none.
+            // That cannot hide a completed change, because the response to a change is too small to need a reservation.
             buffered::account(response, &Arc::default(), &self.service.budgets.reply, None).unwrap_or_else(|_| {
                 failure(StatusCode::SERVICE_UNAVAILABLE, "too many responses are in progress; try again")
             })

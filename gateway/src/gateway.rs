@@ -107,7 +107,7 @@ pub struct GatewayConfig {
     pub console: Option<ConsoleAddress>,
     /// The public URL of this endpoint, without a path, if the host of a request does not give it.
     pub s3_url: Option<String>,
-    /// They receive the record of each request.
+    /// Each observer receives the record of every request.
     pub observers: Vec<Arc<dyn RequestObserver>>,
     /// `None` traces no request.
     pub sampler: Option<Arc<dyn TraceSampler>>,
@@ -137,7 +137,8 @@ impl Default for GatewayConfig {
             large_connections_max: 256,
             idle_timeout: Duration::from_secs(30),
             transfer_timeout: Duration::from_secs(60),
-            // About three probes at one per second, and within the usual stop timeout of container runtimes.
+            // The delay covers several readiness probes at one per second. With the grace period, it stays below the 30 s after
+            // which Kubernetes kills a container by default.
             drain_delay: Duration::from_secs(5),
             shutdown_grace: Duration::from_secs(20),
             tls: None,
@@ -183,7 +184,6 @@ pub enum ConfigError {
     Region(String),
 }
 
-/// A gateway. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Gateway {
     service: Arc<Service>,
@@ -310,7 +310,8 @@ impl<'a> Assembly<'a> {
         }
     }
 
-    /// The two instances of s3s: the one with Cairn's own routes, and the one for requests whose signature has been verified.
+    /// Builds two instances of s3s. The first verifies signatures and has Cairn's own routes. The second serves requests whose
+    /// signature has already been verified.
     fn s3_services(
         &self,
         s3_config: Arc<S3Config>,
@@ -364,7 +365,7 @@ impl Gateway {
         self.service.respond_to(request, Arc::default()).await
     }
 
-    /// The token buckets, whose demand a cluster node exchanges with its peers.
+    /// The rate limiter. In a cluster, nodes exchange the demand that it measures, so that each gets its part of a limit.
     pub fn rate_limiter(&self) -> &Arc<ClientRateLimiter> {
         &self.service.fast_path.admission.rate_limits.limiter
     }

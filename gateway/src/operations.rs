@@ -8,10 +8,11 @@
 //! ```
 //!
 //! The part before the arrow builds an [`OperationSpec`], which validation, authorization and the access log read. The part after
-//! it is the handler. Handlers depend on those layers, so they are expanded in `request::dispatch`, and use that module's
-//! imports.
+//! it is the handler. Handlers depend on higher layers that this module may not import, so a macro expands them in
+//! `request::dispatch`, where they use that module's imports.
 
-/// Defines one section of the table: `SPECS`, and a macro `handlers`, which passes the rows to its caller's macro `implement`.
+/// Defines one section of the table. It generates `SPECS`, and a macro `handlers!`, which passes the handler of each row to a
+/// macro `implement!` that the calling module must define.
 macro_rules! table {
     ($($name:ident: $spec:expr => $handler:tt)*) => {
         use $crate::operations::OperationSpec;

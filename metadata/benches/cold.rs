@@ -30,7 +30,7 @@ const DELETED: u64 = 1000;
 const READ_TIME: Duration = Duration::from_millis(3);
 const BLOCK_CACHE_BYTES: usize = 512 << 10;
 
-/// More than all rows.
+/// A memtable limit larger than all rows together, so that no flush starts.
 const NO_FLUSH_BYTES: u64 = 64 << 20;
 
 const WORKERS: usize = 2;
@@ -145,7 +145,7 @@ fn measure_lookups(runtime: &Runtime, client: &Client, bucket: BucketId) {
             let (client, stop, count) = (client.clone(), stop.clone(), cold_lookups.clone());
             runtime.spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
-                    // Only odd objects are deleted.
+                    // Look up only even numbers, because `measure_entry` deletes the odd ones.
                     look_up(&client, bucket, count.fetch_add(1, Ordering::Relaxed) * 2 * 7919 % OBJECTS);
                     tokio::task::yield_now().await;
                 }

@@ -24,8 +24,8 @@ use cairn_state_machine::operation::{NewExtent, NewPlace};
 use cairn_state_machine::rows::session::SessionKind;
 use node::COPIES;
 
-/// A single 4 KiB object is committed inline. Under load, objects are moved into stripes and commits carry only
-/// references.
+/// The inline bytes of each commit. 4,096 is a lone small object, which is committed inline. 64 stands for an object under load,
+/// whose data goes into a stripe, so that its commit carries only a reference.
 const OBJECT_BYTES: [usize; 2] = [4096, 64];
 const ROUND_DURATION: Duration = Duration::from_secs(3);
 
@@ -66,8 +66,8 @@ async fn measure_objects(dir: &Path, bytes: usize) {
     let client = node.client(SessionKind::Gateway).await.expect("a session");
     let bucket = node::bucket(&client, "bench").await;
 
-    // Alternate the two measurements so that both see the same noise. The dummy record would break a restart, but there
-    // is none.
+    // Alternate a bare log append with a full commit, so that both see the same noise. The dummy record would break a restart,
+    // but this log is never reopened.
     let (mut log_only, mut commits) = (Vec::new(), Vec::new());
     for n in 0..500 {
         let started = Instant::now();

@@ -204,7 +204,7 @@ impl LargeObject<'_> {
     }
 }
 
-/// Runs all retirements like the repair daemon: uploads before manifests, one page at a time.
+/// Releases all deleted uploads and manifests as the repair daemon would: uploads first, one page at a time.
 async fn retire(client: &Client) -> u64 {
     let mut taken = 0;
     loop {

@@ -208,7 +208,7 @@ fn audit(view: &View) {
 /// Overwrites 1% of the objects, spread over all keys, and waits until they are flushed.
 async fn overwrite_some(dir: &Path, bucket: BucketId, objects: u64) {
     let changed = objects / 100;
-    // A small memtable limit forces these few rows to be flushed.
+    // Set the memtable limit so low that even these few rows cause a flush.
     let (node, _) = node::start(dir, changed * 100, node::COPIES).await;
     let client = node.client(SessionKind::Gateway).await.expect("a session");
     let (before, started) = (node.status(), Instant::now());

@@ -53,7 +53,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const STOP_REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 const STOP_REPAIR_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Limits the delay of a stop on a full disk. A flush that has begun by then is still completed.
+/// How long a shutdown waits for its last flush, which may never succeed on a full disk. A flush in progress is still completed.
 const STOP_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const STOP_FLUSH_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -294,7 +294,7 @@ impl Checkpointer {
         if let Some(position) = up_to
             && let Err(reason) = self.raft.purge(position).await
         {
-            // Raft has stopped. The first flush after a restart purges the log.
+            // A purge fails only if Raft has stopped. The first flush after a restart then purges the log.
             tracing::warn!(%reason, "cannot purge the operation log");
         }
     }

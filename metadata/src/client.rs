@@ -145,8 +145,8 @@ impl Client {
         View::open(&self.inner.node, &self.inner.current())
     }
 
-    /// Like [`Self::read_stale`], for a write whose guard covers everything that the write reads. Returns `None` if guards are
-    /// unreliable on this node, or if [`Self::read`] would be just as fast.
+    /// Like [`Self::read_stale`], for preparing a write whose guard makes the commit fail if the view was out of date. Returns
+    /// `None` if this node cannot rely on guards, or if [`Self::read`] would be just as fast.
     pub fn read_provisional(&self) -> Option<View> {
         let node = &self.inner.node;
         let is_useful = !node.raft.is_sole_member() && node.raft.leadership().borrow().leader.is_some();
@@ -176,7 +176,8 @@ impl Client {
         &self.inner.node.config.idle
     }
 
-    /// Ends idleness. A dormant server first commits an empty entry, which reveals the log drives that have failed meanwhile.
+    /// Ends the idle state. If the log has not been written for a while, first commits an empty entry, to detect drives that
+    /// failed meanwhile.
     pub async fn resume(&self) -> Result<(), ProposeError> {
         let written = match self.idle().is_dormant() && self.read_only().is_none() {
             true => self.inner.node.proposer.without_session(&[]).await.map(drop),
@@ -191,18 +192,19 @@ impl Client {
         self.inner.node.applied.index()
     }
 
-    /// The index of the last applied entry that was not routine. Later entries only renew sessions and the like.
+    /// The index of the last applied entry that changed something worth backing up. Later entries are routine, such as session
+    /// renewals.
     pub fn last_change(&self) -> LogIndex {
         self.inner.node.applied.last_change()
     }
 
-    /// An index after which no entry applied on this node has changed the bucket's versions, uploads or settings, a profile, or
-    /// the corrections of dates.
+    /// An upper bound on the index of the last applied entry that affected the bucket: one that changed its versions, uploads or
+    /// settings, any profile, or the corrections of dates.
     pub fn last_change_of(&self, bucket: BucketId) -> LogIndex {
         self.inner.node.applied.last_change_of(bucket)
     }
 
-    /// The rows that the views of the current session have read, if it is a repair session.
+    /// The number of rows read through the views of the current session. Only repair sessions count them.
     pub fn rows_read(&self) -> u64 {
         self.read_stale().rows_read()
     }

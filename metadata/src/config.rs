@@ -33,7 +33,7 @@ pub struct MetadataConfig {
     pub former_run_directories: Vec<PathBuf>,
     /// Directories on fast devices for one disposable copy of each run.
     pub run_cache_directories: Vec<PathBuf>,
-    /// The reserves of the drives that the log and the runs are on. Without them, space is not monitored.
+    /// The reserves of the drives that hold the log and the runs. If `None`, free space is not monitored.
     pub reserves: Option<Arc<Reserves>>,
     /// Bytes of a run fetched per request during snapshot transfer. Each piece is buffered in memory and competes with
     /// log replication for the network.
@@ -60,11 +60,13 @@ pub struct MetadataConfig {
     pub is_log_committed: bool,
     /// Whether a stop writes a checkpoint if the log has only one copy (ADR 0146).
     pub checkpoints_at_stop: bool,
-    /// A standalone server receives no snapshots, and stores a copy on each active drive if too few remain for a profile (ADR 0115).
+    /// Whether this is a standalone server. Such a server receives no Raft snapshots. If it has too few drives left for a
+    /// profile's geometry, it stores a full copy of new data on each active drive instead (ADR 0115).
     pub is_standalone: bool,
-    /// Idling may be enabled only if no other member can join while this node runs.
+    /// Tracks whether the server is idle. Enable idling only if no other member can join while this node runs.
     pub idle: IdleTracker,
-    /// If set, the member stops its replay before the entry that panicked, and takes no part in Raft. The log must be read-only.
+    /// The entry that panicked in an earlier run, if the member is to start halted: it then replays only the entries before that
+    /// one, and takes no part in Raft. The log must be read-only.
     pub halted: Option<ApplyPanic>,
     /// An upper bound on the indexes that this member applied before the current start.
     pub applied_earlier_max: LogIndex,
@@ -253,7 +255,6 @@ pub struct RaftTimers {
     /// A voter starts an election after the leader has been silent for `election_ms_max` plus a random time between the
     /// two bounds. An election round, including making the votes durable, may take `election_ms_min`.
     pub election_ms_min: u64,
-    /// See `election_ms_min`.
     pub election_ms_max: u64,
 }
 

@@ -17,7 +17,7 @@ use crate::config::{BlockingMode, MetadataConfig};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DeviceReadStats {
     pub started: u64,
-    /// Reads of clients that failed because too many others were waiting.
+    /// Reads for client requests that were refused because too many others were waiting for a device.
     pub rejected: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Compares this member's committed history with those of the others (ADR 0100).
 //!
-//! Raft assumes that no disk forgets. After a majority is rolled back, it issues terms and indexes again, so equal positions no
-//! longer imply equal entries. Members therefore compare contents, at the last index that both have applied.
+//! Raft assumes that no disk loses synced data. If a majority is restored from older copies, the same terms and indexes are used
+//! again for different entries. Members therefore compare contents, at the last index that both have applied.
 //!
 //! ```text
 //! before the first Raft message to a member   its log entry differs     no Raft message is sent to it
@@ -32,7 +32,8 @@ use crate::wire::Message;
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// An older comparison is repeated, because the other members may have been restored while this process was paused.
+/// A comparison older than this is repeated before the next Raft message, because the other member may have been restored from an
+/// older copy while this process was paused.
 const COMPARISON_AGE_MAX: Duration = Duration::from_secs(5);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -180,7 +181,8 @@ impl HistoryComparer {
         self.relations.lock().retain(|known, (relation, _)| *known != member || *relation != Relation::Compatible);
     }
 
-    /// Also returns the index that was compared.
+    /// Compares this member with `member` at `index`, or at that member's applied index if it is lower. Returns the index that
+    /// was used, and the result.
     async fn compare_at(
         &self,
         member: u64,
@@ -206,7 +208,8 @@ impl HistoryComparer {
             entry: None,
             term: self.applied.term_at(index),
         };
-        // Hash only entries after the last snapshot. Until the log is purged, earlier entries may be uncommitted ones.
+        // Do not hash an entry that the last installed snapshot covers. The local log may still hold an uncommitted entry at that
+        // index, which would look like a divergence.
         if with_entry && index > self.applied.snapshot_index() {
             match timeout(ENTRY_TIMEOUT, self.log.read(index.0..index.0 + 1, 1)).await {
                 Ok(Ok(frames)) => fingerprint.entry = Some((*blake3::hash(&frames[0]).as_bytes()).into()),

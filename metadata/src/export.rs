@@ -119,8 +119,8 @@ pub struct AppliedPoint {
     hash: [u8; 32],
 }
 
-/// How far a member's copy of the metadata goes. Of several copies, the one with the highest `(term, index)` has every committed
-/// entry that any of them has, by Raft's election rule.
+/// How far a member's copy of the metadata goes. By Raft's election rule, the copy with the highest `(term, index)` contains
+/// every committed entry that any of the other copies has.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct CopyStatus {
     #[n(0)]

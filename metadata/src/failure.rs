@@ -12,7 +12,7 @@ use crate::error::NodeFailure;
 pub(crate) struct FailureSignal {
     cause: Arc<OnceLock<NodeFailure>>,
     wait: CancellationToken,
-    /// Written if the LSM store is the cause.
+    /// The marker file, which is written if the cause of the failure is the LSM store.
     marker: Option<CorruptionMarker>,
 }
 

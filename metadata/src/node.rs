@@ -68,9 +68,10 @@ pub struct Inner {
     pub(crate) run_locations: watch::Sender<RunLocations>,
     /// Every session that this process has started, including ended ones. Grows by 8 bytes per session.
     own_sessions: Mutex<BTreeSet<SessionId>>,
-    /// The sessions that have skipped a renewal on an idle server since the reaper's last check. They count as renewed.
+    /// The sessions that have skipped a renewal because the server is idle. The next expiry check treats them as renewed, and
+    /// clears this set.
     pub(crate) idle_sessions: Mutex<BTreeSet<SessionId>>,
-    /// Members whose state hash differs from ours at the leader's probe.
+    /// The members whose state hash differed from this node's when it last probed them as the leader.
     pub(crate) diverged: Mutex<BTreeSet<u64>>,
     pub(crate) histories: Arc<HistoryComparer>,
     swept: watch::Receiver<bool>,
@@ -371,8 +372,9 @@ impl MetadataNode {
                 return Err(PeerError::Rejected(panic.to_string()));
             }
             match call {
-                // A member with a full memtable refuses entries only while a flush is pending. At other times it must accept
-                // them, because the next flush may be waiting for the entry that reports the previous flush.
+                // Backpressure: refuse entries while the memtable is full, but only if a flush is pending. Otherwise refusing
+                // could deadlock, because the checkpointer starts no flush until the entry that reports its previous one is
+                // committed.
                 PeerCall::Append if inner.rows.backlog().is_full() && inner.rows.stats().flush_pending => {
                     Err(PeerError::Rejected("the member accepts no entries until it has flushed its memtable".into()))
                 }
@@ -460,8 +462,8 @@ impl MetadataNode {
             }
             inner.tasks.stop().await;
             let raft = inner.raft.shutdown().await.map_err(NodeFailure::Raft);
-            // If applying an entry panicked, record that it is committed. The next start then reaches that entry without a
-            // quorum, before it takes part in Raft.
+            // If applying an entry panicked, save the commit index. The next start then replays that entry without needing a
+            // quorum, and so meets the panic before it takes part in Raft.
             if let Some(NodeFailure::Panicked(_)) = inner.failure.cause()
                 && let Err(error) = inner.raft.save_committed(&inner.log).await
             {

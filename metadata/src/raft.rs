@@ -166,7 +166,8 @@ impl Raft {
         };
         // With a read-only log, this voter's vote and entries are kept only in memory.
         let read_only = recovered.report.read_only;
-        // The log store gets only a weak reference, which expires when this function returns, before any member can be added.
+        // While a standalone server starts, the log store takes entry positions from the checkpoint instead of reading the
+        // entries. It gets only a weak reference, so this ends when the function returns, before any member can be added.
         let checkpointed = config.is_log_committed.then(|| Arc::new(applied.state()));
         let during_start = checkpointed.as_ref().map(Arc::downgrade).unwrap_or_default();
         let log_store =
@@ -311,7 +312,7 @@ impl Raft {
         let enough = Some(type_config::LogId::from(up_to));
         loop {
             trigger.snapshot().await.map_err(|error| error.to_string())?;
-            // Raft ignores the trigger while it is building an older snapshot.
+            // Trigger again after a timeout, because Raft ignores the trigger while it is still building an older snapshot.
             if let Ok(built) = tokio::time::timeout(SNAPSHOT_TRIGGER_TIMEOUT, snapshot.wait_until_ge(&enough)).await {
                 built.map_err(|error| error.to_string())?;
                 break;
@@ -353,11 +354,12 @@ fn raft_config(config: &MetadataConfig) -> Result<Config, openraft::ConfigError>
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_elect: config.halted.is_none(),
         enable_pre_vote: Some(true),
-        // Resend entries that a member has acknowledged and then lost. A member that detects such a loss takes a new id, but a
-        // disk can lose its last writes without a trace. That member can vote anyway, so refusing would only keep it behind until
-        // the next election.
+        // Resend entries that a member has acknowledged and then lost. A member that notices such a loss rejoins under a new id,
+        // but a disk can also lose its last writes unnoticed. Refusing to resend would not stop that member from voting, and
+        // would only leave it behind until the next election.
         allow_log_reversion: Some(true),
-        // This applies to each offer. A member that is still fetching runs responds immediately with its progress.
+        // The timeout applies to each offer of a snapshot, not to the whole transfer: a member that is still fetching runs
+        // responds at once.
         install_snapshot_timeout: INSTALL_TIMEOUT_MS,
         // A restarted leader must be elected again: only a new leader's first committed entry establishes what was
         // committed before.
@@ -389,7 +391,8 @@ fn watch_leadership(
                 let members = metrics.membership_config.nodes().count();
                 Leadership { leader, node: member.map(|voter| voter.node), term, voters, members }
             };
-            // Ticks drive only elections and heartbeats.
+            // Stop openraft's timer while a standalone server leads alone, so that it can idle. The timer drives only elections
+            // and heartbeats.
             if let Some(raft) = &standalone {
                 raft.runtime_config().tick(now.leader.is_none() || now.members > 1);
             }

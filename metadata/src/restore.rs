@@ -39,14 +39,15 @@ pub const GENERATION_GAP: u64 = 1 << 36;
 /// More entries per millisecond than any cluster commits on average.
 const INDEXES_PER_MS: u64 = 32;
 
-/// 2026-01-01. Bucket ids have room for a 48-bit index. Indexes derived from the clock stay in the lower half of that range
-/// until 2165.
+/// The time from which [`next_generation`] counts: 2026-01-01. Bucket ids have room for a 48-bit index, and the indexes derived
+/// from the clock stay in the lower half of that range until 2165.
 pub const GENERATION_EPOCH: WallTime = WallTime(1_767_225_600_000);
 const CLOCK_INDEX_MAX: u64 = 1 << 47;
 
 /// The number of a new generation, which is also its first log index and the member id of its first voter. Version ids, bucket
 /// ids and member ids are log indexes, so it must be above every index of the lost history. `known` is the highest index or
-/// generation that any survivor or backup mentions. The clock covers generations of which no trace is left.
+/// generation that any survivor or backup mentions. The result also grows with the clock, in case a later generation was lost
+/// without a trace.
 pub fn next_generation(known: LogIndex, now: WallTime) -> LogIndex {
     let by_clock = now.0.saturating_sub(GENERATION_EPOCH.0).saturating_mul(INDEXES_PER_MS).min(CLOCK_INDEX_MAX);
     LogIndex(known.0.max(by_clock) + GENERATION_GAP)

@@ -42,7 +42,7 @@ impl Tasks {
         self.stopping.clone()
     }
 
-    /// Every read checks this, and cloning the token would take its lock twice.
+    /// Cheaper than [`Self::stopping`], whose clone of the token takes a lock twice. That matters because every read calls this.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.is_cancelled()
     }

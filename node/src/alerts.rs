@@ -42,16 +42,16 @@ use crate::peers::rpc::ALERT_STATE;
 use crate::status::delays::Delays;
 use crate::status::{StatusService, backup, quorum};
 
-/// The time between two checks. The backup's interval is used instead if that is shorter.
+/// The time between two checks of the verdict. The backup's interval is used instead if that is shorter.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The number of checks between two heartbeats, and between two attempts to deliver a message.
 const CHECKS_PER_CALL: u64 = 6;
 
-/// Growing delays are saved once in this many checks, so a crash loses at most that much of a delay.
+/// If only the measured delays of protections have grown, the state is saved once in this many checks, to limit writes.
 const CHECKS_PER_SAVE: u64 = 30;
 
-/// If no alert is configured, the other nodes are polled once in this many checks, only to follow their scrubs.
+/// If no alert is configured, the cluster's status is still collected once in this many checks, to track overdue scrubs.
 const CHECKS_PER_SURVEY: u64 = 360;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -68,15 +68,16 @@ pub struct Receiver {
     pub webhook: TargetSettings,
 }
 
-/// The reply to [`ALERT_STATE`], by the names of the alerts.
+/// A node's reply to [`ALERT_STATE`]. Both maps are keyed by the name of the alert.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Deliveries {
     sent: BTreeMap<String, Sent>,
-    /// Why this node last failed to deliver each alert. The next node then tries to deliver it too.
+    /// Why this node's last delivery of an alert failed. While it is set, the node with the next higher id also tries to deliver.
     errors: BTreeMap<String, String>,
 }
 
-/// The alert state that is saved in the state directory. If it is lost, delays restart at zero and a message may be repeated.
+/// The alert state that is saved in the state directory. If it is lost, the delays of protections are measured from zero again,
+/// and a message may be repeated.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Saved {
     sent: BTreeMap<String, Sent>,
@@ -175,7 +176,7 @@ impl Monitor {
         Ok(())
     }
 
-    /// The problems, and their description. It leaves out errors, which may quote the key of an object.
+    /// Returns the current problems and a message about them. The message omits error texts, which may quote object keys.
     async fn observe(&self) -> (BTreeSet<Problem>, String) {
         if quorum::report_if_lost(&self.status).await.is_some() {
             return (
@@ -202,7 +203,8 @@ impl Monitor {
         (problems, details.take(DETAILS_MAX).fold(headline, |text, detail| format!("{text}\n- {detail}")))
     }
 
-    /// Learns what the other members have sent. Returns the replies of those with lower ids.
+    /// Asks the other members what they have sent, and merges that into this node's state. Returns the replies of the members
+    /// with lower node ids, which take precedence as senders.
     async fn exchange(&self, settings: &AlertSettingsRow) -> Vec<Deliveries> {
         let mut lower = Vec::new();
         if let Some(cluster) = &self.status.cluster_view {
@@ -253,8 +255,8 @@ impl Monitor {
             return;
         }
         let Deliveries { mut sent, errors } = self.deliveries();
-        // Identify the receiver by the end of its encrypted settings: the authentication tag, which differs each time that they
-        // are encrypted.
+        // Identify the receiver by the last bytes of its encrypted settings. They are part of the authentication tag, so an alert
+        // that is removed and added again under the same name starts with an empty record.
         let before =
             sent.remove(name).unwrap_or_default().to(encrypted.last_chunk().copied().map_or(0, u64::from_le_bytes));
         let (event, after) = checks.decide(&before, self.status.clock.wall().0);
@@ -323,8 +325,8 @@ impl Monitor {
         Saved { sent: self.deliveries().sent, delays: self.status.delays.lock().notable() }
     }
 
-    /// Saves the state if it has changed, so a healthy server writes nothing. If existing delays have merely grown, saves only
-    /// when `is_due`.
+    /// Saves the state only if it has changed, so a healthy server writes nothing. If the only change is that known delays have
+    /// grown longer, it saves only when `is_due`.
     async fn save(&self, saved: &mut Saved, is_due: bool) {
         let current = self.to_save();
         let is_urgent = current.sent != saved.sent || current.delays.count() != saved.delays.count();

@@ -130,7 +130,7 @@ pub struct BackupAccess {
 cairn_core::opaque_debug!(BackupAccess, may_write);
 
 impl BackupAccess {
-    /// `stripes` may have any session.
+    /// `stripes` is used only for reading, so it may belong to any session.
     pub fn new(env: &Environment, locked: &LockedDrives, stripes: Arc<StripePlacer>, may_write: bool) -> Self {
         Self {
             context: env.backup_context(),
@@ -176,7 +176,7 @@ impl BackupAccess {
         Box::new(Packs { access: self.clone(), client })
     }
 
-    /// Does not access the location.
+    /// Builds the repository for these settings, without any I/O at the location.
     pub fn open(
         &self,
         settings: &ExternalSettings,

@@ -46,7 +46,7 @@ pub struct Environment {
     pub jobs: Jobs,
     pub faults: Arc<FaultRecord>,
     pub memory: MemoryPlan,
-    /// `None` reaches webhooks over the network.
+    /// Replaces the transport to webhooks. With `None`, they are reached over the network.
     pub webhooks: Option<Arc<dyn cairn_events::WebhookSink>>,
     /// Replaces the transport to S3 targets. With `None`, they are reached over the network.
     pub s3_transport: Option<Arc<dyn cairn_s3_client::S3Transport>>,
@@ -59,7 +59,6 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// The real interfaces.
     pub fn real(config: &NodeConfig) -> anyhow::Result<Self> {
         let limit = cairn_platform::memory::limit_bytes();
         let memory = match config.memory_bytes()? {
@@ -92,7 +91,7 @@ impl Environment {
         StoreContext::new(self.files.clone(), self.writer_mode, self.clock.clone(), self.entropy.clone())
     }
 
-    /// The identity of a new data drive that has no slot.
+    /// The identity for a new data drive. `slot` is left unset.
     pub(crate) fn new_drive_identity(&self, cluster: ClusterId, node: NodeId, state: Formation) -> DriveIdentity {
         let (drive, created) = (DriveId(self.entropy.next_u64()), self.clock.wall());
         DriveIdentity { cluster, node, drive, state, created, slot: None, class: DriveClass::Data }

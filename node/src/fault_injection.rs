@@ -3,8 +3,8 @@
 pub(crate) mod clock_skew;
 pub mod lost_writes;
 
-/// The object key whose log entries panic when applied. An environment variable, so that offline commands and child processes see
-/// it too.
+/// For tests: applying a log entry that names this object key panics. The key comes from an environment variable, so that offline
+/// commands and child processes see it too.
 pub(crate) fn panic_on_key() -> Option<String> {
     std::env::var("CAIRN_TEST_PANIC_ON_KEY").ok()
 }

@@ -1,7 +1,7 @@
 //! A node's evidence of faults: the error counts of its drives, and the damaged chunks that it knows of (ADR 0144).
 //!
-//! A drive that fails cannot record that itself, so every data drive has a copy of the whole record, and the newest one counts.
-//! The record belongs to the process, and so also outlasts a start that fails before it can write.
+//! A drive that fails cannot record that itself, so every data drive has a copy of the whole record, and the newest copy is used.
+//! The record in memory survives an in-process restart, so errors are kept even if a start fails before it can store them.
 
 pub(crate) mod condition;
 
@@ -33,7 +33,8 @@ const DRIVES_MAX: usize = 1024;
 /// How long a caller waits for a drive that may hang. The write continues afterwards.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Limits the failed writes of a drive's copy. Each failure changes the error counts, which causes another write.
+/// After this many consecutive failures, a drive's copy of the record is no longer written. Otherwise the writes would never end,
+/// because each failure changes the error counts.
 const STORE_FAILURES_MAX: u32 = 5;
 
 /// The errors of a drive since an operator last cleared them.
@@ -46,7 +47,8 @@ pub struct DriveErrors {
     /// Chunks that failed verification.
     #[n(2)]
     pub checksum: u64,
-    /// How many times the drive was opened and then had write errors. One incident usually causes several errors.
+    /// The number of times that the drive was opened and then had at least one write error. This counts incidents, whereas one
+    /// incident usually adds several errors to `write`.
     #[n(3)]
     pub write_failures: u32,
     /// Copies of log groups and of runs that failed verification.
@@ -92,7 +94,7 @@ pub struct FaultRecord {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Rises with each change. It is zero until there is something to store.
+    /// The version of the record, which rises with each change. It is zero until there is something to store.
     sequence: u64,
     damage_version: u64,
     drives: BTreeMap<DriveId, DriveErrors>,
@@ -150,7 +152,7 @@ impl FaultRecord {
         }
     }
 
-    /// Counts the errors of a directory that has just been opened.
+    /// Starts counting the errors of a directory that has just been opened.
     pub(crate) fn watch(&self, dir: &DriveDir) {
         let drive = dir.identity().drive;
         let mut state = self.current();
@@ -207,7 +209,7 @@ impl FaultRecord {
         self.current().drives.clone()
     }
 
-    /// Whether damage may have been forgotten, so that only a scrub can find it.
+    /// Whether all stored copies of the record were damaged. Only a scrub can then find the damaged chunks that it listed.
     pub(crate) fn is_lost(&self) -> bool {
         self.current().is_lost
     }

@@ -6,7 +6,7 @@ use rustix::process::{Resource, getrlimit};
 /// Each start reserves file descriptors for this many more drives, because a drive added later gets a full share.
 const SPARE_DRIVES: usize = 2;
 
-/// The fewest and the most segments that a drive keeps open. The latter cover 2 TiB.
+/// The bounds on the number of segments that a drive keeps open. The maximum covers 2 TiB.
 const OPEN_SEGMENTS_MIN: usize = 16;
 const OPEN_SEGMENTS_MAX: usize = 8192;
 

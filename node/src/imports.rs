@@ -19,7 +19,7 @@ use crate::config::key_files::{self, resolve};
 use crate::config::node::NodeConfig;
 use crate::config::{ranges, takeover};
 
-/// The target of a takeover.
+/// The name of the target that a takeover migrates from.
 pub const TAKEOVER_TARGET: &str = "minio";
 
 /// A target address that means the directories on which the server was started. It contains no paths, so that the directories can
@@ -28,7 +28,8 @@ pub const TAKEOVER_ADDRESS: &str = "takeover";
 
 const RESERVE_PERCENT_DEFAULT: u8 = 10;
 
-/// A smaller reserve while pruning: only copied files are freed, so copying must work on a nearly full disk.
+/// The share of the space that a migration leaves free if it prunes the source. It is smaller than the default because a source
+/// file is deleted only after it was copied, so copying must work on a nearly full disk.
 const RESERVE_PERCENT_PRUNING: u8 = 2;
 
 /// Directories are opened again after this time, to notice a drive that has returned or a MinIO that was started.
@@ -77,7 +78,7 @@ impl Imports {
         })
     }
 
-    /// Whether nothing but a data drive has the cluster secret, as far as the settings show.
+    /// Whether the only copy of the cluster secret is on a data drive, as far as the settings show.
     pub(crate) fn has_keys_only_on_drive(&self) -> bool {
         self.has_keys_on_drive && self.config.cluster_secret.is_none()
     }
@@ -128,8 +129,8 @@ impl Imports {
         }
     }
 
-    /// Refuses a path that overlaps with Cairn's own files, based on the paths alone. The reader of the source also detects an
-    /// overlap through another mount or a hard link.
+    /// Refuses a path that overlaps with Cairn's own files. Only the paths are compared here; an overlap through another mount or
+    /// a hard link is detected later, when the source is read.
     fn require_no_own_files(path: &Path, own: &BTreeSet<PathBuf>) -> Result<(), String> {
         let mut own = own.iter().map(|own| resolve(own));
         let overlaps = |own: &PathBuf| {

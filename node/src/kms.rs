@@ -28,7 +28,7 @@ use crate::status::nodes::{NodeDirectory, id_of};
 /// Short, because `cairn doctor` waits for it.
 const VAULT_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Longer than a node waits for Vault.
+/// The timeout of a request to another node. It is longer than that node waits for Vault, so that its error is reported.
 const RPC_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What one node is asked to do before it describes its keys.
@@ -36,7 +36,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(8);
 #[serde(rename_all = "snake_case")]
 pub enum NodeRequest {
     Describe,
-    /// Also checks that the key file can still be read.
+    /// Checks that Vault responds, and that the key file can still be read.
     CheckVault,
     Reload,
     StopRewrap,
@@ -151,7 +151,7 @@ impl Kms {
     }
 }
 
-/// Generates and decrypts a key with the default key, without the cache.
+/// Checks Vault by having it generate a data key under the default master key, and decrypt it again. Bypasses the cache.
 async fn check_vault(external: &ExternalKeys) -> Result<()> {
     let (Some(name), service) = (&external.default_key, external.service()) else { return Ok(()) };
     let round_trip = async {

@@ -9,7 +9,7 @@ use cairn_objects::budget::BUDGET_BYTES_MIN;
 
 pub const MEMORY_BYTES_MIN: u64 = 512 * MIB;
 
-/// Larger values are mistakes.
+/// A larger budget is refused as a mistake in the settings.
 pub const MEMORY_BYTES_MAX: u64 = 64 * TIB;
 
 /// The program itself, the buffer pool, and the small caches and queues of fixed size.
@@ -21,19 +21,19 @@ const MEMTABLES: u64 = 6;
 /// The chunk index takes 17 bytes per chunk, and 29 after many rebuilds.
 const CHUNK_INDEX_BYTES_PER_CHUNK: u64 = 29;
 
-/// Covers each row's 1.25 bytes of filter, its share of the runs' footers, and room for the index blocks in use.
+/// Memory for two rows. Each needs 1.25 bytes of Bloom filter; the rest is for the runs' footers and the index blocks in use.
 const FILTER_BYTES_PER_TWO_ROWS: u64 = 3;
 
-/// The filters and all index blocks, with keys of about 50 bytes.
+/// Memory for two rows if all filters and index blocks are cached, assuming keys of about 50 bytes.
 const INDEX_BYTES_PER_TWO_ROWS: u64 = 9;
 
 /// The sizes of all caches and buffers, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryPlan {
     pub total: u64,
-    /// Each of the gateway's budgets for uploads and for downloads.
+    /// The gateway has one budget of this size for uploads, and another for downloads.
     pub transfers: u64,
-    /// Each of the gateway's budgets for parsing, for buffered responses and for the metadata of tables.
+    /// The gateway has three budgets of this size: for parsing requests, for buffered responses, and for the metadata of tables.
     pub documents: u64,
     /// The budget for requests from other nodes. Together with `transfers`, it also bounds the drives' queues.
     pub peer_requests: u64,
@@ -77,8 +77,8 @@ impl Stored {
 }
 
 impl MemoryPlan {
-    /// A small budget gives each part a fraction of the total, up to the part's standard size. Some parts then grow again
-    /// with a smaller fraction, and the indexes get the rest.
+    /// Divides `total`. Each part has a standard size, but gets at most a fixed fraction of a small total. Some parts also get at
+    /// least a fixed fraction of a large total. The indexes get whatever remains.
     pub fn new(total: u64) -> Self {
         assert!((MEMORY_BYTES_MIN..=MEMORY_BYTES_MAX).contains(&total), "the configuration validates the budget");
         let up_to = |standard: u64, divisor: u64| standard.min(total / divisor);
@@ -115,7 +115,7 @@ impl MemoryPlan {
         Self::new((machine_bytes / 4 * 3).clamp(MEMORY_BYTES_MIN, MEMORY_BYTES_MAX))
     }
 
-    /// The same plan, which warns if its total is more than the process may use.
+    /// Records how much memory the process may use, so that [`Self::warning`] can report a budget that exceeds it.
     pub fn on_machine(self, machine_bytes: Option<u64>) -> Self {
         Self { machine: machine_bytes, ..self }
     }
@@ -143,12 +143,12 @@ impl MemoryPlan {
         self.machine.unwrap_or(self.total)
     }
 
-    /// The most client connections. A stalled upload holds about a quarter of a MiB in buffers.
+    /// The limit on client connections: one for each MiB of the budget. A stalled upload holds about a quarter of a MiB.
     pub fn connections_max(&self) -> usize {
         (self.total / MIB) as usize
     }
 
-    /// The most connections with large receive buffers, which take about a MiB each.
+    /// The limit on connections with large receive buffers, which take about a MiB each.
     pub fn large_connections_max(&self) -> usize {
         (self.total / 32 / MIB) as usize
     }

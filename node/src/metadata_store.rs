@@ -46,7 +46,8 @@ const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(200), Duration::from_
 /// A drive that hangs must not hold up a shutdown.
 const CLOSED_MARKER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The minimum parity assumed when the log is laid out on a node's drives: that of STANDARD on six drives.
+/// The number of failed drives that the log of a cluster node is laid out to survive, at least. It equals the parity of STANDARD
+/// on six drives.
 pub const MIN_PARITY: u8 = 2;
 
 #[derive(Debug, Clone)]
@@ -83,7 +84,7 @@ impl RaftMemberConfig {
     }
 }
 
-/// The operation log and the Raft member of this process. Of its clones, stop only one.
+/// The operation log and the Raft member of this process. Clones share both, so call `stop` on only one clone.
 #[derive(Debug, Clone)]
 pub struct MetadataStore {
     pub identity: LogIdentity,
@@ -104,8 +105,8 @@ pub struct MetadataStore {
 impl MetadataStore {
     /// Opens the log and starts the Raft member. The cluster may still need to be bootstrapped.
     ///
-    /// If `directives` accept a loss, the store is read-only: it can be copied into a new generation, and the log is complete again if
-    /// its drives return.
+    /// If `directives` accept a loss, the store is opened read-only. The caller can copy it into a new generation. The log is not
+    /// changed, so it is complete again if its missing drives return.
     ///
     /// If an entry panics during the replay, the store is read-only and [halted](MetadataNode::halted) just before it.
     pub async fn start(
@@ -181,15 +182,16 @@ impl MetadataStore {
             tracing::info!(%error, "cannot close the log after a failed start");
         }
         let markers = RecordWriter::new(locked, env.writer_mode);
-        // A replay that panicked has acknowledged nothing, so it counts as a clean shutdown. Write the marker again, because
-        // opening the log may have extended the log.
+        // A replay that panicked has acknowledged nothing, so it counts as a clean shutdown. Write the `Closed` marker again,
+        // because opening the log may have appended groups after the one that the old marker names.
         if is_writable && matches!(started, Err(StartError::Stopped(NodeFailure::Panicked(_)))) {
             mark_closed(&markers, member.member, &log, applied_max).await;
         }
         Ok(Self { identity, log, report, failed_at_start, foreign, reserves, log_end, node: started?, markers })
     }
 
-    /// Starts a member of a cluster. Such a member discards its log if the log [is unusable](StoreError::is_unusable).
+    /// Starts a member of a cluster, and retries while its log [is unusable](StoreError::is_unusable). The caller discards such a
+    /// log, so a transient error must be ruled out first.
     pub async fn start_with_retries(
         env: &Environment,
         locked: &LockedDrives,
@@ -223,8 +225,8 @@ impl MetadataStore {
         if is_log_missing && (directives.accept_loss || !directives.declared_lost.is_empty()) {
             return Err(log_missing());
         }
-        // Without directives it is safe to try: the log itself refuses an outdated history, and still opens if the move to
-        // metadata drives never began.
+        // If no drive is declared lost, it is safe to try even when the log seems to be missing. The log refuses to open on an
+        // outdated copy, and it does open if its move to the metadata drives had not yet begun.
         let started = Self::start(env, locked, member, directives).await;
         started.map_err(|error| if is_log_missing && error.is_log_lost() { log_missing() } else { error })
     }
@@ -334,8 +336,8 @@ impl LogOpening<'_> {
         // A new log begins on the data drives. Only `LogDrives` moves it to metadata drives, or back.
         let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.dirs().to_vec() };
         let mut directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
-        // Remove dropped drives from the log only if no drive is missing. Otherwise the write quorum or the witness's vote may
-        // need them, and `LogDrives` removes them later.
+        // Drives that were dropped for repeated write failures leave the log now, but only if no drive is missing. Otherwise the
+        // log may need them for its write quorum or for the witness's vote, and `LogDrives` removes them later.
         if locked.dirs().len() >= usize::from(locked.total()) && directives.declared_lost.is_empty() {
             let dropped = locked.dirs().iter().filter(|dir| dir.dropped().is_some());
             directives.replaced.extend(dropped.map(|dir| dir.identity().drive));

@@ -1,8 +1,8 @@
 //! Prometheus metrics: gateway traffic, the process, and the cluster status.
 //!
-//! Values are collected on each scrape. Cluster-wide metrics (stripes, objects, drives, nodes) come from the repair
-//! repair leader, so every node reports the same values: aggregate them with `max`, not `sum`. Traffic, drive engine and
-//! `process_*` metrics are per process. `docs/reference/metrics.md` lists every metric.
+//! Values are collected on each scrape. Cluster-wide metrics (stripes, objects, drives, nodes) come from the repair leader, so
+//! every node reports the same values: aggregate them with `max`, not `sum`. Traffic, drive engine and `process_*` metrics are
+//! per process. `docs/reference/metrics.md` lists every metric.
 
 mod background;
 mod backup;

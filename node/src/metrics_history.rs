@@ -58,7 +58,7 @@ pub struct NodeHistory {
     pub series: Series,
     pub used_bytes: u64,
     pub drives: u64,
-    /// The free bytes of each filesystem, by a name that is the same for all nodes on a machine.
+    /// The free bytes of each filesystem. Nodes on one machine use the same key for it, so that it is not counted twice.
     pub filesystems: BTreeMap<String, u64>,
 }
 
@@ -107,7 +107,8 @@ impl History {
         self.drives.opened().iter().map(|drive| drive.stats().space.live_bytes).sum()
     }
 
-    /// The series is empty while nothing is being recorded. The caller must set a timeout.
+    /// Reads the samples in `range`. The series is empty unless [`Self::record`] is running. The caller must set a timeout,
+    /// because the store thread may hang on its disk.
     pub async fn read(&self, range: Range) -> NodeHistory {
         let (reply, series) = oneshot::channel();
         if let Some(store) = self.store.get().and_then(mpsc::WeakSender::upgrade) {

@@ -122,7 +122,6 @@ impl RunningProtocol {
     }
 }
 
-/// The options of `PeerNetwork::start`.
 #[derive(Debug)]
 pub struct PeerOptions {
     pub protocol: MembershipProtocol,
@@ -157,14 +156,14 @@ pub struct PeerNetwork {
     pub tasks: TaskTracker,
     listener: Listener,
     running: RunningProtocol,
-    /// The members, with those that are loading or announced their shutdown marked as suspect.
+    /// The members according to gossip, except that a node is marked as suspect while it opens its drives, or once it has
+    /// announced its shutdown.
     members: watch::Receiver<Arc<Members>>,
     starts: u64,
     info: NodeInfo,
 }
 
 impl PeerNetwork {
-    /// Starts the listener and the membership protocol.
     pub async fn start(
         options: PeerOptions,
         secrets: Arc<PeerSecretManager>,
@@ -227,7 +226,7 @@ impl PeerNetwork {
         Ok(peers)
     }
 
-    /// `sender` updates [`Self::members`].
+    /// Starts the background tasks. `sender` is the sending end of [`Self::members`].
     fn spawn_tasks(&self, departures: Arc<Departures>, sender: watch::Sender<Arc<Members>>) {
         let Self { tasks, stop, running, seeds, members, pool, .. } = self;
         tasks.spawn(essential("departures", departures.merge(running.membership().watch(), sender, stop.clone())));
@@ -254,8 +253,8 @@ impl PeerNetwork {
         leave::announce_shutdown(&self.pool, self.starts, &members).await;
     }
 
-    /// Watches the liveness of all nodes, in the form that repair uses. Requests a scan whenever a node has started: it may
-    /// have been restored from a snapshot, too quickly for its liveness to change.
+    /// Watches the liveness of all nodes, in the form that repair uses. Also requests a reconciliation scan whenever a node has
+    /// started, because it may have been restored from a snapshot without ever being reported as down.
     pub fn liveness(&self, repair: StatusTracker) -> watch::Receiver<LivenessMap> {
         let mut members = self.members();
         let (sender, liveness) = watch::channel(liveness_of(&members.borrow_and_update(), self.pool.node()));
@@ -316,15 +315,16 @@ impl PeerNetwork {
     }
 }
 
-/// Gossips with the seeds at whose current addresses no live member is known. This reconnects a cluster in which all
-/// addresses have changed.
+/// Keeps gossiping with the seed addresses at which no live member is known. This reconnects a cluster in which the addresses of
+/// all nodes have changed.
 async fn contact_seeds(
     seeds: Seeds,
     local: SocketAddr,
     members: watch::Receiver<Arc<Members>>,
     contacts: watch::Sender<Vec<SocketAddr>>,
 ) {
-    // Few at a time, because sends to machines that are down occupy the gossip transport until they time out.
+    // Contact only a few seeds in each round, because a message to a machine that is down occupies the gossip transport until it
+    // times out.
     const PER_ROUND: usize = 4;
     for round in 0_usize.. {
         tokio::time::sleep(2 * GOSSIP_INTERVAL).await;

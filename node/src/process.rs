@@ -50,7 +50,7 @@ use crate::start::{NodeRuntime, ServerHandle};
 use crate::{metrics, terminal};
 
 struct Process {
-    /// Its drives include the remembered ones.
+    /// The settings, with `drives` extended by the drives that were added at run time (`drives.json`).
     pub config: NodeConfig,
     listed_drives: Vec<PathBuf>,
     added_drives: Vec<PathBuf>,
@@ -127,7 +127,8 @@ impl Process {
         Ok(process)
     }
 
-    /// Determines the directories for the next start. Those that this process has `added` are used even if it could not record them.
+    /// Determines the directories for the next start. `added` are the drives that were added since the last start; they are used
+    /// even if they could not be recorded in `drives.json`.
     pub fn find_drives(&mut self, added: Vec<PathBuf>) -> anyhow::Result<()> {
         self.watchdog.iter().for_each(|watchdog| watchdog.set_starting(true));
         let files = &*self.env.files;
@@ -158,7 +159,7 @@ impl Process {
         Ok(())
     }
 
-    /// Call it for each start, because the root key that is saved in the state directory can change.
+    /// Where the root key may come from. Call it for each start, because the key saved in the state directory can change.
     pub fn root_key_sources(&self) -> RootKeySources {
         RootKeySources {
             from_env: self.gateway.root_key.clone(),

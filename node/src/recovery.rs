@@ -6,8 +6,9 @@
 //! commit    ask the peers again -> write the new log -> record the peers' consent -> write the member records
 //! ```
 //!
-//! The first member record that is written commits the recovery. Before that, an interruption leaves only directories that the
-//! next attempt or start deletes, and consent to a generation that never appears. After it, the next start completes the rest.
+//! Writing the first member record commits the recovery. An interruption before that leaves only harmless traces: directories
+//! that the next attempt or start deletes, and peers that have consented to a generation that never appears. After an
+//! interruption past that point, the next start completes the recovery.
 
 pub(crate) mod accept_loss;
 mod commit;
@@ -55,10 +56,10 @@ use crate::peers::seeds::Seeds;
 /// The stopped node on which a command runs.
 #[derive(Debug)]
 pub struct RecoveryOptions {
-    /// The node's data drives. If there are none, `--scan` chooses a node from the directories that it is given.
+    /// The node's data drives. If empty, `--scan` picks one of the nodes whose drives are among the directories to scan.
     pub dirs: Vec<PathBuf>,
     pub metadata_drives: MetadataDriveSettings,
-    /// The cluster file, as a token, or else the configured secret.
+    /// The saved cluster file, in the form of a join token. If there is no such file, the configured secret.
     pub secret: Option<SharedSecret>,
     pub peers: Vec<SocketAddr>,
     pub network: Arc<dyn Network>,
@@ -109,9 +110,10 @@ impl PointChoice {
 pub enum Source<'a> {
     /// The most advanced copy of the metadata among this node and its running peers.
     Survivors,
-    /// Like [`Self::Survivors`], but drops the entry that panics and all later ones. Also works for a standalone server.
+    /// Like [`Self::Survivors`], but drops the entry at `index`, which panics when applied, and all later ones. Also works for a
+    /// standalone server.
     Before { index: LogIndex, accept_loss: bool },
-    /// The backup in the stripes on this node's drives, in these directories, and on the running peers.
+    /// The backup that is stored in stripes. It is looked for on this node's drives, in `dirs`, and on the running peers.
     Scan { dirs: Vec<PathBuf>, point: PointChoice },
     /// An external backup. `location` names it for operators.
     Backup { open: OpenBackup<'a>, location: String, point: PointChoice },

@@ -47,7 +47,7 @@ pub fn set_config(config: &NodeConfig) {
     PROCESS.lock().config = Some(config.clone());
 }
 
-/// Reports include these metrics until the result is dropped.
+/// Makes `cairn report` include the metrics from `scrape`, until the result is dropped.
 pub(crate) fn offer_metrics(scrape: Arc<Scrape>) -> Arc<Scrape> {
     PROCESS.lock().metrics = Some(Arc::downgrade(&scrape));
     scrape
@@ -71,7 +71,7 @@ impl Visit for Line {
     }
 }
 
-/// Keeps a log event, unless it comes from a library or is meant for debugging.
+/// Keeps a log event for later reports, unless it comes from a library or is below the level `INFO`.
 pub fn record(event: &tracing::Event<'_>) {
     let (level, target) = (*event.metadata().level(), event.metadata().target());
     if level > tracing::Level::INFO || !target.starts_with("cairn") {
@@ -100,7 +100,8 @@ pub async fn machine_files(config: Option<NodeConfig>, mut drives: Vec<PathBuf>)
     let mut settings = serde_json::to_value(&config).unwrap_or_default();
     hide_urls(&mut settings);
 
-    // A hung disk blocks the thread forever, so allow only one thread at a time, and never join it.
+    // Inspect the drives on a thread, because a hung disk would block it forever. For the same reason, never join it, and allow
+    // only one at a time.
     static THREAD: Semaphore = Semaphore::const_new(1);
     let described = async {
         let (permit, (sender, receiver)) = (THREAD.acquire().await, tokio::sync::oneshot::channel());

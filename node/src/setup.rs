@@ -104,7 +104,7 @@ pub struct SetupOptions {
 }
 
 impl SetupOptions {
-    /// Rejects now what the node would reject when it starts.
+    /// Validates the settings, so that the setup rejects what the node would reject at its start.
     pub fn new(dir: &Path, mut config: NodeConfig) -> Result<Self, SetupError> {
         config.require_complete()?;
         let own = config.advertised().ok_or(SetupError::NoAddress)?;
@@ -156,8 +156,8 @@ impl NodeDir {
         Ok(path)
     }
 
-    /// Removes a leftover root key. It may have been rotated since, and a node that finds no decryptable root key in the log
-    /// would bring it back. The node writes the current one when it starts.
+    /// Removes a leftover `credentials.json`. Its root key may have been rotated since, and a node that finds no decryptable root
+    /// key in the log would make the old one valid again. The node writes the current one when it starts.
     pub fn remove_saved_root_key(&self) -> Result<(), SetupError> {
         let path = Credentials::path_in(&self.0);
         match std::fs::remove_file(&path) {
@@ -169,7 +169,7 @@ impl NodeDir {
     pub fn write_node(&self, config: &NodeConfig) -> Result<PathBuf, SetupError> {
         let path = self.0.join(NODE_FILE);
         let failed = |source| SetupError::File { path: path.clone(), source };
-        // Commands on this machine find the node's endpoint and the root key in the same directory.
+        // Make this directory the state directory, so that commands on this machine find the endpoint and the root key there.
         let config = NodeConfig { state: ".".into(), ..config.clone() };
         let text = config.to_toml().map_err(|error| failed(std::io::Error::other(error)))?;
         write_node_file(&path, &text).map_err(failed)?;

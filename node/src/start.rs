@@ -9,8 +9,9 @@
 //! Startup registers new drives and, if instructed, declares missing drives lost. A drive leaves the operation log only
 //! after that change is committed.
 //!
-//! `decision` says whether and how the drives may start, from the facts in `evidence`. `standalone` and `member` carry that out and
-//! start the metadata, and `services` what runs on it. `storage_only` is a node without metadata.
+//! `decision` determines whether and how the drives may start, from the facts in `evidence`. `standalone` and `member` carry out
+//! the decision and start the metadata. `services` then starts the components that need the metadata. `storage_only` starts a
+//! node without metadata.
 
 mod decision;
 mod diverged;
@@ -215,9 +216,9 @@ impl NodeRuntime {
 
     /// Stops serving S3 and returns the number of connections that had to be closed forcibly.
     ///
-    /// If the process is `exiting`, it first reports itself as not ready and gives load balancers time to notice, until
-    /// `interrupt` completes. Before an in-process restart there is no such delay, and new connections wait in the
-    /// listen queue.
+    /// If the process is `exiting`, it first reports itself as not ready, and waits so that load balancers can notice;
+    /// `interrupt` ends that wait. Before an in-process restart there is no such delay, and new connections wait in the listen
+    /// queue.
     pub async fn begin_shutdown(
         &self,
         serving: Option<ServerHandle>,

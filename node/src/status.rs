@@ -1,7 +1,7 @@
 //! Produces the cluster status.
 //!
-//! Every figure is counted: stripes by the repair daemon's reconciliation scan, drives by the ledgers, and copies of the log by the
-//! log itself. Only the repair leader has the results of the scan, so other nodes fetch them from it (`observe`). The
+//! Every figure is measured: stripes by the repair daemon's reconciliation scan, drives by the ledgers, and copies of the log by
+//! the log itself. Only the repair leader has the results of the scan, so other nodes fetch them from it (`observe`). The
 //! responding node then decides whether the data is safe (`verdict`).
 
 pub mod backup;
@@ -91,7 +91,7 @@ pub struct StatusService {
     pub earlier: EarlierFindings,
     pub backup_interval: Duration,
     pub delays: Mutex<delays::Delays>,
-    /// As of the last check.
+    /// The state of the alerts, as the alert monitor last found it.
     pub alerts: Mutex<Vec<Alert>>,
 }
 
@@ -175,7 +175,7 @@ impl StatusService {
         }
     }
 
-    /// If a disk is holding up the log, waits until it recovers or counts as hung, because that decides the verdict.
+    /// If a log write is slow, waits until it completes or its disk counts as hung, so that the verdict can tell which it is.
     async fn wait_for_slow_log(&self) {
         let (before, mut applied) = (self.client.applied_index(), self.client.watch_applied());
         let waited = self.node.status().log.awaited.into_iter().map(|(_, waited)| waited).max();
@@ -185,7 +185,8 @@ impl StatusService {
         }
     }
 
-    /// Wakes the drives with a log write. If the write hangs, the verdict reports it. If it stops the log, the server restarts.
+    /// Wakes idle drives with a log write. If the write hangs, that is left for the verdict to report. If it fails and stops the
+    /// log, the error says that the server is restarting.
     async fn wake_drives(&self) -> Result<()> {
         let before = self.client.applied_index();
         let waking = async {

@@ -17,7 +17,7 @@ const CHUNKS_PER_DRIVE_MIN: u64 = 16;
 /// The free space of a drive that accepts writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DriveSpace {
-    /// Identifies the drive's filesystem. All drives on one filesystem use the id of the same one of them.
+    /// Identifies the drive's filesystem: one of its drives is chosen, and all drives on it carry that drive's id.
     pub filesystem: DriveId,
     /// What is available for chunks, without the reserves.
     pub free_bytes: u64,
@@ -68,9 +68,9 @@ pub(crate) fn estimate(ring: &Ring, requested: Geometry, mut drives: BTreeMap<Dr
     UsableCapacity { usable_bytes, stranded_bytes: total(free.into_values()), free_bytes }
 }
 
-/// The chunk size for the simulated writes. Every stripe needs a chunk outside the `tolerance` largest drives, so those drives
-/// count only with the space of the next largest. Otherwise a few huge drives would make the chunks too coarse for the small
-/// drives.
+/// The chunk size for the simulated writes: a small fraction of the free space. Every stripe needs a chunk outside the
+/// `tolerance` largest drives, so those are counted as no larger than the next largest drive. Otherwise a few huge drives would
+/// make the chunks too coarse for the small ones.
 fn chunk_bytes_max(geometry: Geometry, drives: &BTreeMap<DriveId, DriveSpace>, free: &BTreeMap<DriveId, u64>) -> u64 {
     let counts = count_by_filesystem(drives.values());
     let mut shares: Vec<u64> = drives.values().map(|it| free[&it.filesystem] / counts[&it.filesystem]).collect();

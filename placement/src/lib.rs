@@ -31,7 +31,7 @@ pub use topology::{Layout, Topology, UsableDrives};
 /// A stripe could not be placed or committed.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaceError {
-    /// The drives changed during the write, or several stripes were rejected together. Nothing was committed; retry.
+    /// The drives changed during the write, or the stripes were rejected on every attempt. Nothing was committed; retry.
     #[error("the set of drives changed during the write")]
     Busy,
     /// Too few drives are writable for the profile's parity (invariant 9). An operator must restore drives.
@@ -40,7 +40,7 @@ pub enum PlaceError {
     /// An operator must delete objects or add drives.
     #[error("too few drives have free space")]
     Full,
-    /// Written chunks could not be read back to move them. Retry.
+    /// A chunk had to move off an inactive drive before the commit, and could not be read back. Retry.
     #[error("failed to read back the written stripe")]
     Unreadable(#[from] ReadStripeError),
     /// The local metadata store failed. An operator must check the node.

@@ -38,8 +38,8 @@ use crate::encrypt;
 use crate::full_drives::FullDrives;
 use crate::topology::{ImpairedDrives, Layout, Topology, UsableDrives};
 
-/// Limits the retries after drive failures. Each retry excludes at least one more drive and uses the geometry that fits
-/// the rest, so a few suffice.
+/// Limits the retries after drive failures. Each retry excludes at least one more drive and uses a geometry that fits the
+/// remaining drives, so a few retries suffice.
 const ATTEMPTS_MAX: usize = 4;
 
 #[derive(Debug, Clone)]
@@ -93,7 +93,7 @@ pub struct StripePlacer {
     pub pool: CodingPool,
     pub drives: Arc<Drives>,
     pub writer: StripeWriter,
-    /// Reads back chunks that must move before the commit.
+    /// Reads back a chunk whose drive became inactive before the commit, so that it can be written to another drive.
     pub reader: StripeReader,
     last_geometry: Mutex<BTreeMap<ProfileId, Geometry>>,
     full_drives: FullDrives,
@@ -254,8 +254,8 @@ impl StripePlacer {
         self.commit_if(None, stripes, operations).await
     }
 
-    /// Like [`Self::commit`], but creates no stripe unless the guard holds. After that rejection the same stripes can
-    /// be committed again.
+    /// Like [`Self::commit`], but creates no stripe unless the guard holds. If the guard is rejected, the same stripes can be
+    /// passed to another commit.
     pub async fn commit_if(
         &self,
         guard: Option<&Guard>,
@@ -271,7 +271,7 @@ impl StripePlacer {
         for _ in 0..ATTEMPTS_MAX {
             for (stripe, make_operation) in stripes.iter_mut().zip(&mut proposal) {
                 self.move_off_inactive_drives(stripe).await?;
-                // Only the chunk locations can have changed.
+                // Rebuild the `CreateStripe` operation, because chunks of the stripe may have moved to other drives.
                 *make_operation = stripe.make_operation();
             }
             if let Some((guard, first)) = guard.zip(stripes.first()) {
@@ -311,8 +311,8 @@ impl StripePlacer {
         if left.is_empty() { Ok(()) } else { self.relocate(stripe, &left).await }
     }
 
-    /// Copies positions to other drives. The data is read back, because the stripe's buffers were released once it was
-    /// durable.
+    /// Copies the chunks at `positions` to other drives. They are read back from the drives, because the stripe's buffers were
+    /// released once it was durable.
     async fn relocate(&self, stripe: &mut UncommittedStripe, positions: &[u8]) -> Result<(), PlaceError> {
         for &position in positions {
             let layout = self.topology.layout()?;
@@ -364,7 +364,6 @@ impl UncommittedStripe {
         self.extents.iter().map(|(extent, _)| (extent.id, extent.offset))
     }
 
-    /// The extents in the form that operations use.
     pub fn extents(&self) -> impl Iterator<Item = NewExtent> + '_ {
         let stripe = self.places.id;
         self.extents.iter().map(move |(extent, frames)| NewExtent {

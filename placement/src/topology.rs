@@ -2,8 +2,9 @@
 //!
 //! The log is authoritative (invariant 6). Local information can only exclude a drive that the log considers active.
 //!
-//! A profile with a drive class uses a ring of only those drives, as long as the class is *sufficient*: it can hold a stripe with
-//! all its parity, and that survives the loss of a node or zone if it would on all drives. Otherwise the profile uses all drives.
+//! A profile with a drive class uses a ring of only the drives of that class, as long as the class is *sufficient*: it has enough
+//! drives for a stripe with all its parity, and such a stripe survives the loss of a node or zone whenever a stripe spread over
+//! all drives would. Otherwise the profile uses all drives.
 
 use core::ops::ControlFlow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,8 +27,8 @@ use crate::capacity::{self, DriveSpace, UsableCapacity};
 
 const TABLES: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];
 
-/// With more drives than this, writes reuse a recent health check, so that the cost of a write does not grow. If a drive has
-/// failed since the check, the writer uses another.
+/// With more drives than this, a write reuses a recent health check instead of checking every drive. If a drive has failed since
+/// that check, the stripe writer falls back to another drive.
 const ALWAYS_CHECKED_DRIVES_MAX: usize = 64;
 const CHECK_AGE_MAX: Duration = Duration::from_millis(50);
 
@@ -46,13 +47,13 @@ pub struct Layout {
     last_targets: Mutex<BTreeMap<ProfileId, CachedTargets>>,
 }
 
-/// What a writer knows about drives, beyond their health.
+/// The drives that a write should avoid although their health check reports them as writable.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ImpairedDrives {
     pub failed: BTreeSet<DriveId>,
     /// The drives that have refused this write for lack of space.
     pub full: BTreeSet<DriveId>,
-    /// They have refused an earlier write.
+    /// The drives that have refused an earlier write for lack of space.
     pub probably_full: BTreeSet<DriveId>,
     pub slow: BTreeSet<DriveId>,
 }
@@ -194,8 +195,8 @@ impl Layout {
         self.profiles.get(&profile).map_or(self.standard, |row| row.geometry)
     }
 
-    /// The fallback geometry of a standalone server with too few active drives for the tolerance of `requested`: a copy on each
-    /// drive. That is the exception to invariant 9. A drive that is merely full or failing still counts as active.
+    /// If a standalone server has too few active drives for the tolerance of `requested`, returns a geometry with one full copy
+    /// on each drive. That is the exception to invariant 9. A drive that is merely full or failing still counts as active.
     pub fn plain_copies(&self, client: &Client, requested: Geometry) -> Option<Geometry> {
         let active = self.active.drives.len();
         if !(1..=requested.tolerance()).contains(&active) || !client.allows_plain_copies() {
@@ -249,7 +250,8 @@ impl Layout {
         (self.active.ring(), usable)
     }
 
-    /// Like [`Self::select`], without the impaired drives that the stripe does not need.
+    /// Like [`Self::select`], but omits failed and full drives, and also slow or probably full ones if the stripe can do without
+    /// them.
     pub(crate) fn targets(
         &self,
         profile: ProfileId,
@@ -286,7 +288,7 @@ impl Layout {
         last.get_or_insert_with(|| (check(), Instant::now())).0.clone()
     }
 
-    /// What still fits on the drives of a profile, if it had this geometry. `space` lists the drives that accept writes.
+    /// Estimates how many bytes of objects still fit in `profile` with `geometry`. `space` lists the drives that accept writes.
     pub fn capacity(
         &self,
         profile: ProfileId,
@@ -328,7 +330,7 @@ impl Layout {
         after.0 < before.0 || after.1 < before.1
     }
 
-    /// The node failures and the zone failures that a stripe on these drives survives, or `None` if none fits.
+    /// How many node failures and how many zone failures a stripe on these drives survives. `None` if the drives are too few.
     fn survived(&self, drives: &UsableDrives, requested: Geometry) -> Option<(usize, usize)> {
         let geometry = requested.fit(drives.count())?;
         let each = || drives.0.iter().map(|drive| &self.active.drives[drive]);

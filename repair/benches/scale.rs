@@ -260,8 +260,8 @@ impl RowSource for Repeating {
     }
 }
 
-/// Simulates rebuilding the `lost` drives: takes one stripe per page of rows read, and keeps taking queued stripes while the
-/// cursor waits.
+/// Simulates the repair queue while the `lost` drives are rebuilt. It completes one stripe for each page of rows that it reads,
+/// and keeps completing queued stripes while the queue needs no further page.
 fn run_stream(stripes: u64, lost: &[u64]) {
     let state = |number| if lost.contains(&number) { DriveState::Lost } else { DriveState::Active };
     let mut drives = topology(&(0..DRIVES).map(|number| (number, state(number))).collect::<Vec<_>>());

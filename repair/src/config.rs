@@ -7,7 +7,7 @@ use cairn_state_machine::rows::lifecycle::Day;
 #[derive(Debug, Clone)]
 pub struct RepairConfig {
     pub scan_interval_min: Duration,
-    /// The interval is at least this many times the duration of the last scan, which bounds the share of time spent
+    /// The interval between scans is at least this many times the duration of the last scan, which bounds the share of time spent
     /// scanning.
     pub scan_backoff_factor: u32,
     /// Interval between checks for garbage that is due, and for new small stripes.
@@ -22,16 +22,16 @@ pub struct RepairConfig {
     pub drive_timeout: Duration,
     /// Interval between checks of node liveness.
     pub supervise_interval: Duration,
-    /// How long after this daemon starts a node that has never been seen counts as dead. For other nodes the failure
-    /// detector decides. Also how long a drive of a live node may fail.
+    /// A node that has never been seen counts as dead this long after the daemon starts; for other nodes the failure detector
+    /// decides. Also the grace period of a failing drive on a live node.
     pub unseen_node_grace: Duration,
     /// Whether drives are declared lost after the grace period. Otherwise only an operator does that.
     pub auto_heal: bool,
     /// How long there must have been too few drives before stripes with no remaining redundancy are re-encoded to a
     /// narrower geometry.
     pub critical_reshape_delay: Duration,
-    /// The same delay for other stripes. Also how long the drives must be stable before data returns to the profile's
-    /// geometry.
+    /// Like `critical_reshape_delay`, for stripes that still have redundancy. Also how long the drives must be stable before
+    /// narrow stripes are re-encoded to the profile's geometry.
     pub reshape_delay: Duration,
     /// Interval between compactions of stripes with deleted data. While a drive is low on space, `gc_interval` applies.
     pub compact_interval: Duration,
@@ -39,8 +39,8 @@ pub struct RepairConfig {
     pub compact_backoff_factor: u32,
     /// Interval between checks for buckets whose profile has changed.
     pub recode_interval: Duration,
-    /// Upper bound on the duration of a single write. One that started before a profile change uses the old profile, so
-    /// the bucket is scanned again after this time.
+    /// Upper bound on the duration of a single write. A write that started before its bucket's profile changed uses the old
+    /// profile, so the bucket is scanned again this long after the change.
     pub write_duration_max: Duration,
     /// Interval between checks for a new day or changed lifecycle rules.
     pub lifecycle_interval: Duration,

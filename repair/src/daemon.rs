@@ -58,8 +58,8 @@ use crate::throttle::{RateLimiter, Urgency};
 /// prompt without spending most of the time scanning.
 pub(crate) const RETRY_BACKOFF_FACTOR: u32 = 4;
 
-/// After each range of stripes, the scan pauses as long as the range took, up to this limit. Slower ranges were waiting for a
-/// drive.
+/// After each range of stripes, the scan pauses as long as the range took, up to this limit. A range that took longer was waiting
+/// for a drive, not using the CPU.
 const SCAN_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -230,14 +230,15 @@ struct MainLoop {
     wake_stream: Arc<Notify>,
     stop: CancellationToken,
     drive_timers: DriveStateTimers,
-    /// The duration of the last scan. The whole pass is not measured: it may have waited for a metadata leader, and
-    /// that must not be multiplied into the next interval.
+    /// The duration of the last scan, of which the next interval is a multiple. It excludes the rest of the pass, which may have
+    /// waited a long time for a metadata leader.
     scan_duration: Duration,
     /// The last pass has condemned orphans, and found more than fit into its plan.
     has_more_orphans: bool,
     /// Lost stripes of the last scan, with their numbers of live extents.
     watched: Vec<(StripeId, u32)>,
-    /// The chunks on lost drives that were already sent to the verifier, so that not every scan rereads a failing disk.
+    /// The chunks on lost drives that the last scan queued for verification. They are not queued again, so that a failing disk is
+    /// not reread after every scan.
     relied_on: BTreeSet<Position>,
 }
 
@@ -530,7 +531,8 @@ impl MainLoop {
                 (false, true) => Urgency::Degraded,
                 (false, false) => Urgency::Normal,
             };
-            // Stripes that gain no redundancy yield by running one batch at a time. Pausing would delay the next scan.
+            // While other work has precedence, run batches that gain no redundancy one at a time. Pausing them altogether would
+            // delay the next scan.
             if !gains_redundancy && precedence.wait_reason(None).is_some() {
                 pipeline.drain().await;
             }
@@ -559,7 +561,7 @@ impl MainLoop {
     }
 }
 
-/// The number of chunks on each draining or lost drive. It can only fall during a scan.
+/// The number of chunks on each draining or lost drive. Such a drive gets no new chunks, so its count cannot grow during a scan.
 fn chunks_of_leaving_drives(view: &View) -> Result<BTreeMap<DriveId, u64>, RepairError> {
     let mut chunks = BTreeMap::new();
     for (drive, row) in scan::drive_states(view)? {

@@ -7,7 +7,6 @@ use cairn_state_machine::{Rejection, RowError};
 
 use crate::throttle::Halted;
 
-/// Why a pass or one of its steps failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
     /// The metadata could not be read. Try again in the next pass.
@@ -35,7 +34,7 @@ pub enum RepairError {
         stripe: StripeId,
         /// Number of live extents according to the rows.
         counted: usize,
-        /// Number of those in the table of contents.
+        /// How many of the live extents the table of contents lists.
         listed: usize,
     },
     /// Repair is paused or the daemon is stopping. The work is planned again.

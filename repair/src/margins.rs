@@ -5,8 +5,8 @@
 //! every row that is applied since its start ---+       +-- less the failures since then --> Margins
 //! ```
 //!
-//! Each stripe that exists has thus been counted in its present location, and the margins are never too high. They can be too low
-//! after a repair, a deletion or a change of the conditions, until the next walk.
+//! Every existing stripe is counted with its current drives, either by the walk or when its row is applied, so the reported
+//! margins are never too high. After a repair, a deletion or a change of the conditions, they can be too low until the next walk.
 
 #[doc(hidden)]
 pub mod conditions;
@@ -32,7 +32,8 @@ use crate::scan::{PAGE, backup, stripe_page};
 /// How long a request waits for a walk over the stripe rows before it settles for a lower bound on the margins.
 const WALK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A walk over this many stripes takes milliseconds, and is repeated whenever its result may be too low.
+/// A walk over at most this many stripes takes only milliseconds, so it is repeated without a pause whenever the summary is
+/// outdated.
 const SHORT_WALK_STRIPES: usize = 4 * PAGE;
 
 /// The pause after a long walk, as a multiple of the walk's duration. The first factor applies if the conditions have changed,
@@ -127,7 +128,8 @@ impl Shared {
         let open_view = || client.read_stale().into_rows_only();
         let backup = if conditions.is_recovering { backup::stripes(&open_view()).await? } else { BTreeSet::new() };
         {
-            // Install the summary before reading the first page, so that each row is in a page or is reported by `changed`.
+            // Install the summary before reading the first page, so that no row is missed: the walk reads it, or `changed` adds
+            // it.
             let mut state = self.state();
             state.partial = Some(Summary::new(conditions));
             state.is_exact = true;
@@ -164,7 +166,7 @@ impl StripeObserver for Shared {
         let Some(value) = value else { return };
         match (StripeRow::parse_key(key), StripeRow::decode(key, value)) {
             (Ok(id), Ok(row)) => state.complete.iter_mut().chain(&mut state.partial).for_each(|it| it.add(id, &row)),
-            // The next walk returns the error.
+            // The row cannot be decoded. Discard the summaries, so that the next walk reads the row again and reports the error.
             _ => *state = State::default(),
         }
     }

@@ -58,8 +58,8 @@ impl Reshape {
         usize::from(self.margin) < self.row.shape.geometry.tolerance()
     }
 
-    /// Whether the stripe has lost chunks, or is about to get its first parity. It then takes any usable drives instead of
-    /// waiting.
+    /// Whether the stripe has lost chunks, or has no parity and is about to gain some. Such a stripe is rewritten to any usable
+    /// drives, without waiting for drives that spread it better.
     pub(crate) fn is_endangered(&self) -> bool {
         self.is_degraded() || (self.margin == 0 && self.gains_redundancy())
     }
@@ -87,7 +87,7 @@ pub struct Plan {
     pub truncated: bool,
 }
 
-/// Plans take memory and become stale.
+/// Bounds the re-encodings of one plan, because a long plan takes memory and becomes stale before it is executed.
 pub const PLAN_RESHAPES_MAX: usize = 16 * 1024;
 
 /// Maximum live bytes per batch, unless a single stripe has more.

@@ -13,7 +13,8 @@
 //! missing. An orphan is only suspected: its write may still be in flight, which the state machine checks when the chunk is
 //! condemned.
 //!
-//! The scan only counts the work of the repair stream, and tells it which chunks are missing from responsive drives.
+//! The scan does not rebuild or move chunks itself. It counts that work, and tells the repair stream which chunks are missing
+//! from drives that respond.
 //!
 //! Each range is first compared by hash, and a drive's chunks are listed only if the hashes differ (`inventory`).
 //! Scanning a healthy cluster thus transfers a few bytes per thousand chunks. With many drives, each request covers
@@ -77,8 +78,8 @@ use crate::status::jobs::{Amount, Backlog, RepairJobKind};
 /// Number of stripes or chunks read at a time.
 pub const PAGE: usize = 1024;
 
-/// Each request covers one more page of stripes per this many drives. Each drive holds less of a page as the cluster
-/// grows; without this, ten million stripes on a thousand drives would take ten million requests.
+/// A request to the drives covers one page of stripes for every this many drives. In a larger cluster each drive holds less of a
+/// page; with one page per request, ten million stripes on a thousand drives would take ten million requests.
 pub const DRIVES_PER_PAGE: usize = 16;
 
 /// Maximum pages per request. The expected chunk names stay in memory until all drives have responded.
@@ -111,7 +112,7 @@ pub struct ScanResult {
     pub plan: Plan,
     /// All outstanding work, including what did not fit into the plan.
     pub backlog: Backlog,
-    /// The missing positions of stripes for which a drive is free.
+    /// The number of missing positions that can be rebuilt now, because a target drive is available.
     pub rebuildable: u64,
     pub unavailable: Unavailable,
     /// Why pending re-encoding cannot start.
@@ -123,7 +124,8 @@ pub struct ScanResult {
     /// The margins of all stripes that are due to be re-encoded.
     reshape_margins: BTreeSet<u8>,
     pub(crate) broken: BrokenStripes,
-    /// The chunks on lost drives that a stripe's health depends on. They should be verified even if repair is paused.
+    /// The chunks on lost but still readable drives without which a stripe could not be decoded. They should be verified even if
+    /// repair is paused.
     pub(crate) relied_on: Vec<damage::Position>,
 }
 
@@ -194,7 +196,7 @@ where
     F: Future<Output = Result<R, ReadError>>,
 {
     let ScanInput { drives, now, timers, config, .. } = input;
-    // Any seed will do, provided that it differs between scans.
+    // The seed of the garbage set only has to differ between scans, so derive it from the time.
     let mut garbage = GarbageSet::new(now.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32, GARBAGE_SET_MAX);
     let (mut result, mut scanners) = (ScanResult::default(), Vec::<(DriveId, DriveScanner)>::new());
     let (mut after, mut policy, mut known) = (None::<StripeId>, None::<GeometryPolicy>, None::<ScanState<'_>>);
@@ -235,7 +237,7 @@ where
         let mut contents = join_all(comparisons).await.into_iter().collect::<Result<Vec<RangeContents>, _>>()?;
         // The last slot is for positions on unknown drives.
         contents.push(RangeContents::Lost);
-        // Build this after the first page, when remote drives that have just responded are known to be reachable.
+        // Build the policy only after the first range was compared, so that remote drives that just responded count as reachable.
         let policy = match &mut policy {
             Some(policy) => policy,
             slot => slot.insert(geometry_policy(rows, state, &input)?),
@@ -375,12 +377,12 @@ impl ScanResult {
                     self.redundancy.backup_stripes_lost += 1;
                 } else if self.redundancy.stripes_lost > lost_before && !self.is_recovering && !policy.has_detached(row)
                 {
-                    // Not during a recovery or with a detached drive: adoption or the drive's open files may still supply chunks.
+                    // Do not record the stripe as broken during a recovery or if it has a detached drive: adoption or the drive's
+                    // open files may still supply its chunks.
                     self.add_broken(rows, *id, row)?;
                 }
                 remaining = rest;
             }
-            // There may be millions of stripes, so let other tasks run.
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -444,7 +446,7 @@ impl ScanResult {
         Ok(())
     }
 
-    /// Evaluates a stripe whose positions are on the drives numbered `on`, and plans any work for it.
+    /// Evaluates a stripe and plans any work for it. For each position, `on` has the index of its drive in `contents`.
     fn evaluate(
         &mut self,
         state: &ScanState<'_>,
@@ -478,7 +480,7 @@ impl ScanResult {
         let (rebalance, is_misplaced) = (rebalances.then_some(layout), layout.is_misplaced(row));
         self.redundancy.stripes_misplaced += u64::from(is_misplaced);
         let action = match policy.action(row, &missing, &unreachable, is_misplaced && *rebalances) {
-            // Too few whole chunks are intact, but every row of blocks can be decoded, so the stripe can still be rebuilt.
+            // Too few whole chunks are intact, but at every block offset enough chunks have an intact block, so a rebuild works.
             StripeAction::Keep if !missing.is_empty() && health.is_readable() => StripeAction::Rebuild,
             action => action,
         };
@@ -588,7 +590,8 @@ impl ScanResult {
                 *rebuildable += if rebuild { missing.len() as u64 } else { 0 };
             }
         }
-        // A re-encoding waits for the end of a recovery. It does not count until then, so that the stripe can still be drained.
+        // During a recovery no re-encoding runs. Do not report one as needed then, so that the caller still counts the stripe's
+        // drain or rebalance moves.
         !missing.is_empty() || (matches!(action, StripeAction::Reshape(_)) && !self.is_recovering)
     }
 }

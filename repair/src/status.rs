@@ -35,7 +35,7 @@ pub struct Redundancy {
     pub damage: Damage,
     /// Stripes with less redundancy than their geometry provides.
     pub stripes_degraded: u64,
-    /// When the first of them became degraded. If the log has no timestamp, when this daemon first noticed.
+    /// When the oldest degraded stripe became degraded. If the log has no timestamp for that, when this daemon first noticed it.
     pub degraded_since: Option<WallTime>,
     /// Stripes with a live extent that cannot be decoded, excluding `backup_stripes_lost` and `stripes_in_backup`.
     pub stripes_lost: u64,
@@ -43,7 +43,7 @@ pub struct Redundancy {
     pub stripes_stranded: u64,
     /// The draining and lost drives that have chunks, all of which belong to stranded stripes.
     pub stranded_drives: BTreeSet<DriveId>,
-    /// Stripes with fewer than k chunks left that hold only files of the metadata backup, which replaces them.
+    /// Stripes with fewer than k chunks left that hold only files of the metadata backup. The backup writes those files again.
     pub backup_stripes_lost: u64,
     /// Stripes with fewer than k chunks left, whose extents can all be read from the external backup.
     pub stripes_in_backup: u64,
@@ -124,7 +124,6 @@ pub struct RepairProgress {
     pub waiting_for_a_drive: u64,
     /// Stripes of the current plan that are still to be re-encoded.
     pub reshapes_planned: u64,
-    /// Stripes re-encoded.
     pub stripes_reshaped: u64,
     /// Extents moved by re-encoding.
     pub extents_reshaped: u64,
@@ -146,7 +145,7 @@ pub struct RepairProgress {
 pub struct HealingReport {
     pub automatic: bool,
     pub grace: Duration,
-    /// The further delay if too few drives remain for a rebuild.
+    /// The delay, after `grace`, before stripes are re-encoded to a narrower geometry if too few drives remain for a rebuild.
     pub reencode_delay: Duration,
     /// The mean over all rebuilds that this daemon has led, if they took long enough to measure.
     pub rebuild_bytes_per_second: Option<u64>,
@@ -231,7 +230,6 @@ impl StatusTracker {
         self.inner.write().adoption = report;
     }
 
-    /// The counters since startup.
     pub fn progress(&self) -> RepairProgress {
         self.inner.read().progress.clone()
     }
@@ -266,7 +264,7 @@ impl StatusTracker {
         self.unavailable.replace(Arc::new(unavailable));
     }
 
-    /// Publishes a count, unless a newer scan has found everything available again.
+    /// Publishes a count of degraded objects, unless a newer scan has found everything available again.
     pub fn publish_health_report(&self, health_report: HealthReport) {
         let mut state = self.inner.write();
         if !self.unavailable.borrow().is_empty() {

@@ -5,8 +5,9 @@
 //! damage reports, missing chunks (one lookup each) --------+--> queue --> rate limit --> window of moves --> the targets' nodes
 //! ```
 //!
-//! A round lasts until the queue is empty. It starts over, at the lowest margin, when a drive's state changes; moves in flight
-//! continue meanwhile. Nothing is persisted: what has been moved is no longer found.
+//! A round lasts until the queue is empty. When a drive's state changes, the round starts over with the most endangered stripes,
+//! while the moves in flight continue. No progress is persisted, because a new search no longer finds the chunks that have been
+//! moved.
 
 pub mod queue;
 
@@ -88,7 +89,8 @@ struct Tally {
     has_moved: bool,
     has_failed: bool,
     had_damage: bool,
-    /// The stream was woken during a sweep, so stripes behind the cursor may have become repairable.
+    /// The stream was woken during a sweep of the stripe table. Another sweep must follow, because stripes that the cursor has
+    /// already passed may have become repairable.
     needs_sweep: bool,
     reading: Duration,
 }
@@ -158,7 +160,7 @@ impl RepairStream {
         Ok(delay)
     }
 
-    /// Reads the situation again, begins a round if necessary, and looks up the damaged stripes.
+    /// Rereads the state of the drives and the settings, begins a new round if necessary, and queues the damaged stripes.
     async fn refresh(&self, state: &mut State) -> Result<(), RepairError> {
         let view = self.deps.client.read().await?;
         let settings = Settings::read(&view)?;
@@ -223,8 +225,8 @@ impl RepairStream {
         Ok(situation)
     }
 
-    /// Starts the most urgent moves, up to the concurrency limit. Only the first in the queue waits for the rate limiter, so the
-    /// rate limit does not change the order.
+    /// Starts the most urgent moves, up to the concurrency limit. If the rate limiter delays the first stripe in the queue,
+    /// returns that delay and starts no later stripe, so that the order is kept.
     fn start_moves(&self, state: &mut State) -> Result<Option<Duration>, RepairError> {
         let Some(round) = &mut state.round else { return Ok(None) };
         let (rows, status) = (self.deps.client.read_stale(), &self.deps.status);
@@ -268,7 +270,8 @@ impl RepairStream {
         let (stripe, job, results) = match moved.map_err(JoinError::try_into_panic) {
             Ok(moved) => moved,
             Err(Ok(panic)) => {
-                // Request a scan now, because the run after the panic will not request one for this run's moves.
+                // Request a scan now to update the status. After the panic the stream restarts without its tally, so it would not
+                // know that chunks have moved.
                 self.request_scan.notify_one();
                 std::panic::resume_unwind(panic)
             }
@@ -323,7 +326,8 @@ impl RepairStream {
         }
     }
 
-    /// Ends a round, and requests a scan if the published status is outdated. Damage that was repaired at once needs none.
+    /// Ends a round, and requests a scan if the published status is outdated. Damage that was repaired before any scan saw it
+    /// does not make the status outdated.
     fn finish(&self, state: &mut State) -> Result<(), RepairError> {
         let rows = self.deps.client.read_stale();
         let mut is_stale = (state.tally.has_swept && state.tally.has_moved)

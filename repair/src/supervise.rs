@@ -12,7 +12,7 @@
 //! rebuilt anyway. On a single machine, each drive is a failure domain. A lost drive becomes active again when its node is
 //! alive and it works; the scan then finds its obsolete chunks.
 //!
-//! A node's report that it is full blocks all writes. If the node dies, this module withdraws the report for it.
+//! A node that reports itself as full blocks all writes. If that node dies, this module withdraws its report.
 //!
 //! Only the lease holder proposes changes. The other daemons track liveness too, so a new leader need not start from
 //! scratch.
@@ -71,21 +71,22 @@ pub enum HoldReason {
     Disabled,
     /// More drives of a single machine are unreadable or still being rebuilt than a stripe tolerates.
     TooManyDrives { drives: usize, tolerated: usize },
-    /// Repair may need the read-only drives, and would not read them once they are lost. Holds the first such drive.
+    /// Repair may still need chunks from the read-only drives, and would not read those drives once they are lost. The value is
+    /// the first such drive.
     StillNeeded(DriveId),
     /// More failure domains are down at once than a stripe tolerates.
     TooManyFailures {
         nodes: Vec<NodeId>,
-        /// Number of affected failure domains.
+        /// The number of failure domains that are down.
         domains: usize,
-        /// Number tolerated.
+        /// The number of failure domains that a stripe can lose.
         tolerated: usize,
     },
     /// Too few drives would remain to store any stripe.
     TooFewLeft {
-        /// Number that would remain.
+        /// The number of active drives that would remain.
         left: usize,
-        /// Number required.
+        /// The number of drives that a stripe needs.
         required: usize,
     },
 }
@@ -128,7 +129,6 @@ impl fmt::Display for HoldReason {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Decision {
     pub changes: Vec<DriveStateChange>,
-    /// Why drives are not declared lost, if that applies.
     pub hold_reason: Option<HoldReason>,
 }
 
@@ -154,7 +154,7 @@ pub struct ClusterState<'a> {
     pub rebuilding: usize,
     /// Whether drives may be declared lost.
     pub auto_heal: bool,
-    /// Whether writes continue on fewer drives than STANDARD needs, and the working drives have all data.
+    /// Whether all data is readable, and this server may write a full copy to each drive when it has too few drives for STANDARD.
     pub plain_copies: bool,
 }
 
@@ -176,13 +176,13 @@ pub fn decide(cluster: &ClusterState<'_>) -> Decision {
         .map(|(&drive, row)| DriveStateChange { drive, from: row.state, to: DriveState::Lost })
         .collect();
     let Some(first) = dead.first().map(|change| change.drive) else { return decision };
-    // Keep read-only drives if losing them too would exceed the margin. Count the other failures explicitly: the margin may not
-    // reflect them yet, because a dead drive still lists its chunks from memory.
+    // Do not declare read-only drives lost if they and the other failed drives together exceed the margin. The other failures are
+    // counted here because the scan's margin may miss them: a dead drive still lists its chunks from memory.
     let drives = cluster.failing.len() + cluster.rebuilding;
     if cluster.read_only.len() + drives > cluster.margin {
         dead.retain(|change| !cluster.read_only.contains(&change.drive));
     }
-    // Suspect nodes count too: they may have failed at the same moment.
+    // Count suspect nodes as down too, because they may have failed at the same moment as the dead ones.
     let down: BTreeSet<NodeId> = (cluster.drives.iter())
         .filter(|(drive, row)| {
             counted(row) && (liveness_of(row.node) != NodeLiveness::Alive || cluster.failing.contains(drive))
@@ -319,7 +319,8 @@ impl Supervisor {
         let liveness = self.fill_liveness(&rows, observed, own, started);
         let times = (self.config.drive_timeout, self.grace(&view, &rows)?);
         let routes = (own, self.deps.peers.as_deref());
-        // When one drive fails, suspect all: a failed cable or controller may have hit drives that have seen no I/O since.
+        // On a standalone server, probe all drives once one fails: a failed cable or controller may also affect drives that have
+        // seen no I/O since.
         let suspect_all = self.deps.liveness.is_none() && failing.any();
         let unavailable = self.deps.status.unavailable();
         let is_suspect = |drive: DriveId| suspect_all || unavailable.is_unresponsive(drive);
@@ -352,7 +353,8 @@ impl Supervisor {
         let view = self.deps.client.read().await?;
         let (is_leader, mut decision) = self.decide_from_rows(&view, observed, failing, started)?;
         if let Some(working) = self.too_few_working(&view, &drive_states(&view)?)? {
-            // With the short grace period the last scan may predate the failure, so check that no stripe needs these drives.
+            // These drives had only the short grace period, so the last scan may predate their failure. Check that no stripe
+            // needs them.
             let lost = decision.changes.iter().filter(|change| change.to == DriveState::Lost);
             let lost: BTreeSet<DriveId> = lost.map(|change| change.drive).collect();
             if !lost.is_empty() && stripes_needing(&view, &lost, |drive| working.contains(&drive))? > 0 {
@@ -361,8 +363,8 @@ impl Supervisor {
         }
         drop(view);
         let Some(to) = decision.changes.first().map(|change| change.to).filter(|_| is_leader) else { return Ok(()) };
-        // Propose either losses or returns: both in one log entry would look like a replacement. The next check proposes the
-        // rest.
+        // Propose either losses or returns, never both: `remove_drive` takes a drive for replaced if another one became active in
+        // the same log entry. The next check proposes the rest.
         decision.changes.retain(|change| change.to == to);
         let propose = |change: &DriveStateChange| {
             let DriveStateChange { drive, from, to } = *change;
@@ -406,7 +408,8 @@ impl Supervisor {
         }
         let evacuated = self.evacuated(rows, &drives, standard)?;
         let mut margin = least_margin(&self.deps.status.redundancy()).min(standard.tolerance());
-        // Plain copies may have no margin. Ignore the margin if no stripe needs the failed drives that block the writes.
+        // Stripes of plain copies may have a margin of zero, which would keep the failed drives, and so block writes, forever.
+        // Ignore the margin if no stripe needs those drives.
         if !failed.is_disjoint(failing.read_only())
             && let Some(working) = self.too_few_working(rows, &drives)?
             && stripes_needing(rows, &failed, |drive| working.contains(&drive))? == 0
@@ -437,8 +440,8 @@ impl Supervisor {
         Ok(if self.too_few_working(rows, drives)?.is_some() { grace.min(BLOCKED_WRITES_GRACE) } else { grace })
     }
 
-    /// Returns the working drives if failures have left too few for a stripe and plain copies are allowed. Full drives count as
-    /// working.
+    /// If failures have left a standalone server too few drives for a STANDARD stripe, returns the drives that still work. Writes
+    /// are then blocked until the others are declared lost and plain copies take over. Full drives count as working.
     fn too_few_working(
         &self,
         rows: &impl RowSource,

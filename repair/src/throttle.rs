@@ -1,11 +1,11 @@
 //! Limits how much of the disks repair takes (ADR 0150).
 //!
-//! While there are clients, a job keeps only its **share** of the usual number of requests in flight. A client's request then waits
-//! behind fewer of them. The job's rate falls at most in proportion, because a shorter queue makes no request slower, so the share
-//! is a guarantee on any kind of disk. No latency is measured.
+//! While clients are active, a job keeps only a fraction of its usual number of requests in flight, so that a client's request
+//! waits behind fewer of them. A shorter queue makes no request slower, so the job still achieves at least that fraction of its
+//! usual rate, on any kind of disk. No latency is measured.
 //!
-//! The operator's limit is a token bucket. A job requests the bytes that it will write before it starts reading. The job is
-//! admitted whenever tokens remain and may overdraw them, so a chunk can be larger than the token bucket.
+//! The operator's rate limit is a token bucket. Before a job starts reading, it requests tokens for the bytes that it will write.
+//! It is admitted whenever any tokens remain and may overdraw them, so a chunk larger than the bucket's capacity is admitted too.
 
 pub mod headroom;
 pub mod memory;
@@ -21,7 +21,7 @@ use cairn_core::{Clock, MonotonicTime};
 use cairn_jobs::repair::ThrottleStatus;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 
-/// The bucket's capacity, as time at the current rate.
+/// The token bucket holds at most the tokens that accumulate in this time.
 const BURST: Duration = Duration::from_millis(250);
 
 /// How long a waiter sleeps before it checks the bucket again.
@@ -44,7 +44,7 @@ pub enum Urgency {
 #[derive(Debug)]
 pub struct RateLimiter {
     clock: Arc<dyn Clock>,
-    /// The gateway sets it at each request.
+    /// A flag that the gateway sets at each client request, and that `has_local_clients` clears.
     client_activity: OnceLock<Arc<AtomicBool>>,
     state: Mutex<State>,
 }
@@ -129,7 +129,8 @@ impl RateLimiter {
         Ok(None)
     }
 
-    /// Call this periodically, even when no data is moving, so that an old request does not count later.
+    /// Whether this node has served a client recently. Call it periodically, even when no data is moving: a request counts as
+    /// recent from the call that first notices it.
     pub fn has_local_clients(&self) -> bool {
         let mut state = self.state.lock();
         if self.client_activity.get().is_some_and(|activity| activity.swap(false, Ordering::Relaxed)) {

@@ -1,4 +1,4 @@
-//! `cairn alert`: where the server reports problems, and when a protection counts as lapsed.
+//! `cairn alert`: where the server reports problems, and how far a backup, replica or scrub may lag before that is a problem.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -46,7 +46,7 @@ pub async fn run(AuditArgs { physical, connection }: AuditArgs) -> anyhow::Resul
     Ok(output::exit_code(report.consistent))
 }
 
-/// A drive that could not be checked is not evidence of an inconsistency.
+/// The first line of the report. A drive that could not be checked makes the audit incomplete, not inconsistent.
 fn headline(report: &AuditReport) -> String {
     if report.consistent {
         return "CONSISTENT".to_owned();

@@ -1,4 +1,4 @@
-//! Makes a command address the same server as `aws` does in the same shell, or say that it does not.
+//! Sends a command to the server that the AWS CLI uses in the same shell, or prints a notice if it goes to another server.
 //!
 //! | The command has | `AWS_ENDPOINT_URL` names | It uses |
 //! |---|---|---|
@@ -67,7 +67,8 @@ pub fn apply(definition: &mut Command, mut arguments: Vec<OsString>) -> anyhow::
     }
     let accepts = |id: &str| command.get_arguments().any(|argument| argument.get_id() == id);
     let lacks = |id: &str| accepts(id) && !matches.contains_id(id);
-    // `cairn env` replaces the variables, and a container's health check must test its own server.
+    // Two commands always use the local server: `cairn env`, which prints new values for the AWS variables, and the health check
+    // of a container.
     let is_local = command.get_name() == "env" || command.get_name() == "health" && host::is_image();
     if !lacks("dir") || !lacks("endpoint") || is_local {
         return Ok(arguments);

@@ -180,8 +180,8 @@ async fn status(wait: Option<Duration>, connection: &ConnectionArgs) -> anyhow::
     Ok(output::exit_code(!gave_up && !status.backups.iter().any(backup::needs_action)))
 }
 
-/// Checks whether the backup location has `index`, because the status can be one backup round old. An error counts as false; the
-/// next round reports its cause.
+/// Whether a listing of the backup location reaches `index`. The status alone may be out of date, because it describes the
+/// backup's last run. An error counts as false, and the next run reports its cause.
 async fn location_has(client: &Client, external: &BackupStatus, index: u64) -> bool {
     let Ok(contents) = client.call(endpoints::LIST_BACKUP, &BackupRequest { target: external.target }).await else {
         return false;

@@ -255,7 +255,7 @@ fn target(args: &BenchArgs) -> anyhow::Result<Server> {
         DiscoveryError::NoCredentials => anyhow::anyhow!("{error}, or pass --access-key and --secret-key"),
         other => other.into(),
     })?;
-    // With several processes, use the first; `--endpoint` selects another.
+    // If several local nodes serve S3, use the first. The user can select another with `--endpoint`.
     let target = targets.into_iter().next().context("no local node serves S3")?;
     anyhow::ensure!(target.session_token.is_none(), "temporary credentials are not supported: use an access key");
     client.server(target.endpoint, Key { access_key: target.access_key, secret_key: target.secret_key }, target.trust)

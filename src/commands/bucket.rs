@@ -118,7 +118,7 @@ async fn send(client: &Client, method: Method, bucket: &BucketName) -> Result<()
     client.send_any(&request).await.map(drop)
 }
 
-/// Also returns false if the caller is denied access to the bucket.
+/// Whether the bucket exists and the caller may access it.
 async fn exists(client: &Client, bucket: &BucketName) -> Result<bool, ClientError> {
     match send(client, Method::HEAD, bucket).await {
         Err(error) if matches!(error.status(), Some(403 | 404)) => Ok(false),

@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Table};
 
-/// The server's limit for the document.
+/// The server's limit on the size of a commit's JSON document.
 const DOCUMENT_BYTES_MAX: u64 = MIB;
 
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ pub struct CommitArgs {
     connection: ConnectionArgs,
 }
 
-/// The server validates the members.
+/// The JSON document of a commit. Its members are untyped here, because the server validates them.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct Document {

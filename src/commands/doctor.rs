@@ -21,7 +21,7 @@ use super::pasteable::with_connection;
 use crate::connection::{ConnectionArgs, across_restart};
 use crate::output::{self, Text};
 
-/// Finding the master keys that are in use reads every version, which takes too long above this number.
+/// Above this number of object versions, skip the check for missing master keys, because it reads every version.
 const KEY_SCAN_VERSIONS_MAX: u64 = 1_000_000;
 
 #[derive(Debug, Default, Serialize)]
@@ -139,7 +139,8 @@ fn check_status(status: &ClusterStatus) -> Report {
     report.add((backups(true).collect(), Vec::new()));
     report.warnings.extend(consumer::warnings(&status.transfers).iter().map(|warning| output::escape(warning)));
     report.warnings.extend(verdict.caveats().map(|finding| match &finding.remedy {
-        // Show a caveat's remedy only if the cluster is healthy. During a failure, it might drain a drive that is needed.
+        // Show the remedy for a warning only if the cluster is healthy. During a failure, following it could drain a needed
+        // drive.
         Some(remedy) if verdict.level.is_healthy() => format!("{}. {remedy}", finding.message),
         _ => finding.message.clone(),
     }));

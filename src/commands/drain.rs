@@ -34,7 +34,6 @@ pub struct DrainArgs {
     connection: ConnectionArgs,
 }
 
-/// What is drained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     Drive,
@@ -77,8 +76,8 @@ pub async fn abandon(drive: String, yes: bool, connection: &ConnectionArgs) -> a
     output::print(connection.json, &plan, format!("abandoned {}: {outlook}\n", drive_names(&plan)))
 }
 
-/// Fails if some metadata has no intact copy, which would keep a job from ending. The request for the list of unreadable objects
-/// is sent only to get that error.
+/// Fails if some metadata has no intact copy, because the job that the caller waits for could then never end. The result of
+/// listing the unreadable objects is discarded: that request is sent only because it fails with the right error.
 pub async fn require_readable_metadata(client: &Client, status: &ClusterStatus) -> anyhow::Result<()> {
     if status.data.as_of_index.is_some() && matches!(&status.nodes[..], [only] if only.metadata_error.is_some()) {
         client.call(endpoints::LIST_UNREADABLE, &Default::default()).await?;
@@ -97,7 +96,7 @@ pub async fn require_movable<'a>(client: &Client, drives: impl Iterator<Item = &
     anyhow::bail!("all readable data has moved. {}", remedies.join(" "))
 }
 
-/// The metadata on the drained drives. A node moves its operation log after the data, and then its rows.
+/// Whether the metadata has left the drained drives. A node moves its chunks first, then its operation log, then its rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Metadata {
     Moving,

@@ -197,14 +197,14 @@ pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The path is only meaningful on one node, so without `node` this request never fails over.
+/// Adds a drive. Its path is meaningful on only one node, so unless `node` names that node, the request never fails over.
 async fn add(
     connection: &ConnectionArgs,
     path: &Path,
     replaces: Option<String>,
     node: Option<String>,
 ) -> anyhow::Result<AddedDrive> {
-    // The server has a different working directory.
+    // Make a local path absolute, because the server has a different working directory.
     let path = if node.is_some() { path.to_owned() } else { std::path::absolute(path)? };
     let mut targets = connection.local_targets()?;
     anyhow::ensure!(
@@ -301,7 +301,6 @@ fn scrub_progress(engine: &EngineStats) -> String {
     format!("pass {}, {percent} %{damaged}", scrub.pass)
 }
 
-/// The drive's label, or else its id.
 pub fn report_name(report: &DriveReport) -> &str {
     if report.label.is_empty() { &report.drive } else { &report.label }
 }

@@ -41,7 +41,7 @@ pub fn server_variables(args: &ConnectionArgs, target: &Target) -> anyhow::Resul
         ("AWS_REGION", region),
         ("AWS_ENDPOINT_URL", public_url.unwrap_or_else(|| target.endpoint.clone())),
     ]);
-    // This variable takes precedence, so an old value would send the new key to another server.
+    // Clients prefer `AWS_ENDPOINT_URL_S3` to `AWS_ENDPOINT_URL`, so replace it too, or they would go to the previous server.
     if std::env::var_os("AWS_ENDPOINT_URL_S3").is_some() {
         variables.insert("AWS_ENDPOINT_URL_S3", variables["AWS_ENDPOINT_URL"].clone());
     }
@@ -51,8 +51,8 @@ pub fn server_variables(args: &ConnectionArgs, target: &Target) -> anyhow::Resul
     Ok(variables)
 }
 
-/// The file for `AWS_CA_BUNDLE`. A bundle replaces the client's root certificates, so a chain that lacks its root, as from a
-/// public authority, cannot be used.
+/// The file for `AWS_CA_BUNDLE`. A bundle replaces the client's root certificates, so the server's own chain can serve as one
+/// only if it includes its root. A chain from a public authority does not.
 fn ca_bundle(target: &Target) -> Option<&PathBuf> {
     match &target.trust {
         Trust::Authorities(path) => Some(path),

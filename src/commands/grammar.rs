@@ -25,7 +25,7 @@ const REMOVED: [(&str, &str, &str); 9] = [
     ("", "--memtable-dir", "omit it, because memtables are always in memory"),
 ];
 
-/// The options that may also precede the noun or the verb, without and with a value.
+/// The options that may also come before a subcommand, as in `cairn --json drive ls`. The switches take no value.
 const SHARED_SWITCHES: [&str; 3] = ["--json", "--yes", "-y"];
 const SHARED_OPTIONS: [&str; 3] = ["--dir", "--endpoint", "--ca"];
 
@@ -77,7 +77,7 @@ pub fn move_shared_options(mut command: &Command, arguments: Vec<OsString>) -> V
     path.into_iter().chain(shared).chain(arguments).collect()
 }
 
-/// Adds a tip to the error for an unknown verb or option: what has replaced it, or else the verbs of the noun.
+/// Adds a tip to the error for an unknown subcommand or option: its replacement if it was removed, or the valid subcommands.
 pub fn add_tip(mut error: clap::Error, definition: &Command, arguments: &[OsString]) -> clap::Error {
     let nouns = arguments.iter().skip(1).scan(definition, |command, argument| {
         *command = command.find_subcommand(argument)?;

@@ -52,7 +52,7 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<()> {
     result
 }
 
-/// The verdict of the first endpoint that responds.
+/// Returns the result of the health check at the first endpoint that responds.
 async fn check(HealthArgs { live, connection, .. }: &HealthArgs) -> anyhow::Result<()> {
     let (endpoints, trust) = match &connection.endpoint {
         Some(endpoint) => (vec![endpoint.clone()], Trust::System),
@@ -86,8 +86,8 @@ fn local_endpoints(connection: &ConnectionArgs) -> anyhow::Result<Vec<String>> {
     if connection.dir.is_none() && std::env::var_os("CAIRN_DIR").is_none_or(|dir| dir.is_empty()) {
         let config = match Settings::from_environment().resolve() {
             Ok(config) => config,
-            // Use the endpoints found so far. Valid settings can fail here if they need the server's flags, or a file that only
-            // the server can read.
+            // Settings that are valid for the server can fail to resolve here, without its flags or a file that only it can read.
+            // Fall back to the recorded endpoints.
             Err(_) if !endpoints.is_empty() => return Ok(endpoints),
             Err(error) => return Err(error.into()),
         };

@@ -161,7 +161,8 @@ pub struct PurgeArgs {
     connection: ConnectionArgs,
 }
 
-/// The alias keeps clap from treating an option of this type as one whose value may be omitted.
+/// A setting that the value `none` removes. Without the alias, clap would take `Option<Option<u64>>` for an option whose value
+/// may be omitted.
 type Removable = Option<u64>;
 
 fn unless_none<E>(text: &str, parse: fn(&str) -> Result<u64, E>) -> Result<Removable, E> {

@@ -24,7 +24,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use crate::connection::ConnectionArgs;
 use crate::output;
 
-/// More than the server accepts for any policy.
+/// How much of a policy file is read. It is more than the server accepts for any policy.
 const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
 
 /// The server and the account that a command applies to.
@@ -124,7 +124,7 @@ impl Named {
         self.report(request.kind, &created, "Created")
     }
 
-    /// `done` is the beginning of a sentence that ends with the kind and the name.
+    /// Applies `changes`, and prints `done` followed by the kind and the name, as in "Changed the permissions of user ada".
     async fn change(&self, kind: Kind, changes: Vec<Change>, done: &str) -> anyhow::Result<()> {
         let request = ChangeRequest { kind, name: self.name.clone(), account: self.scope.account.clone(), changes };
         let changed = self.scope.connection.client()?.call(endpoints::CHANGE_IDENTITY, &request).await?;

@@ -55,7 +55,7 @@ pub async fn run(args: JobsArgs) -> anyhow::Result<()> {
             job.connection.client()?.call(endpoints::PAUSE_JOB, &JobName { name: job.name.clone() }).await?;
             show(&job).await
         }
-        // The status reveals if something else, such as `cairn repair pause`, still holds the job back.
+        // Show the job afterwards, because something else, such as `cairn repair pause`, may still keep it from running.
         JobsCommand::Resume(job) => {
             job.connection.client()?.call(endpoints::RESUME_JOB, &JobName { name: job.name.clone() }).await?;
             show(&job).await

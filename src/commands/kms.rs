@@ -105,7 +105,7 @@ async fn rewrap(RewrapArgs { from, to, rate, dry_run, connection }: RewrapArgs) 
         output::print(connection.json, &plan, text.into())?;
         return Ok(ExitCode::SUCCESS);
     }
-    // Only the node that runs the rewrap can be polled.
+    // Remember which node starts the rewrap, because only that node can be polled for its progress.
     let request = StartRewrapRequest { from, to, keys_per_second: rate };
     let (target, mut rewrap) = client.call_any(endpoints::START_REWRAP, &request).await?;
     let mut progress = Progress::new();
@@ -145,7 +145,7 @@ fn dependents(plan: &RewrapPlan) -> String {
     format!("{} and {}", counted(plan.versions, "version"), counted(plan.uploads, "upload"))
 }
 
-/// The defaults that keep producing data keys under the old master key.
+/// Describes the nodes and buckets whose default key is still `from`, so that their new objects would use it too.
 fn defaults(plan: &RewrapPlan, from: &str) -> Vec<String> {
     let nodes = plan.default_of_nodes.iter().map(|node| {
         format!("{from} is the default key of node {node}: change the first line of its key file, or vault.default_key")
@@ -170,7 +170,7 @@ fn is_healthy(status: &KmsStatus) -> bool {
     status.is_uniform() && status.nodes.iter().all(|node| node.problem.is_none()) && node_problems(status).is_empty()
 }
 
-/// The keys that protect data and should be in a key file, but that a responding node lacks.
+/// The master keys that are in use and are not in Vault, but that the key file of some responding node lacks.
 fn missing_keys<'a>(status: &KmsStatus, usage: &'a [KeyUsage]) -> Vec<&'a str> {
     let lacks = |node: &NodeKeys, name: &str| node.problem.is_none() && node.keys.iter().all(|key| key.name != name);
     let is_missing =
@@ -178,7 +178,7 @@ fn missing_keys<'a>(status: &KmsStatus, usage: &'a [KeyUsage]) -> Vec<&'a str> {
     usage.iter().filter(is_missing).map(|key| &*key.name).collect()
 }
 
-/// Describes each key in use that is missing, or has been replaced with other bytes.
+/// Describes each master key in use that is missing, or that was replaced by a different key with the same name.
 pub fn usage_problems(status: &KmsStatus, usage: &[KeyUsage]) -> Vec<String> {
     let missing = missing_keys(status, usage).into_iter().map(|name| {
         format!(

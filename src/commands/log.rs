@@ -61,7 +61,7 @@ fn parse_since(text: &str) -> Result<u64, &'static str> {
     time.ok_or("expected an age such as 2h, or a time such as 2026-12-25T18:00:00Z")
 }
 
-/// The last changes that match. The log can be read only forwards, so this reads ever larger parts from further back.
+/// The last 100 matching changes. The log can be read only forwards, so this steps back from its end in ever larger ranges.
 async fn last_changes(client: &Client, mut request: LogRequest) -> anyhow::Result<LogPage> {
     const COUNT: usize = 100;
     let applied = client.call(endpoints::READ_LOG, &request).await?.applied;

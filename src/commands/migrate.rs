@@ -191,7 +191,7 @@ async fn change(args: ControlArgs, action: MigrationAction) -> anyhow::Result<Ex
     Ok(output::exit_code(follow(&connection, &buckets, wait).await? || !wait))
 }
 
-/// The buckets whose migration has not ended. Fails unless all are ready, so that the action applies to all or none.
+/// The buckets whose migration has not ended. Fails if any is not yet ready for `action`, so that it applies to all or none.
 async fn open_migrations(client: &Client, action: MigrationAction) -> anyhow::Result<Vec<String>> {
     let mut buckets = Vec::new();
     for Migration { bucket, state, .. } in list(client, &[]).await? {
@@ -289,7 +289,7 @@ fn describe(migration: &Migration) -> String {
     text
 }
 
-/// What the verification could not establish.
+/// A warning about keys that a client has changed here, where the source's object could not be proved to be the older one.
 fn assumption(Migration { bucket, assumed, .. }: &Migration) -> Option<String> {
     (*assumed > 0).then(|| {
         format!(

@@ -99,7 +99,7 @@ pub struct RemoveArgs {
 struct NodeDetails {
     #[serde(flatten)]
     node: Node,
-    /// In JSON, `drives` is the count from [`Node`].
+    /// Renamed in JSON, because the flattened [`Node`] already has a field `drives`, with the number of drives.
     #[serde(rename = "drives_in_detail")]
     drives: Vec<Drive>,
 }

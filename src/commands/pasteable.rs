@@ -26,7 +26,7 @@ fn client_arguments<'a>(command: &Command, matches: &'a ArgMatches) -> Option<&'
     (has("dir") && has("endpoint") && has("ca")).then_some(matches)
 }
 
-/// Each option begins with a space. The directory is omitted if it would be found anyway.
+/// The `--dir`, `--endpoint` and `--ca` of this process, each preceded by a space. `--dir` is omitted if it is the default.
 fn connection_options(cairn: &Command, matches: &ArgMatches) -> String {
     let Some(arguments) = client_arguments(cairn, matches) else { return String::new() };
     let option = |name: &str| {
@@ -150,7 +150,8 @@ mod tests {
         let mut count = 0;
         for path in sources {
             let code = code(&fs::read_to_string(&path).unwrap());
-            // These files only name commands, so arguments may be omitted: `mc admin` counterparts, and descriptions of settings.
+            // These two files only mention commands, as counterparts of `mc admin` or in the help of settings, so arguments may
+            // be omitted.
             let lists_names = path.ends_with("minio/unsupported.rs") || path.ends_with("config/settings.rs");
             for (start, _) in code.match_indices("`cairn ") {
                 let (command, rest) = code[start + 1..].split_once('`').unwrap();

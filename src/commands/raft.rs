@@ -95,7 +95,7 @@ pub async fn run(command: RaftCommand) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The leader and its status, or else the first follower that responds.
+/// The leader with its Raft status or, if the leader cannot be reached, the first follower that responds.
 async fn find_leader(client: &Client) -> Result<(&Target, RaftStatus), ClientError> {
     let (mut failover, mut follower, mut last_error) = (Failover::new(client.targets()), None, None);
     loop {

@@ -110,7 +110,7 @@ async fn print_plan(client: &Client, json: bool) -> anyhow::Result<RebalancePlan
 
 /// Suggests a geometry with more parity, because operators may wrongly expect a rebalance to add redundancy.
 async fn suggest_more_parity(client: &Client) {
-    // Ignore errors: this is only a hint, and the plan needs a different permission than the rebalance.
+    // Ignore errors: this is only a hint, and a caller who may rebalance may lack the permission to plan a geometry change.
     let Ok(Some(change)) = super::profile::standard::plan(client, None).await else { return };
     if change.to.survives > change.from.survives && change.obstacle.is_none() {
         output::println(super::pasteable::with_connection(&format!(

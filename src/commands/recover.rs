@@ -121,7 +121,7 @@ struct Outcome<'a, P> {
     #[serde(flatten)]
     plan: &'a P,
     committed: bool,
-    /// The nodes that answered, but have not recorded their consent.
+    /// The nodes that responded, but have not recorded that they will give up their metadata. They may need `recover rejoin`.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     without_consent: &'a [String],
 }
@@ -162,7 +162,7 @@ pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         && config.taken_over.is_empty()
         && args.offline.settings.allows_user_state()
     {
-        // The user's state directory is chosen by cluster id, so a drill would get the directory of production.
+        // The default state directory is named after the cluster id, which a drill shares with production, so they would collide.
         anyhow::ensure!(!args.drill, "a drill needs a state directory of its own: add --state, with a new directory");
         config.state = user_state::choose(&config.drives, false)?;
         env = Environment::real(&config)?;
@@ -204,7 +204,8 @@ impl OfflineArgs {
         Ok((config, env))
     }
 
-    /// Asks for a timeline if `error` says that one must be chosen. Without a reply, the error names the flag.
+    /// Prompts for a timeline if `error` says that the backup has several. Without a reply, fails with advice to use
+    /// `--timeline`.
     fn ask_timeline(&self, error: anyhow::Error) -> anyhow::Result<LogIndex> {
         let Some(BackupError::SeveralTimelines(list)) = error.downcast_ref::<BackupError>() else { return Err(error) };
         list.lines().for_each(output::notice);

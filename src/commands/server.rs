@@ -48,7 +48,6 @@ pub struct ServerArgs {
     settings: Settings,
 }
 
-/// Runs the server until it is shut down.
 pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     let ServerArgs {
         form,

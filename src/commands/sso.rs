@@ -279,7 +279,7 @@ async fn login(args: LoginArgs) -> anyhow::Result<()> {
     output::print(args.json, &credentials, exports)
 }
 
-/// Splits at the last `=`, because a DN contains others.
+/// Parses `VALUE=NAME`. It splits at the last `=`, because VALUE may be an LDAP DN such as `cn=admins,dc=example`.
 fn parse_rule(text: &str) -> Result<GrantRule, &'static str> {
     let parts = text.rsplit_once('=').filter(|(value, name)| !value.is_empty() && !name.is_empty());
     let (value, name) = parts.ok_or("expected VALUE=NAME, such as engineering=developers")?;
@@ -295,7 +295,7 @@ fn read(path: &Path) -> anyhow::Result<String> {
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// A password is never an argument, because other users of the machine can read those.
+/// Reads a password from `file` or the environment. It is never an argument, because other users can see command lines.
 fn password(file: Option<PathBuf>, option: &str, variable: &str) -> anyhow::Result<String> {
     match file {
         Some(path) => read(&path),

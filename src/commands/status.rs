@@ -19,8 +19,8 @@ use crate::connection::{ConnectionArgs, across_restart};
 use crate::output::cluster::{drive_table, node_table, print_no_quorum};
 use crate::output::{self, Text};
 
-/// Every reboot of a standalone server makes locks and lifecycle periods end a little later. They count in days, so a delay below
-/// this limit is shown only with `--verbose`.
+/// After a reboot, a standalone server does not count its downtime, so object locks and lifecycle periods end that much later.
+/// Those are measured in days, so a delay below this limit is shown only with `--verbose`.
 const LATE_SECONDS_MIN: u64 = 24 * 3600;
 
 #[derive(Debug, clap::Args)]
@@ -48,7 +48,7 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     Ok(output::exit_code(!status.verdict().needs_attention))
 }
 
-/// At most five lines if the cluster is healthy and has no warnings.
+/// The default output. It has at most five lines if the cluster is healthy and has no warnings.
 fn render(status: &ClusterStatus) -> String {
     let mut text = Text::default();
     let verdict = status.verdict();
@@ -79,7 +79,7 @@ fn render(status: &ClusterStatus) -> String {
     let active = jobs::active(&status.repair.jobs);
     let mut remedies = advice::for_lapses(status);
     if verdict.level.is_healthy() {
-        // Hide a blocked re-encoding job: complete stripes may wait a day to be re-encoded.
+        // Hide a blocked re-encoding job: in a healthy cluster it is normal for stripes to wait a day before they are re-encoded.
         let is_deferred = |job: &RepairJob| job.kind == RepairJobKind::Recode && job.blocked_by.is_some();
         let running = active.filter(|job| !is_deferred(job)).map(jobs::summary);
         text.field(label, running.fold(members, |line, job| format!("{line}; {job}")));
@@ -204,7 +204,7 @@ fn add_advice(text: &mut Text, status: &ClusterStatus, remedies: Vec<String>, om
     }
 }
 
-/// For example, `, or 2 zones`.
+/// Formats a count as another choice in a sentence, such as `, or 2 zones`. `None` gives an empty string.
 fn alternative(count: Option<u8>, noun: &str) -> String {
     count.map_or_else(String::new, |count| format!(", or {}", counted(count, noun)))
 }

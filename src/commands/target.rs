@@ -212,7 +212,7 @@ async fn add(args: AddArgs) -> anyhow::Result<()> {
     output::print(args.connection.json, &target, text)
 }
 
-/// The next steps to print after a successful test. The test does not write to targets that would keep the data.
+/// The next steps to print after a successful test. For S3 and Kafka it notes that the test did not try to write.
 fn advice(target: &Target) -> String {
     let name = &target.name;
     let mut text = Text::default();

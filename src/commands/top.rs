@@ -20,7 +20,7 @@ use crate::output::{self, Table, Text, escape};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The range of the sparklines, which have one character for every five seconds.
+/// How far back the sparklines reach. Each of their characters covers five seconds.
 const SECONDS: u64 = 180;
 
 /// Terminal control sequences. Each line is overwritten in place, because clearing the screen first would flicker.
@@ -155,7 +155,7 @@ fn node_table(history: &MetricsHistory) -> String {
     table.render()
 }
 
-/// Only zero has the lowest bar. A missing value is a space.
+/// Draws values as bars, scaled to the highest one. The lowest bar is used only for zero, and a missing value is a space.
 fn sparkline(values: &[Option<f64>]) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     let highest = values.iter().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);

@@ -90,7 +90,8 @@ struct Output {
 }
 
 impl Output {
-    /// Reports gaps in the trace. With `--json`, lost records also get a line among the records, as in the access log.
+    /// Prints a notice for each node whose requests may be missing from the trace. With `--json`, the number of dropped records
+    /// is also printed as a JSON line, as in the access log.
     fn nodes(&mut self, nodes: &[TraceNode]) -> io::Result<()> {
         for TraceNode { id, address, name, error, dropped, interrupted } in nodes {
             let name = name.as_ref().or(address.as_ref()).unwrap_or(id);

@@ -51,7 +51,7 @@ struct Zones {
     metadata_survives: Option<u8>,
     /// The zone in which the Raft leader should be.
     preferred: Option<String>,
-    /// The zone in which it is.
+    /// The zone in which the Raft leader is now.
     leader: Option<String>,
 }
 

@@ -51,7 +51,7 @@ pub use layout::{LayoutError, existing_node_count};
 /// Timeout for all nodes to become ready. It allows for an election and log replication on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long to wait afterwards for the target number of voters.
+/// How long to wait, once all nodes are ready, until the cluster has its target number of voters.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a node may take to exit before it is killed.
@@ -76,7 +76,8 @@ pub async fn run(args: DevArgs, config: NodeConfig, processes: u16) -> anyhow::R
     let mut terminate = signal(SignalKind::terminate())?;
     config.console.validate()?;
     anyhow::ensure!(config.tls.is_none(), "--processes does not support TLS");
-    // The nodes apply the setup. Validate it here, to report an error once and before their directories are created.
+    // The nodes apply the setup file themselves. Validate it here first, so that an error is reported only once, and before any
+    // directory is created.
     cairn_node::process::startup_setup::load(&config)?;
     let layout = Layout::prepare(&args.dir, processes, config.s3_address(), &config)?;
     let mut exits = tokio::select! {
@@ -115,7 +116,7 @@ async fn start(dir: &Path, config: &NodeConfig, layout: &Layout) -> anyhow::Resu
     let all = futures::future::try_join_all(serving);
     let started = tokio::time::timeout(START_TIMEOUT, all).await;
     match started.context("timed out waiting for the nodes to start; see their messages above")? {
-        // A recovery needs the other nodes.
+        // If a node has halted, keep the other nodes running, because `cairn recover` needs them.
         Err(error) if error.is::<Halted>() => {
             output::println(format_args!("{error}; the processes are listed in {}", nodes_path(dir).display()))
         }
@@ -198,7 +199,7 @@ async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
     let deadline = tokio::time::Instant::now() + VOTERS_TIMEOUT;
     loop {
         let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
-        // The target depends on how many nodes gossip has discovered.
+        // The target number of voters grows as gossip discovers nodes, so it is final only when all are discovered.
         let discovered = status.nodes.iter().filter(|node| node.is_alive() && node.member.is_some()).count();
         let complete = discovered >= nodes.len() && status.metadata.voters >= status.metadata.voters_target;
         if complete || tokio::time::Instant::now() >= deadline {
@@ -268,7 +269,7 @@ async fn stop(dir: &Path, layout: &Layout) -> anyhow::Result<()> {
         }
         tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }
-    // The file lists running processes, and none is left.
+    // Remove `nodes.json`, so that later commands do not take the stopped nodes for running ones.
     std::fs::remove_file(nodes_path(dir)).with_context(|| nodes_path(dir).display().to_string())
 }
 

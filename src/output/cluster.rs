@@ -59,7 +59,7 @@ pub fn node_table(nodes: &[Node]) -> String {
 }
 
 pub fn drive_table(drives: &[Drive]) -> String {
-    // In a cluster, paths are unique only together with the node.
+    // In a cluster, show each drive's node, because different nodes may use the same path.
     let in_cluster = drives.iter().any(|drive| drive.address.is_some());
     let mut header = vec!["DRIVE", "ID", "STATE", "CHUNKS", "DATA", "GARBAGE", "FREE", "PROBLEM"];
     // Omit the error columns while all drives are healthy, to keep the table narrow.

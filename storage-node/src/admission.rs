@@ -31,7 +31,6 @@ impl AdmissionQueue {
         Self { permits: Arc::new(Semaphore::new(permits)), waiting: AtomicUsize::new(0), waiting_max }
     }
 
-    /// Acquires permits if they are available without waiting.
     pub(crate) fn try_acquire(&self, permits: u32) -> Option<OwnedSemaphorePermit> {
         match self.permits.clone().try_acquire_many_owned(permits) {
             Ok(permit) => Some(permit),
@@ -40,7 +39,7 @@ impl AdmissionQueue {
         }
     }
 
-    /// Acquires all permits in one step, so that no caller holds some while waiting for more.
+    /// Waits for `permits` permits, and takes them in one step, so that no caller holds some while it waits for more.
     ///
     /// Permits are granted in FIFO order, so a waiter that is not polled blocks those after it. Reads therefore wait in
     /// their own task, and writers poll all their writes until they complete.

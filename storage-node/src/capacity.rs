@@ -8,8 +8,8 @@ use cairn_journal::FileSystem;
 
 use crate::drive_dir::DirError;
 
-/// The smallest filesystem for a drive. About 100 MiB of it are the metadata reserve, the operation log and the headroom that
-/// chunks leave; a filesystem of 256 MiB has this much after its own overhead.
+/// The smallest filesystem for a drive. The metadata reserve, the operation log and the space that is kept free of chunks take
+/// about 100 MiB. The value admits a device of 256 MiB, after the filesystem's own overhead.
 pub const DRIVE_BYTES_MIN: u64 = 200 * MIB;
 
 /// The free space required for a new drive: the metadata reserve, the first log segment and the headroom.
@@ -18,7 +18,7 @@ pub const FREE_BYTES_MIN: u64 = 128 * MIB;
 /// Refuses a directory that is to become a drive if its filesystem is too small or too full. Changes nothing. An existing drive
 /// is never checked, because it must start however full it is.
 pub fn require_capacity(files: &dyn FileSystem, path: &Path) -> Result<(), DirError> {
-    // The directory may not exist yet.
+    // The directory may not exist yet, so measure its nearest ancestor that does.
     let mut spaces =
         path.ancestors().map(|dir| files.space(if dir.as_os_str().is_empty() { Path::new(".") } else { dir }));
     let space = spaces.find(|space| !space.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound));

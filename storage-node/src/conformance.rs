@@ -56,7 +56,7 @@ pub fn record(name: ChunkName, length: usize) -> ChunkRecord {
 pub fn record_with(name: ChunkName, length: usize, block_bytes: u32) -> ChunkRecord {
     let geometry = Geometry::new(4, 2).expect("4+2 is a geometry");
     let body = bytes(&name, length);
-    // Split the body within a block, as the stripe writer may.
+    // Split the body into two buffers in the middle of a block, because the stripe writer may pass such a body.
     let body = vec![body.slice(..length / 3), body.slice(length / 3..)];
     ChunkRecord { header: Arc::new(ChunkHeader::compute(name, geometry, block_bytes, WallTime(77), &body)), body }
 }
@@ -169,7 +169,7 @@ pub async fn range_past_end_is_rejected(store: &dyn ChunkStore) {
     assert_holds(store, &stored).await;
 }
 
-/// A retry after a lost response.
+/// Repeats a put, as a caller does after a lost response.
 pub async fn put_is_idempotent(store: &dyn ChunkStore) {
     let stored = record(name(1, 0), 5000);
     put(store, &stored).await;
@@ -277,7 +277,6 @@ pub async fn accounting_matches_listing(store: &dyn ChunkStore) {
     assert_eq!(store.health().live_bytes, 0);
 }
 
-/// Runs many operations of different sizes concurrently.
 pub async fn concurrent_operations_succeed(store: &dyn ChunkStore) {
     let records: Vec<ChunkRecord> = (0..200).map(|i| record(name(i, (i % 6) as u8), (i * i) as usize)).collect();
     join_all(records.iter().map(|record| put(store, record))).await;

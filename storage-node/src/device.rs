@@ -10,7 +10,8 @@ pub use cairn_platform::device::{DeviceLocation, Disk, Mount, locate_directory};
 
 use crate::{DirState, DriveDir};
 
-/// Why the filesystem at this path may not be the drive's. An I/O error is no such reason: it comes from the failing disk itself.
+/// Why the drive seems no longer to be at `directory`, if so. An I/O error gives `None`: it suggests that the drive's disk is
+/// still mounted there, and is failing.
 fn absence_reason(drive: DriveId, directory: &Path) -> Option<String> {
     match fs::metadata(DriveDir::identity_path(directory)) {
         Ok(_) => match DriveDir::inspect(&RealFs, directory) {
@@ -29,7 +30,7 @@ fn absence_reason(drive: DriveId, directory: &Path) -> Option<String> {
 /// Locates a drive. This blocks, possibly for long if the disk hangs.
 pub fn locate(drive: DriveId, directory: &Path) -> DeviceLocation {
     match absence_reason(drive, directory) {
-        // Naming the disk at this path could make an operator pull a healthy one.
+        // The drive is not at this path, so name no disk: an operator could otherwise pull the healthy disk that is there now.
         Some(problem) => DeviceLocation { problem: Some(problem), ..DeviceLocation::default() },
         None => locate_directory(directory),
     }

@@ -63,7 +63,8 @@ struct DriveInner {
     /// The space that chunks must leave free in the filesystem.
     headroom_bytes: u64,
     filesystem: FsCapabilities,
-    /// Set when a write hits a filesystem quota that the free space does not show, until a probe finds room again.
+    /// Set when a write fails for lack of space although the filesystem reports enough, which indicates a quota. It is cleared
+    /// when a test allocation succeeds.
     is_over_quota: AtomicBool,
     quota_probe: Mutex<()>,
     heads: HeadCache,
@@ -73,9 +74,9 @@ struct DriveInner {
     names: NameLocks,
     faults: FaultTracker,
     totals: Mutex<Totals>,
-    /// Incremented by each delete, after the index entry is removed and before anything else. A reader that sees a
-    /// change checks the index again, so that it neither reports a punched record as damaged nor caches the header of a
-    /// deleted chunk.
+    /// Incremented by each delete, after it removes the index entry and before it evicts the header or punches the hole. A reader
+    /// that sees a change during its read checks the index again, so that it neither reports a punched record as damaged nor
+    /// caches the header of a deleted chunk.
     deletes: AtomicU64,
     writer_mode: WriterMode,
     reads: AdmissionQueue,
@@ -95,7 +96,7 @@ struct DriveInner {
 struct Totals {
     chunks: u64,
     live_bytes: u64,
-    /// Since the drive was opened.
+    /// The bytes of all chunks that were stored since the drive was opened, including those deleted again.
     added_bytes: u64,
 }
 
@@ -186,13 +187,14 @@ impl Drive {
         self.inner.hung_for().is_some()
     }
 
-    /// Chunks found damaged since the drive was opened, whether repaired or not. After a restart, those of the latest scrub pass.
+    /// The number of chunks found damaged since the drive was opened, whether repaired or not. It is at least the count of the
+    /// latest scrub pass, which survives a restart.
     pub fn damaged_chunks(&self) -> u64 {
         let scrub = *self.inner.scrub.lock();
         self.inner.faults.damaged().max(scrub.damaged)
     }
 
-    /// Names the damaged chunks that were counted before the drive was opened, so that they are not counted again.
+    /// Registers the damaged chunks that were counted before the drive was opened, so that they are not counted again.
     pub fn set_counted_damage(&self, chunks: impl Iterator<Item = ChunkName>) {
         self.inner.faults.set_counted(chunks);
     }
@@ -269,13 +271,13 @@ impl Drive {
         self.inner.journal.sync().await.map_err(|error| self.inner.write_error(&error))
     }
 
-    /// Checks whether the drive is detached or its writer has failed, which an idle drive would not notice. Returns whether
-    /// further checks are useful.
+    /// Checks whether the drive is detached or its journal's writer has failed, which an idle drive would not notice. Returns
+    /// false once the journal is closed, so that the caller can stop checking.
     pub async fn check_files(&self) -> bool {
         self.check_dir().await;
         match self.inner.journal.check().await {
             Err(error) if matches!(*error, JournalError::Closed) => {
-                // If the journal closed because its writer failed, this makes the drive read-only.
+                // Called for its side effect: if the journal closed because its writer failed, it makes the drive read-only.
                 drop(self.inner.write_error(&error));
                 false
             }

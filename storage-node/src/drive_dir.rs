@@ -190,7 +190,7 @@ fn list(names: &[String]) -> String {
 #[derive(Debug)]
 pub struct DriveDir {
     files: Arc<dyn FileSystem>,
-    /// The same object as `files`.
+    /// The same object as `files`, with its concrete type.
     drive_files: Arc<DriveFiles>,
     reserve: Arc<Reserve>,
     path: PathBuf,
@@ -206,7 +206,7 @@ pub struct DriveDir {
 }
 
 impl DriveDir {
-    /// The file whose presence makes a directory a drive.
+    /// The path of `drive.json`, whose presence makes a directory a drive.
     pub fn identity_path(dir: &Path) -> PathBuf {
         dir.join(IDENTITY)
     }
@@ -266,7 +266,7 @@ impl DriveDir {
         Ok(DirState::Empty)
     }
 
-    /// Creates a directory that [`Self::format`] will accept, unless it exists.
+    /// Creates the directory if it is missing. Fails if it exists and [`Self::format`] would not accept it.
     pub fn create_empty(files: &dyn FileSystem, path: &Path) -> Result<(), DirError> {
         Self::inspect(files, path)?.require_formattable(path)?;
         create_dir_durably(files, path)
@@ -342,7 +342,8 @@ impl DriveDir {
         self.dropped.get()
     }
 
-    /// This drive's copy of its node's fault record. Returns `None` if there is none, and no bytes if it is longer than `bytes_max`.
+    /// This drive's copy of its node's fault record. Returns `None` if there is none, and an empty vector if it exceeds
+    /// `bytes_max`.
     pub fn read_fault_record(&self, bytes_max: u64) -> Result<Option<Vec<u8>>, DirError> {
         match read_small(&*self.reserve, &self.path.join(FAULTS), bytes_max) {
             Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -389,7 +390,7 @@ impl DriveDir {
     /// Durably assigns the drive to another node, with that node's member record. The previous node's operation log
     /// remains on the drive and is not used.
     pub fn move_to(&self, node: NodeId, member_record: MemberRecord) -> Result<(), DirError> {
-        // Write this first, so that the new node can never adopt the old node's member id.
+        // Replace the member record before the identity, so that after a crash the new node cannot find the old node's member id.
         self.set_member_record(member_record)?;
         self.forget_metadata_drives()?;
         let mut identity = self.identity.lock();
@@ -458,7 +459,7 @@ impl DriveDir {
         self.forget_metadata_drives()
     }
 
-    /// Records that the node's metadata is not on metadata drives.
+    /// Removes the [`METADATA_ELSEWHERE`] marker, which says that the node's metadata is on metadata drives.
     pub fn forget_metadata_drives(&self) -> Result<(), DirError> {
         match self.reserve.remove(&self.path.join(METADATA_ELSEWHERE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -532,8 +533,8 @@ fn io(operation: &'static str, path: &Path, source: io::Error) -> DirError {
     DirError::Io { operation, path: path.to_owned(), source }
 }
 
-/// Instructions for fixing an identity file in which one bit has flipped. A server with a single disk has no other way to
-/// recover.
+/// If flipping one bit makes a corrupt identity file valid, returns instructions for that fix. A server with a single disk has no
+/// other way to recover.
 fn correction(text: &[u8]) -> Option<String> {
     let corrected = |bit: usize| {
         let mut candidate = text.to_vec();

@@ -39,13 +39,13 @@ const FILES_PER_CHECK: usize = 256;
 #[derive(Debug)]
 pub(crate) struct DriveFiles {
     this: Weak<Self>,
-    /// Resolves paths as the next start will.
+    /// The underlying filesystem, which looks files up by path, as the next start will, and not through open directories.
     by_path: Arc<dyn FileSystem>,
     root: Arc<Directory>,
-    /// Never held during I/O.
+    /// The open subdirectories. This lock is never held during I/O.
     subdirs: Mutex<BTreeMap<PathBuf, Arc<Directory>>>,
     drive: DriveId,
-    /// The lock file, which is open as long as the drive is.
+    /// The identity of the lock file, which stays open as long as the drive is.
     lock_file: Arc<FileIdentity>,
     writes: WriteCounter,
     detached: OnceLock<Detachment>,
@@ -57,8 +57,8 @@ struct Directory {
     path: PathBuf,
     files: Arc<dyn FileSystem>,
     identity: FileIdentity,
-    /// The files that should be here, with their identities. The lock is held while a name is changed, so that a check cannot
-    /// mistake the change for the work of another program.
+    /// The files that should be in this directory, with their identities. The lock is held while this process creates, renames or
+    /// removes a file, so that a check cannot mistake that for a change by another program.
     names: Mutex<Names>,
     /// The file after which the next check continues.
     checked: Mutex<PathBuf>,
@@ -84,7 +84,7 @@ enum Cause {
     Overwritten,
 }
 
-/// Ignores the creation time: an inode number cannot be reused while its file is open.
+/// Compares device and inode. The creation time is not needed, because an inode number is not reused while its file is open.
 fn is_same(found: Option<FileIdentity>, open: FileIdentity) -> bool {
     found.is_some_and(|found| (found.device, found.inode) == (open.device, open.inode))
 }
@@ -129,8 +129,8 @@ impl DriveFiles {
         self.detached.get().map(|detachment| detachment.reason.clone())
     }
 
-    /// Checks every directory, and the next batch of files in each. Also useful on a detached drive: a copy of the drive may
-    /// appear at its path later, and must be marked.
+    /// Checks every directory, and the next batch of files in each. Keep calling it after the drive is detached: a copy of the
+    /// drive may appear at its path later, and [`Self::mark_copy`] must mark it as outdated.
     pub fn check(&self) {
         let subdirs: Vec<_> = self.subdirs.lock().values().cloned().collect();
         for dir in [&self.root].into_iter().chain(&subdirs) {
@@ -182,7 +182,8 @@ impl DriveFiles {
     /// Whether the drive's path now leads to something other than the original files.
     fn is_copy(&self, cause: &Cause) -> io::Result<bool> {
         let Cause::PathChanged { path, expected } = cause else { return Ok(true) };
-        // The roots of two filesystems often have the same inode number, so the lock file is compared too.
+        // Compare the lock file too. `path` may be a mount point, and the roots of two filesystems often have the same inode
+        // number.
         let lock_path = self.root.path.join(LOCK);
         let mut is_copy = false;
         for (path, expected) in [(path, *expected), (&lock_path, Some(*self.lock_file))] {
@@ -263,14 +264,15 @@ impl DriveFiles {
         self.ensure_attached(io::ErrorKind::NotFound)
     }
 
-    /// Called after a sync. Fails unless the next start would find the file. It normally costs two system calls.
+    /// Called after a sync. Fails unless the next start would find the synced file by its path. It normally costs two system
+    /// calls.
     fn verify_file(&self, dir: &Directory, path: &Path, identity: FileIdentity) -> io::Result<()> {
         self.writes.record_write();
         if is_same(self.look_up(path)?, identity) {
             return self.verify_not_overwritten();
         }
         self.verify_directory(dir)?;
-        // This process may have renamed it.
+        // `path` no longer names the file, but this process may have renamed it. Look for its current name.
         let mut names = dir.names.lock();
         let current =
             names.iter().find(|(_, known)| known.upgrade().as_deref() == Some(&identity)).map(|(path, _)| path.clone());
@@ -340,7 +342,7 @@ impl FileSystem for DriveFiles {
         Ok(self.wrap(file, &dir, path, identity))
     }
 
-    /// A file that was replaced is returned all the same: it may be a copy, and readers verify checksums.
+    /// Also returns a file that another program has replaced: it may be an intact copy, and readers verify checksums.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         if self.is_disposable(path) {
             return self.root.files.open(path);

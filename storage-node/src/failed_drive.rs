@@ -24,7 +24,7 @@ pub struct FailedDrive {
 }
 
 impl FailedDrive {
-    /// Logs the error.
+    /// Creates the placeholder, and logs `error`.
     pub fn new(drive: DriveId, path: &Path, error: OpenError) -> Self {
         let reason = error.fault();
         tracing::error!(%drive, path = %path.display(), %reason, "cannot open drive; continuing without it");

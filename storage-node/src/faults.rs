@@ -75,7 +75,7 @@ impl FaultTracker {
         faults.chunks.len() as u64 + faults.others
     }
 
-    /// Counts a chunk that was read back from the device and found damaged. Returns whether that is new.
+    /// Counts a chunk that was read back from the device and found damaged. Returns false if it was counted before.
     pub(crate) fn record_damaged(&self, chunk: ChunkName) -> bool {
         let mut faults = self.faults.lock();
         let is_new = faults.damaged.insert(chunk);

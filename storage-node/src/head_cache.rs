@@ -13,7 +13,7 @@ use cairn_journal::RecordLocation;
 /// Sharding reduces lock contention between readers.
 const SHARDS: usize = 16;
 
-/// The size of an entry without its hashes: name, location, fixed header fields and map overhead.
+/// The size of an entry without its block checksums: name, location, fixed header fields and map overhead.
 const ENTRY_BYTES: usize = 256;
 
 #[derive(Debug, Clone)]
@@ -66,7 +66,8 @@ impl HeadCache {
     }
 
     fn shard(&self, name: &ChunkName) -> cairn_core::lock::MutexGuard<'_, Shard> {
-        // Counters are dense, so this distributes evenly. A seeded hasher would make simulations nondeterministic.
+        // The counters in ids are consecutive, so they spread evenly. A randomly seeded hasher would make simulations
+        // nondeterministic.
         let at = (name.write.counter ^ name.stripe.0.counter.rotate_left(32)) % SHARDS as u64;
         self.shards[at as usize].lock()
     }

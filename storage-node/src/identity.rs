@@ -19,7 +19,7 @@ pub enum Formation {
     /// The cluster may not exist yet. If no drive is `Formed`, nothing was ever acknowledged and bootstrap can start
     /// again.
     Forming,
-    /// The operation log has acknowledged writes with this drive, so an empty log means data loss.
+    /// The cluster exists and may have acknowledged writes, so an empty operation log means that data was lost.
     Formed,
 }
 
@@ -126,7 +126,7 @@ impl DriveIdentity {
         match format {
             0 => Err(InvalidIdentity::Corrupt("invalid format version 0".to_owned())),
             DRIVE_FORMAT_VERSION => current,
-            // The checksum covers the version. It matches with the current version, so only the version field is damaged.
+            // The checksum covers the version. If it is right for the current version, only the `format` field was damaged.
             _ if current.is_ok() => Err(InvalidIdentity::Corrupt("the format version is damaged".to_owned())),
             found if found < DRIVE_FORMAT_VERSION => Err(InvalidIdentity::Older { found }),
             found => Err(InvalidIdentity::Newer { found }),
@@ -151,7 +151,7 @@ impl DriveIdentity {
         Ok(identity)
     }
 
-    /// A bit flip could otherwise change the cluster or drive id and leave valid JSON.
+    /// The checksum of all fields. Without it, a bit flip could change the cluster or drive id and still leave valid JSON.
     fn checksum(&self) -> String {
         let mut hasher = blake3::Hasher::new_derive_key("cairn 2026 drive identity checksum v1");
         hasher.update(&DRIVE_FORMAT_VERSION.to_be_bytes());

@@ -18,7 +18,7 @@ pub(crate) use self::generation::{next_generation, open_generation};
 pub use self::memory::MemoryIndex;
 pub use self::sled::SledIndex;
 
-/// The index must be discarded and rebuilt from the journal.
+/// A failure of the chunk index, after which it must be discarded and rebuilt from the journal.
 #[derive(Debug, thiserror::Error)]
 #[error("the chunk index failed: {reason}")]
 pub struct IndexError {
@@ -38,7 +38,7 @@ pub trait ChunkIndex: Send + Sync + Debug {
     /// Returns up to `limit` entries after `after`, in name order.
     fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<(ChunkName, RecordLocation)>, IndexError>;
 
-    /// Counts the actual entries. Reconciliation relies on this, so it must not be a separately stored counter.
+    /// Counts the entries themselves, not a stored counter: the check against the journal relies on this to find surplus entries.
     fn count(&self) -> Result<u64, IndexError>;
 }
 

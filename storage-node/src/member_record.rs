@@ -30,7 +30,7 @@ pub struct RaftMember {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberRecord {
-    /// Incremented each time a cluster node starts. Peers trust the highest count.
+    /// Incremented each time a cluster node starts, so that peers can tell its newest start from earlier ones.
     pub starts: u64,
     /// The generation of the cluster to which the node belongs; 0 before the first recovery.
     pub generation: u64,
@@ -72,8 +72,8 @@ struct Version1 {
 }
 
 impl MemberRecord {
-    /// Only `starts` identifies a cluster node: a standalone server also has a record, for its generation, and a storage-only
-    /// node has no membership.
+    /// Whether this is the record of a cluster node. Only `starts` shows that: a standalone server has a record too, for its
+    /// generation, and a storage-only cluster node has no membership.
     pub fn is_cluster_node(&self) -> bool {
         self.starts > 0
     }
@@ -101,7 +101,7 @@ impl MemberRecord {
         match format {
             0 => Err(corrupt(&"invalid format version 0")),
             MEMBER_FORMAT_VERSION => current,
-            // The checksum covers the version. It matches with the current version, so only the version field is damaged.
+            // The checksum covers the version. If it is right for the current version, only the `format` field was damaged.
             _ if current.is_ok() => Err(corrupt(&"the format version is damaged")),
             found => Err(InvalidMemberRecord::Newer { found }),
         }

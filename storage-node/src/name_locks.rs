@@ -17,7 +17,6 @@ type Waiters = std::collections::VecDeque<oneshot::Sender<NameGuard>>;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NameLocks(Arc<Mutex<HashMap<ChunkName, Waiters>>>);
 
-/// Releases the lock on drop.
 #[derive(Debug)]
 pub(crate) struct NameGuard {
     locks: NameLocks,

@@ -32,8 +32,8 @@ pub struct DriveOptions {
     pub queue_bytes: u64,
     /// The memory limit of the chunk header cache.
     pub head_cache_bytes: usize,
-    /// How much of the page cache the drive can expect. A long read is cached only if its data is read again before this many
-    /// bytes of other data.
+    /// This drive's share of the page cache. The range of a long read is cached only if it is read again before this many bytes
+    /// of other data have been read.
     pub page_cache_bytes: u64,
     /// The most segment files that stay open. Each takes up to two descriptors.
     pub open_segments_max: usize,

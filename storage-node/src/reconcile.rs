@@ -22,7 +22,7 @@ use crate::index::{ChunkIndex, IndexError, MemoryIndex, SledIndex, next_generati
 use crate::options::IndexKind;
 use crate::verify::{self, VerifyError};
 
-/// The most damaged chunks listed in the report. Further ones are only counted.
+/// The report lists at most this many damaged chunks.
 const DAMAGED_LISTED_MAX: usize = 1024;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,8 +44,8 @@ pub struct OpenReport {
 pub struct OpenProgress(Mutex<(u64, u64)>);
 
 impl OpenProgress {
-    /// The completed steps and all steps. Both are zero until the first segment is inspected, and the count restarts if
-    /// the chunk index must be rebuilt.
+    /// The number of completed steps, and the total. Both are zero until the first segment is inspected, and the count restarts
+    /// if the chunk index must be rebuilt.
     pub fn steps(&self) -> (u64, u64) {
         *self.0.lock()
     }
@@ -164,7 +164,7 @@ impl Candidate {
         }
     }
 
-    /// Returns an empty sled index, or an in-memory index if an empty one has already failed.
+    /// The index for the next attempt: an empty sled database in place of generation `failed`, or with `None`, one in memory.
     fn next(dir: &DriveDir, kind: IndexKind, failed: Option<u64>, reason: &str) -> Self {
         let (IndexKind::Sled { cache_bytes }, Some(number)) = (kind, failed) else { return Self::in_memory() };
         match next_generation(&dir.files().system_path(&dir.index()), number, cache_bytes, reason.to_owned()) {
@@ -178,7 +178,7 @@ impl Candidate {
     }
 }
 
-/// Why reconciliation failed, and the generation to replace if an empty database is worth trying.
+/// Why an index did not match the journal. `number` is the sled generation to replace, or `None` to fall back to memory.
 struct Mismatch {
     reason: String,
     number: Option<u64>,
@@ -199,7 +199,7 @@ fn try_reconcile(
         return Err(OpenError::Newer { drive, found });
     }
     if let Err(reason) = reconciler.check_counts() {
-        // If an empty database failed, fall back to memory.
+        // If this index was empty to begin with, another empty database would fail too, so fall back to memory.
         let number = (!reconciler.candidate.empty).then_some(reconciler.candidate.number);
         return Ok(Err(Mismatch { reason, number }));
     }
@@ -275,7 +275,7 @@ impl<'a> Reconciler<'a> {
                 self.live_bytes -= earlier.stored_bytes();
                 self.duplicates.push((name, earlier));
             }
-            // Either a stale entry or a duplicate record. Only an empty index can distinguish them.
+            // Either the index entry is stale, or the journal has two records of this name. Only a rebuild can tell which.
             Some(earlier) => self.mismatch = Some(format!("it has {name} at {earlier}, the journal at {location}")),
         }
         Ok(())
@@ -288,7 +288,8 @@ impl RecoveryHandler for Reconciler<'_> {
         match verdict {
             Ok(()) => true,
             Err(VerifyError::Newer { found }) => {
-                // Keep a record that cannot be verified; opening the drive fails instead.
+                // A newer release wrote this record. Report it as valid, so that recovery keeps it. The caller then refuses the
+                // drive.
                 self.newer = Some(found);
                 true
             }

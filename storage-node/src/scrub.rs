@@ -80,7 +80,7 @@ impl ScrubConfig {
 /// Limits the read rate. Time spent reading counts toward the delay.
 #[derive(Debug)]
 pub(crate) struct ScrubPacer {
-    /// The time at which the bytes read so far would be due at the configured rate.
+    /// The earliest time of the next read that keeps the scrub within the configured rate.
     due: Duration,
 }
 
@@ -92,13 +92,13 @@ impl ScrubPacer {
     /// Accounts for `bytes` and returns how long to wait.
     pub(crate) fn delay_after(&mut self, bytes: u64, bytes_per_second: u64, now: Duration) -> Duration {
         assert!(bytes_per_second > 0, "the rate must be positive");
-        // Do not make up for a long delay by exceeding the rate.
+        // If the scrub has fallen behind, let it catch up by at most `BURST_MAX`, so that it does not exceed the rate for long.
         self.due = self.due.max(now.saturating_sub(BURST_MAX)) + time_at_rate(bytes, bytes_per_second);
         self.due.saturating_sub(now)
     }
 }
 
-/// The longest delay that may be made up for.
+/// After a stall, the scrub may read without pauses until it has caught up by at most this much time.
 const BURST_MAX: Duration = Duration::from_secs(1);
 
 fn time_at_rate(bytes: u64, bytes_per_second: u64) -> Duration {

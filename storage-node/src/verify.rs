@@ -60,7 +60,7 @@ pub(crate) fn body(
     head: &ChunkHeader,
     mut read: impl FnMut(Range<u64>) -> io::Result<Bytes>,
 ) -> Result<(), VerifyError> {
-    // Both are powers of two, so pieces end at block boundaries.
+    // `STEP_BYTES` and the block size are both powers of two, so each piece ends at a block boundary.
     let step = STEP_BYTES.max(head.block_bytes());
     let mut offset = 0;
     while offset < head.length() {

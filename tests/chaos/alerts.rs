@@ -42,7 +42,7 @@ impl Receiver {
         self.bodies.lock().iter().filter(|body| !body.is_empty()).cloned().collect()
     }
 
-    /// Waits long enough for the server to confirm any problem: it runs enough checks between two heartbeats.
+    /// Waits for two more heartbeats. Between them, the server runs enough checks to confirm and report any problem.
     pub(crate) fn wait_for_two_heartbeats(&self) {
         let count = || self.bodies.lock().iter().filter(|body| body.is_empty()).count();
         let before = count();

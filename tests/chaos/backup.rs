@@ -73,7 +73,7 @@ fn contents(server: &Server) -> Vec<BackupContents> {
     serde_json::from_str(&text).unwrap()
 }
 
-/// Omits the files that a running server replaces.
+/// Reads the files of a backup directory, except for the hidden and `owner-` files, which a running server replaces.
 fn files(dir: &Path) -> BTreeSet<(String, Vec<u8>)> {
     let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names
@@ -126,7 +126,7 @@ async fn idle_server_adds_no_files() {
     };
     wait_for_age(3);
     let before = contents(&server);
-    // Three more rounds.
+    // Let three more backup rounds pass, which must add nothing to the backup.
     wait_for_age(6);
     assert_eq!(contents(&server), before);
     assert!(status(&server).iter().all(|backup| !backup.pending));

@@ -32,14 +32,13 @@ impl Failure {
         match (status, code) {
             (412, _) | (404, "NoSuchKey") => Self::Condition,
             (409 | 507, _) | (403, "RequestTimeTooSkewed") | (400, "RequestTimeout") => Self::Rejected(reason),
-            // CompleteMultipartUpload can report an error after its status.
+            // CompleteMultipartUpload can report an error in the body of a 200 response.
             (200 | 500.., _) => Self::Unknown(reason),
             _ => panic!("unexpected response {reason}: {details}"),
         }
     }
 }
 
-/// An entry of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
     pub key: String,

@@ -150,7 +150,7 @@ async fn healthy_server_that_was_off_for_a_day_says_nothing() {
     let server = machine.start();
     machine.testbed.run_ok("one", "cairn backup enable /srv/backup --key-file /srv/key");
     let receiver = crate::alerts::Receiver::add(|args| server.cli(args));
-    // No restore point has this change when the server stops.
+    // The server is killed before this change has reached a restore point.
     server.s3().make_bucket("films").await.ok();
     let launch = server.kill();
     machine.set_clock(DAY);

@@ -104,7 +104,7 @@ async fn three_lost_drives_lose_only_affected_objects() {
             && status["degraded"]["total"]["by_margin"].as_object().is_some_and(serde_json::Map::is_empty)
     };
     let found = until(&server, "all repairable stripes are repaired", settled);
-    // Compare with the drives.
+    // Compare the status with the chunks on the drives.
     let missing = missing(&server);
     assert!(missing.values().all(|chunks| *chunks == 3), "{missing:?}");
     assert_eq!(found["data"]["stripes_lost"], missing.len(), "{found:#}");

@@ -93,7 +93,7 @@ fn server_and_node_start_without_drives_whose_records_are_damaged() {
     let (doctor, _) = server.cli(&["doctor"]);
     assert!(doctor.contains("disk-1 is damaged. Replace the drive"), "{doctor}");
     drop(server);
-    // A record of a newer release is not damage: starting without the drive would hide an unsupported downgrade.
+    // A `member.json` of a newer release must stop the start. Skipping the drive as damaged would hide the downgrade.
     fs::write(drives[1].join("member.json"), r#"{"format": 99}"#).unwrap();
     let (_, message) = launch.start_expecting_failure();
     assert!(message.contains("member.json was written by a newer release"), "{message}");

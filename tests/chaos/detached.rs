@@ -63,7 +63,7 @@ impl Machine {
         assert!(status.success(), "{script}");
     }
 
-    /// The server sees the script's changes all at once.
+    /// Runs a script while the server is paused, so that the server sees all its changes at once.
     fn while_paused(&self, server: &Server, script: &str) {
         self.shell(&format!("kill -STOP {0}; {script}; kill -CONT {0}", server.pid()));
     }
@@ -143,7 +143,7 @@ async fn drives_that_are_overwritten_with_older_copies_fail() {
 async fn swapped_directories_lose_no_write() {
     let (mut machine, server) = Machine::start(3).await;
     machine.while_paused(&server, "mv d1 old; mv d2 d1; mv d3 d2; mv old d3");
-    // The server restarts in-process and finds each drive at its new path. These writes begin a new segment.
+    // The server restarts in-process and finds each drive at its new path. Write enough to fill a journal segment.
     let started = Instant::now();
     while machine.acknowledged.len() < 6 + 9 {
         machine.put(&server, 8 << 20).await;
@@ -181,7 +181,7 @@ async fn three_deleted_directories_of_six_count_as_missing_and_are_copied_out() 
     let (mut machine, server) = Machine::start(6).await;
     assert_eq!(server.cli(&["repair", "pause"]).1, 0);
     machine.while_paused(&server, "rm -r d1");
-    // This stripe is 3+2, so it survives the next two losses. Its chunks must still be moved off those drives.
+    // This object's stripe is 3+2, so it survives the loss of `d3` and `d5`. Repair must still move its chunks off them.
     assert!(machine.put(&server, 300_000).await);
     machine.while_paused(&server, "rm -r d3 d5");
     machine.put(&server, 300_000).await;

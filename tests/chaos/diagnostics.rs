@@ -38,7 +38,7 @@ fn three_nodes(home: &tempfile::TempDir) -> Testbed {
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
     testbed.form(&["one", "two", "three"], "/srv/disk-1", &[]);
     wait_for(|| testbed.run("one", "cairn raft status --json").0.split_whitespace().collect(), r#""leader":1,"#);
-    // The latest entries are applied everywhere once each node has served a linearizable read.
+    // Run a linearizable read on each node, so that every node has applied the latest log entries.
     for machine in ["one", "two", "three"] {
         wait_for(|| testbed.run(machine, "cairn status").0, "3 of 3 alive, 3 vote");
     }
@@ -92,7 +92,7 @@ async fn a_surviving_leader_reports_the_lost_quorum_before_and_after_its_restart
     let user = s3.add_account("tenant").await;
     s3.make_bucket("films").await.ok();
 
-    // Gossip still calls the node alive, as it does for one in a restart loop.
+    // Just after the kill, gossip still reports the node as alive. The status must count it as down nevertheless.
     testbed.kill("three");
     let (text, _) = testbed.run("one", "cairn status");
     assert!(text.contains("2 of 3 alive, 3 voters (target 3), writes survive the loss of 0 more"), "{text}");
@@ -198,7 +198,7 @@ fn drives_are_shown_and_accepted_by_their_current_path() {
 fn an_unmounted_disk_has_no_free_space_and_a_remedy() {
     let home = tempfile::tempdir().unwrap();
     let (server, drives) = six_mounts(&home);
-    // What remains after a lazy unmount: an empty directory on another filesystem.
+    // Simulate a lazy unmount, which leaves an empty directory at the drive's path.
     fs::rename(&drives[2], home.path().join("detached")).unwrap();
     fs::create_dir(&drives[2]).unwrap();
     let report = wait_for(|| server.cli(&["doctor"]).0, "does not accept writes");

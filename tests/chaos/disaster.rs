@@ -18,8 +18,8 @@ async fn form(testbed: &mut Testbed, machines: &[&str], disks: usize) -> ObjectM
     }
     testbed.form(machines, &format!("'/srv/disk-{{1..{disks}}}' --master-keys /var/lib/keys/master"), FAST_BACKUPS);
     if machines.len() * disks > 6 {
-        // Narrow the geometry, and wait until a drain is possible, which requires the backup on the drives to rewrite its wider
-        // stripes. Do this before any restore point, because backup files do not change during a recovery.
+        // Change to 4+2 and wait until a drive could be drained, which shows that the backup on the drives has rewritten its
+        // wider stripes. This must precede the restore points, because a recovery does not rewrite backup files.
         testbed.run_until_ok("one", "cairn backup status --wait");
         testbed.run_ok("one", "cairn profile set-default 4+2 --yes");
         testbed.run_until_ok("one", "cairn drive drain 10.0.0.1:7000:/srv/disk-3 --json | grep drives_remaining");

@@ -171,7 +171,7 @@ async fn diverged_member_that_was_replaced_while_it_was_down_keeps_its_log() {
     testbed.kill("two");
     restore(&saved, &disk);
 
-    // The cluster removes the member as soon as its node has run without that log.
+    // Make `three` discard its log and rejoin, so that the cluster removes its old member. The old log is then put back.
     let disk = testbed.path("three", "/srv/disk");
     copy(&disk, &saved);
     fs::write(disk.join(format!("runs/rejoin-{old_member}-0")), "").unwrap();

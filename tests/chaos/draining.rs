@@ -67,7 +67,7 @@ async fn drive_is_drained_under_load_and_removed() {
     assert_eq!(server.cli(&["drive", "drain", "disk-3"]).1, 1, "a drain requires confirmation");
     assert_eq!(drives(&server).iter().filter(|(_, state)| state == "active").count(), 7);
 
-    // Crash during the drain. The request and the rate limit are both in the log, and most of the work remains.
+    // Crash while most of the drain remains. The drain and its rate limit are in the log, so both survive the restart.
     throttle(&server, "256KiB");
     assert_eq!(server.cli(&["drive", "drain", "disk-3", "--yes"]).1, 0);
     write_all(&mut model, &[server.s3()], &mut generator, 5).await;

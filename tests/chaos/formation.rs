@@ -164,7 +164,7 @@ fn disagreeing_peers_explain_why_and_write_nothing() {
     machines.wait_for_message(4, "cannot resolve cairn.invalid:7000");
     (1..=4).for_each(|machine| machines.assert_untouched(machine));
 
-    // Correcting the one node is enough.
+    // The cluster forms as soon as node 2 is restarted with matching settings.
     machines.kill(2);
     machines.start(2, "10.0.0.{1..2}", SECRET);
     assert_eq!(machines.serving(1).0, machines.serving(2).0);

@@ -16,7 +16,7 @@ use crate::{CAIRN, long};
 
 const DISK_BYTES: u64 = 320 << 20;
 
-/// What is left of each disk when a test starts to fill it: the headroom for metadata, and some 33 MiB for data.
+/// The free space of each disk before a test fills it: the headroom for metadata, plus about 33 MiB for data.
 const FREE_BYTES: u64 = 80 << 20;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -126,7 +126,7 @@ async fn read_back(s3: &S3, objects: &[(usize, usize)]) {
     stream::iter(objects).for_each_concurrent(32, read).await;
 }
 
-/// A flush frees space for a moment, until the filler takes it. A request that is admitted meanwhile is repeated.
+/// A request that succeeds is repeated, because a memtable flush frees space briefly, until the `Filler` takes it.
 async fn assert_all_additions_are_refused(s3: &S3, existing: &str) {
     let tags = Bytes::from("<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>");
     let (bucket, object, new) = (format!("/{BUCKET}"), format!("/{BUCKET}/{existing}"), format!("/{BUCKET}/new"));
@@ -183,8 +183,8 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
     let s3 = deployment.s3();
     assert_all_additions_are_refused(&s3, &key(written[0].0, written[0].1)).await;
     assert_reported_as_full(deployment);
-    // Keep every 16th object by position, not by number: a client that outlasts the others writes only numbers that are multiples
-    // of 16 apart.
+    // Keep every 16th object of the list. Selecting by object number could keep all that one client wrote, because each client's
+    // numbers can be 32 apart.
     let (kept, deleted): (Vec<_>, Vec<_>) = written.into_iter().enumerate().partition(|(at, _)| at % 16 == 0);
     let [kept, deleted] = [kept, deleted].map(|objects| Vec::from_iter(objects.into_iter().map(|(_, object)| object)));
     read_back(&s3, &deleted).await;
@@ -212,7 +212,7 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
     assert_eq!(code, 0, "{audit}");
 }
 
-/// The gateway sees freed space shortly after it is recorded in the rows.
+/// Retries a PUT until it is admitted, because the gateway learns of freed space with a short delay.
 async fn put_when_admitted(s3: &S3, size: usize, number: usize) {
     let started = Instant::now();
     loop {

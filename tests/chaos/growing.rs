@@ -40,7 +40,7 @@ fn advised(server: &Server, words: &str, dir: &Path) -> String {
     printed(&server.cli(&["status"]).0, words).replace("DIR", dir.to_str().unwrap())
 }
 
-/// Runs a command line, which must succeed. `--yes` stands for the reply to its prompt.
+/// Runs a command line, which must succeed. Callers append `--yes` where an operator would confirm a prompt.
 async fn paste(server: &Server, command: &str) -> String {
     let (output, code) = server.cli_async(&command.split(' ').skip(1).collect::<Vec<_>>()).await;
     eprintln!("$ {command}\n{output}");
@@ -74,7 +74,7 @@ fn assert_margins(status: &Value, drives: u64) {
     assert!(verdict["data"]["drives"] == drives && verdict["metadata"]["drives"] == drives, "{verdict:#}");
 }
 
-/// Checks a verdict: after a crash, copies of the `survivors` alone must serve every object. Returns the restarted original.
+/// Kills the server, and checks that copies of the drives `survivors` alone serve every object. Returns the restarted server.
 async fn prove_survival(server: Server, survivors: &[&PathBuf], model: &mut Model) -> Server {
     let status = status(&server);
     let launch = server.kill();
@@ -167,7 +167,7 @@ async fn live(home: &Path) {
     assert_margins(&until_level(&server, "safe").await, 1);
     let server = prove_survival(server, &[&replacement], &mut model).await;
 
-    // A third disk, added by a script, changes the profile only on request.
+    // Add a third disk without `--yes`, as a script would. The profile must change only with the suggested command.
     let third = new_disk(home, "third", 360);
     let offer = paste(&server, &add(&third)).await;
     assert_eq!(status(&server)["standard"], "1+1");
@@ -311,7 +311,7 @@ fn full_survivor_is_mirrored_again_after_the_printed_remedy() {
         let (text, _) = server.cli(&["status"]);
         assert!(text.contains("at least 8 MiB free on it"), "{text}");
 
-        // Free much more than the advised 8 MiB, or each stripe would wait for garbage collection.
+        // Free much more than the advised 8 MiB, or repair would have to wait for garbage collection after each stripe.
         for number in 0..end / 2 {
             server.s3().delete(BUCKET, &number.to_string()).await.ok();
         }

@@ -133,7 +133,7 @@ async fn entry_that_another_release_has_applied_is_dropped_only_with_accept_loss
     let command = format!("{} {STANDALONE}", advice(&mut testbed, "one"));
     server.stop();
 
-    // The fixed server applies the entry and is then killed. That leaves a stale record that the entry was never applied.
+    // The fixed server applies the entry and is killed, so the record which says that the node halted before that entry is stale.
     let server = fixed.start();
     assert!(server.s3().get("films", "poison").await.ok() == body(2));
     server.s3().put("films", "later", body(2)).await.ok();

@@ -71,7 +71,7 @@ async fn history_page_matches_real_output() {
     testbed.assert_fails("one", "cairn snapshot add plain", &["cairn bucket history plain --window 7d"]);
     testbed.assert_fails("one", "cairn bucket diff photos 2999-01-01T00:00:00Z", &["future"]);
 
-    // A rewind that a quota stops is announced by the plan, and reported by the exit code.
+    // If a quota will refuse writes of a rewind, the plan must warn of it, and the exit code must report it.
     s3.delete("photos", "dog.jpg").await.ok();
     cli(&server, "limit set --bucket photos --bytes 1500");
     let (text, code) = testbed.run("one", "cairn bucket rewind photos --to monday --yes --wait");
@@ -167,7 +167,7 @@ async fn every_history_endpoint_needs_its_actions_on_the_bucket() {
     for route in endpoints::ALL.iter().filter(|route| route.path.starts_with("history/")) {
         let bucket = if ["history/deleted", "history/undelete"].contains(&route.path) { "gone" } else { "live" };
         let fields = required_fields(&document, route, bucket);
-        // Whether the caller is denied, or sees no deleted bucket.
+        // Returns whether the request is refused: it is denied, or the deleted bucket is hidden from the caller.
         let is_refused = async |s3: &S3| match call(s3, route, fields.clone().into()).await {
             (403, error) => error["code"] == "access_denied",
             (200, page) if bucket == "gone" => page["buckets"] == json!([]),
@@ -311,7 +311,7 @@ async fn attack(owner: &S3) {
     }
     delete_bucket(owner, "photos").await;
     assert_eq!(call(owner, endpoints::RELEASE_DELETED_BUCKET.route, json!({"bucket": "photos"})).await.0, 403);
-    // A second deleted bucket of the same name, and then a third that keeps the name in use.
+    // Create and delete a second bucket of the same name, and then create a third, so that the name stays in use.
     owner.make_bucket("photos").await.ok();
     owner.post_admin("history/settings", &json!({"bucket": "photos", "settings": {"window_seconds": 3600}})).await;
     owner.post_admin("history/snapshots", &json!({"bucket": "photos"})).await;
@@ -343,7 +343,7 @@ async fn recover_from_attack(server: &Server, disks: &[PathBuf]) {
     disks.iter().for_each(|disk| leave_free(disk, 56 << 20));
 
     attack(&owner).await;
-    // Wait until the history that is not guaranteed is dropped, which shows that repair has reacted to the full drives.
+    // Wait until `unguarded`, whose history has no guaranteed age, loses it. Repair has then reacted to the full drives.
     owner.delete("unguarded", "key").await.ok();
     let started = Instant::now();
     while cli(server, "bucket history unguarded")["bytes"] != 0 {

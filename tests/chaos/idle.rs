@@ -48,7 +48,7 @@ async fn idle_server_stops_polling_and_still_reports_a_removed_drive() {
         let before = wake_ups(&server);
         tokio::time::sleep(Duration::from_secs(2)).await;
         let count = wake_ups(&server).abs_diff(before);
-        // Raft's ticks alone would be 40.
+        // If Raft were still ticking, that alone would cause 40 wake-ups in two seconds.
         if count < 30 {
             break;
         }

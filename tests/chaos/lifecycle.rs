@@ -33,7 +33,7 @@ fn cluster_page_matches_real_output() {
         include_str!("../../docs/how-to/cluster-operations.md"),
         include_str!("../../docs/how-to/rate-limits.md"),
     ];
-    // Long enough to observe an unreachable node before it is declared dead.
+    // The grace period is long enough for the commands to show an unreachable node before it is declared dead.
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(12);
     install(&mut testbed);
     page::run(&mut testbed, &pages.concat());
@@ -50,7 +50,7 @@ async fn lost_majority_is_recovered_from_its_disks() {
     let (s3, body) = (S3::new(&testbed.address("http://10.0.0.1:9000"), key), bytes::Bytes::from(vec![7; 3_000_000]));
     s3.make_bucket("films").await.ok();
     s3.put("films", "title", body.clone()).await.ok();
-    // A graceful stop makes the departure known immediately. Only the disks remain.
+    // Stop two nodes gracefully, so that the first knows at once that they are gone. Keep only their disks.
     for machine in ["two", "three"] {
         testbed.stop(machine);
         std::fs::remove_dir_all(testbed.path(machine, "/var")).unwrap();

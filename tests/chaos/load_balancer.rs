@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::CAIRN;
 use crate::workload::BUCKET;
 
-/// The health check interval, and the number of consecutive failures that removes the server.
+/// The health check interval, and the number of consecutive failures after which the balancer removes the server.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const FAILURE_THRESHOLD: u32 = 3;
 

@@ -161,7 +161,7 @@ async fn audit_passes_after_crashes_and_reports_missing_chunks() {
     assert_eq!(short, 3, "{report:#}");
     let named = report["mismatches"].as_array().unwrap();
     assert!(named.iter().any(|imbalance| imbalance["subject"].as_str().is_some_and(|of| of.starts_with("chunk "))));
-    // The rows alone are still consistent.
+    // An audit without `--physical` checks only the rows, which are still consistent.
     assert_eq!(audit(&server, &[]).1, 0);
 }
 
@@ -192,7 +192,7 @@ async fn leadership_transfer_keeps_the_cluster_consistent() {
     assert_eq!(members(&text)["leader"].as_u64(), Some(to));
     let (_, code) = cluster.cli(&["raft", "transfer", "424242"]);
     assert_eq!(code, 1, "no member has this id");
-    // Removal fails because no replacement exists. Adding an existing voter is a no-op.
+    // Removing the voter fails, because no node could replace it. Adding it, as it is already a voter, does nothing.
     for (command, expected) in [("remove", 1), ("add", 0)] {
         let (text, code) = cluster.cli(&["raft", command, &to.to_string()]);
         assert_eq!(code, expected, "{command}: {text}");

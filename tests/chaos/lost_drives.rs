@@ -137,7 +137,7 @@ async fn unopenable_chunk_store_affects_only_its_drive() {
     server.wait_until_redundant(TIMEOUT);
 }
 
-/// Covers both reads at startup: the drive's identity file and its lock file.
+/// Covers both files that a start reads first: the drive's identity file and its lock file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreadable_drive_is_skipped_but_not_declared_lost() {
     let mut generator = Seed::take("unresponsive drive").generator();

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 /// Enough that the faulty drive is chosen for some rebuilds.
 const OBJECTS: usize = 200;
 
-/// Small enough to be stored inline, and enough to fill a stripe.
+/// Each object is small enough to be stored inline, and together they fill a stripe.
 const SMALL_OBJECTS: usize = 150;
 const SMALL_BYTES: usize = 60_000;
 
@@ -99,7 +99,7 @@ async fn packing_detects_lost_writes() {
         assert!(started.elapsed() < TIMEOUT, "nothing is packed: {status:#}");
         std::thread::sleep(Duration::from_millis(200));
     }
-    // A chunk assigned to the faulty drive could not be rebuilt elsewhere, and would keep the stripe degraded.
+    // The stripe must avoid the faulty drive. A chunk there would stay missing, as no other drive is free for a rebuild.
     server.wait_until_redundant(TIMEOUT);
     verify(&s3, &objects).await;
     let (audit, code) = server.cli(&["audit", "--physical"]);

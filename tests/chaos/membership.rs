@@ -188,7 +188,7 @@ fn doctor_reports_clock_skew() {
         "{cli_output}"
     );
     assert_eq!(cli_output.matches("the clock of node").count(), 1, "{cli_output}");
-    // `Date` comes from the node's clock, and not from hyper's cache, which does not follow a step back.
+    // The `Date` header must come from the node's clock. hyper's cached date would not follow a clock that steps back.
     let date = r#"date +%s -d "$(curl -sI http://10.0.0.2:9000/bucket | sed -n 's/^date: //Ip' | tr -d '\r')""#;
     testbed.run_until_ok("one", &format!("test $({date}) -gt $(($(date +%s) + 3000))"));
 }

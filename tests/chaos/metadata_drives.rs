@@ -32,7 +32,7 @@ impl Machine {
         self.home.path().join(format!("flash-{number}"))
     }
 
-    /// With the first `flash` metadata drives, and a small memtable.
+    /// Configures a server with the first `flash` metadata drives, and with a small memtable.
     fn launch(&self, flash: usize) -> Launch {
         let paths: Vec<String> = (1..=flash).map(|number| self.flash(number).display().to_string()).collect();
         let launch = Launch::server(CAIRN, &self.home.path().join("state"), &self.drives);
@@ -138,7 +138,7 @@ async fn cache_drive_can_be_deleted_at_any_time() {
     other.launch(1).start().stop();
     assert_refused(&swapped(&machine.drives, &other.flash(1)), "flash-1 belongs to");
 
-    // A drive that is only a cache can simply be left out at the next start.
+    // A metadata drive that serves only as a cache can simply be left out at the next start.
     model.verify(&machine.launch(0).start().s3()).await;
 }
 
@@ -224,7 +224,7 @@ async fn outdated_log_on_the_data_drives_is_not_used_when_all_metadata_drives_ar
     assert_eq!(server.s3().get(BUCKET, "kept").await.ok(), body(1));
     server.kill();
 
-    // Now they look newly formatted.
+    // Delete the log files of the metadata drives, so that these drives look newly formatted.
     for file in flash.iter().flat_map(|dir| fs::read_dir(dir.join("log")).unwrap()) {
         fs::remove_file(file.unwrap().path()).unwrap();
     }

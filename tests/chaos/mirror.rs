@@ -45,7 +45,7 @@ async fn form(launch: Launch) -> Server {
     server
 }
 
-/// Too large to be stored inline.
+/// Returns a body that is too large to be stored inline.
 fn body(key: &str) -> Bytes {
     key.repeat(50_000).into()
 }
@@ -75,7 +75,7 @@ fn word_after<'a>(text: &'a str, prefix: &str) -> &'a str {
     text.split(prefix).nth(1).unwrap_or_else(|| panic!("{text}")).split(' ').next().unwrap()
 }
 
-/// Follows the remedy of a finding.
+/// Runs the `cairn drive replace` that the finding `kind` suggests, with `new` as the replacement.
 fn replace(server: &Server, kind: &str, new: &Path) {
     let remedy = finding(server, kind).unwrap()["remedy"].to_string();
     fs::create_dir(new).unwrap();
@@ -237,7 +237,7 @@ async fn witness_from_a_backup_does_not_confirm_a_drive() {
     copy_dir(&backup, &machine.state);
     let error = assert_start_fails(&machine.only(1), &["may have continued", "The last change"]);
     put(&machine.only(1).args(&["--without", word_after(&error, "--without ")]).start(), "second").await;
-    // Each drive has now accepted writes without the other, as a write quorum of one.
+    // Each drive has now accepted writes while the other was absent, so their logs have diverged.
     assert_start_fails(&machine.only(0), &["are stale"]);
     assert_start_fails(&machine.all(), &["divergent histories", "disk-1"]);
 }
@@ -315,7 +315,7 @@ async fn drive_that_has_lost_the_end_of_its_log_does_not_overrule_the_complete_o
     let machine = Machine::new(home.path(), 2);
     let server = form(machine.all()).await;
     let snapshot = home.path().join("snapshot");
-    // A hard link preserves the file's identity.
+    // Save the witness file as a hard link, because the server would not trust a copy, which has another inode.
     let earlier_witness = home.path().join("witness");
     fs::hard_link(machine.witness(), &earlier_witness).unwrap();
     copy_dir(&machine.drives[0].join("log"), &snapshot);
@@ -409,7 +409,7 @@ async fn damaged_last_write_is_given_up_only_on_request() {
     let error = assert_start_fails(&machine.only(0), &["was damaged"]);
     put(&machine.only(0).args(&["--without", word_after(&error, "--without ")]).start(), "after").await;
 
-    // `--without` has given up that write, so the drive returns without a flag.
+    // `--without` has declared the damaged write lost, so the other drive can return without `--accept-loss`.
     machine.all().start().wait_until_redundant(TIMEOUT);
     assert_has(&machine.all().start(), &["before", "after"]).await;
 }
@@ -419,7 +419,7 @@ async fn rollback_of_the_state_directory_never_overwrites_the_current_drive() {
     let home = tempfile::tempdir().unwrap();
     let machine = Machine::new(home.path(), 2);
     let server = form(machine.all()).await;
-    // Like a filesystem snapshot, a hard link preserves the file's identity.
+    // Save the witness file as a hard link, which keeps its inode, as a filesystem snapshot would.
     let [running, stopped] = ["running", "stopped"].map(|name| home.path().join(name));
     fs::hard_link(machine.witness(), &running).unwrap();
     let record: Value = serde_json::from_slice(&fs::read(&running).unwrap()).unwrap();

@@ -22,7 +22,7 @@ const MACHINES: [&str; 3] = ["one", "two", "three"];
 const CERT_FLAGS: &str =
     "--node-cert /etc/cairn/node.crt --node-key /etc/cairn/node.key --node-ca /etc/cairn/nodes-ca.crt";
 
-/// Certificate files are reloaded every ten seconds.
+/// Allows for several reloads of the certificate files, which happen every ten seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates a CA and one shared node certificate, and installs them on each machine.

@@ -25,7 +25,7 @@ use serde_json::Value;
 use crate::workload::BUCKET;
 use crate::{CAIRN, long};
 
-/// A batch holds at most one object per writer, which stays below the 64 KiB threshold for a stripe.
+/// A batch holds at most one object per writer, so with three writers it stays below the 64 KiB that would get a stripe.
 const WRITERS: usize = 3;
 const OBJECT_BYTES: Range<usize> = 8_000..21_000;
 
@@ -104,7 +104,7 @@ async fn kill(server: Server, packing: bool, after: Duration) -> Launch {
     server.kill()
 }
 
-/// The audit report once less than a stripe remains inline, when no chunk write is in flight.
+/// Waits until too few inline bytes remain to fill a stripe, so that packing is idle, and returns the audit report.
 fn audit_when_idle(cli: impl Fn(&[&str]) -> (String, i32)) -> Value {
     let started = Instant::now();
     loop {

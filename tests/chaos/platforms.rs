@@ -71,7 +71,7 @@ fn portable_cluster_stops_a_node_that_was_restarted_manually() {
     assert!(cairn_platform::process::has_exited(node.pid));
 }
 
-/// Each processor has its own code for hashes and parity. What one build writes, both must verify and reconstruct.
+/// Each CPU architecture has its own code for hashes and parity. Both builds must verify and decode what one of them wrote.
 #[tokio::test]
 async fn builds_agree_on_checksums_and_parity() {
     if !cairn_harness::long_or_selected() {

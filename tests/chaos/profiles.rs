@@ -101,7 +101,7 @@ async fn reencoding_waits_for_earlier_multipart_uploads() {
     s3.request("PUT", &path, &format!("partNumber=1&uploadId={upload}"), &[], part.clone()).await.ok();
 
     json(&server, &["profile", "apply", BUCKET, "NARROW", "--yes"]).await;
-    // The job must report what blocks it.
+    // While the upload is unfinished, the re-encoding job must report that it waits for that upload.
     let started = Instant::now();
     loop {
         let status: Value = serde_json::from_str(&server.cli_async(&["status", "--json"]).await.0).unwrap();

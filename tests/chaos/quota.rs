@@ -20,7 +20,7 @@ async fn quota_is_exact_with_concurrent_writers() {
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), 3);
     let gateways: Vec<S3> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
     gateways[0].make_bucket(BUCKET).await.ok();
-    // The remainder is too small for another object.
+    // The quota has room for `FIT` objects and 999 more bytes, which are too few for another object.
     let (cli_output, code) =
         cluster.cli(&["limit", "set", "--bucket", BUCKET, "--bytes", &(FIT * OBJECT_BYTES + 999).to_string()]);
     assert!(code == 0 && cli_output.contains("118.2 KiB"), "{cli_output}");

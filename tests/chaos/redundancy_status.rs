@@ -70,7 +70,8 @@ fn counted(margins: &BTreeMap<String, usize>) -> BTreeMap<String, u64> {
     counts
 }
 
-/// The status from a scan that started after this call. If repair is paused, work in flight has finished by then.
+/// Returns the status from a reconciliation scan that started after this call. Repairs that were in flight at a pause are done by
+/// then.
 async fn status_after_scan(server: &Server, s3: &S3) -> Value {
     assert_eq!(server.cli(&["repair", "run"]).1, 0);
     let audit: Value = serde_json::from_str(&server.cli(&["audit", "--json"]).0).unwrap();
@@ -91,7 +92,7 @@ async fn compare(server: &Server, s3: &S3) -> BTreeMap<String, u64> {
         let before = actual_margins(s3).await;
         let status = status_after_scan(server, s3).await;
         if before != actual_margins(s3).await {
-            // Work that started before the pause has only just finished.
+            // A repair that began before the pause has changed the drives meanwhile, so compare again.
             continue;
         }
         let (data, found) = (&status["data"], counted(&before));

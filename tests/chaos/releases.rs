@@ -34,12 +34,12 @@ const REFUSED_ARCHIVE: &str = "0.1.0.tar.xz";
 /// An archive whose log and backup still have entries that release 0.1.0 wrote.
 const FINALIZED_ARCHIVE: &str = "0.1.0-finalized.tar.xz";
 
-/// The responses expected from a release's archive. They must not depend on the date, the directory or the user.
+/// The responses expected from a release's archive. They must not depend on the date, the directory or the OS user.
 #[derive(Default, Serialize, Deserialize)]
 struct Expected {
     /// Requests that change nothing.
     reads: Vec<Exchange>,
-    /// Requests that change what the release wrote, and their reads, in order.
+    /// Requests that change the archived data, and reads that check those changes, in the order in which they are sent.
     writes: Vec<Exchange>,
     /// Requests to check after restoring the backup that includes object data.
     #[serde(default)]
@@ -186,8 +186,8 @@ async fn data_of_every_release_is_read_without_two_drives() {
 
 const RESTORE: &[&str] = &["restore", "--from", "backup", "--key-file", "backup.key"];
 
-/// A restore replays the log and compares the state hash with the one that the release recorded, so this also notices if an old entry now
-/// has other effects.
+/// A restore replays the log and checks the state hash that the old release recorded, so this test fails if an old entry now has
+/// other effects.
 #[test]
 fn backups_of_every_release_can_be_restored() {
     for (home, _) in releases() {
@@ -201,7 +201,7 @@ fn backups_of_every_release_can_be_restored() {
     }
 }
 
-/// The hash of each file. It omits the locks, and the journals of the operation log, which begin a new epoch whenever they are opened.
+/// Hashes each file below `dir`, except the lock files and the operation log, which changes whenever it is opened.
 fn file_hashes(dir: &Path) -> BTreeMap<PathBuf, String> {
     let mut hashes = BTreeMap::new();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {

@@ -113,7 +113,7 @@ async fn profile_change_resumes_after_crash_at_each_failpoint() {
         [Failpoint::ExtentsRead, Failpoint::StripeWritten, Failpoint::StripeReadBack, Failpoint::ExtentsMoved];
     for (failpoint, class) in failpoints.into_iter().zip(["NARROW", "STANDARD"].into_iter().cycle()) {
         let server = with_failpoint(&launch, failpoint).start();
-        // The server may crash before it responds. The request is committed before any work starts.
+        // Ignore the result: the server may crash before it responds, but it commits the change before it starts re-encoding.
         server.cli(&["profile", "apply", BUCKET, class, "--yes"]);
         assert_aborted(server.wait_for_exit(TIMEOUT), failpoint);
         let server = launch.start();

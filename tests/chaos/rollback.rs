@@ -56,7 +56,7 @@ impl Machine {
         self.backup_paths(backup).iter().for_each(|(live, saved)| copy(live, saved));
     }
 
-    /// Takes a crash-consistent backup, as a filesystem snapshot would. The server's sessions are alive in it.
+    /// Takes a crash-consistent backup, as a filesystem snapshot would. The server's sessions are still open in that backup.
     fn back_up_running(&self, server: &Server, backup: &str) {
         run(Command::new("kill").args(["-STOP", &server.pid().to_string()]));
         self.back_up(backup);
@@ -115,7 +115,7 @@ fn reasons(quarantine: &Value) -> BTreeSet<&str> {
     quarantine["sessions"].as_array().unwrap().iter().map(|session| session["reason"].as_str().unwrap()).collect()
 }
 
-/// The bits of an object's write counter that change when its session is renewed.
+/// Returns the high bits of the counter in the write id of an object's stripe. They change when the session is renewed.
 fn renewal_of(server: &Server, key: &str) -> u64 {
     let placement = json(server, &["placement", "explain", &format!("{BUCKET}/{key}")]);
     let stripe = placement["extents"][0]["stripe"]["id"].as_str().unwrap();

@@ -82,7 +82,7 @@ async fn scrub_finds_corruption_and_repair_rebuilds_it() {
     s3.put(BUCKET, "object", body.clone()).await.ok();
     cluster.wait_until("fully redundant", TIMEOUT, |status| status["fully_redundant"] == true);
 
-    // `identify` works for local and remote drives, and maps the file to its drive.
+    // Corrupt a chunk. `drive identify`, which must work for the drives of every node, then shows which drive has the file.
     let corrupted = try_corrupt(&home.path().join("data"), &body[..64]).expect("the object is in a file");
     let before = passes(&cli_json(&cluster, &["scrub", "status"]));
     assert_eq!(Some(before.len()), cli_json(&cluster, &["drive", "ls"]).as_array().map(Vec::len), "{before:?}");
@@ -110,7 +110,7 @@ async fn scrub_finds_corruption_and_repair_rebuilds_it() {
     let rebuilt = |status: &Value| status["repair"]["chunks_rebuilt"].as_u64();
     cluster.wait_until("rebuilt", TIMEOUT, |status| rebuilt(status) == Some(1) && status["fully_redundant"] == true);
 
-    // The repair does not clear the warning, and every node reports it.
+    // The warning about the damaged chunk remains after the rebuild, and every node reports it.
     let name = cli_json(&cluster, &["drive", "identify", drive])["label"].as_str().unwrap().to_owned();
     for node in &nodes {
         for command in ["status", "doctor"] {

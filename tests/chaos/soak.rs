@@ -44,8 +44,8 @@ struct Gauge {
 }
 
 impl Gauge {
-    /// Compares the last third of the run with the third before it. A leak raises the floor of a sawtooth (its first
-    /// decile) and its peaks (the ninth); a burst of other work on the machine raises only one of them.
+    /// Compares the last third of the run with the middle third. Only a rise of both the 10th and the 90th percentile counts as
+    /// growth: a leak raises both, but a burst of other work on the machine raises only one.
     fn trend(&self, seconds: f64) -> (Vec<String>, bool) {
         let decile = |third: u32, percent: usize| {
             let within = self.points.iter().filter(|(at, _)| (at * 3.0 / seconds) as u32 == third);

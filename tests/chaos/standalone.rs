@@ -137,7 +137,7 @@ async fn drive_is_replaced_under_load() {
     assert_ne!(assert_start_fails.1, 0, "a healthy drive must not be replaced");
     server.stop();
 
-    // The server keeps syncing to unlinked files, and must detect that shortly.
+    // Delete a drive under the running server. Syncs of its unlinked files still succeed, but it must soon detect the loss.
     let server = Launch::server(CAIRN, &state, &drives).start();
     destroy(&drives[2]);
     let started = std::time::Instant::now();
@@ -281,8 +281,9 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     let server = Launch::server(CAIRN, &state, &drives).start();
     model.verify(&server.s3()).await;
     server.stop();
-    // Make sure that the first three drives together have every log group; hedged writes may have put one only on the last three.
-    // A start with a blank log copies each group to three of these five drives, so to at least one of the first three.
+    // Make sure that the first three drives together have every log group, since hedged writes may have put a group only on the
+    // last three. When one drive's log is blank, a start copies each group to three of these five drives, which includes at least
+    // one of the first three.
     for segment in fs::read_dir(drives[4].join("log")).unwrap() {
         fs::remove_file(segment.unwrap().path()).unwrap();
     }
@@ -364,7 +365,7 @@ async fn one_disk_starts_with_damaged_entries_after_a_clean_stop() {
     let launch = || Launch::server(CAIRN, &state, &drives);
     let server = launch().start();
     server.s3().make_bucket(BUCKET).await.ok();
-    // Enough objects that Raft's binary search for the terms reads one of the entries corrupted below.
+    // Write enough entries that one of those corrupted below is read at startup, when Raft searches the log for its terms.
     let bodies = Vec::from_iter((0..40).map(|number| format!("the body of object {number:02}")));
     for (number, body) in bodies.iter().enumerate() {
         server.s3().put(BUCKET, &number.to_string(), body.clone().into()).await.ok();
@@ -411,7 +412,7 @@ async fn mirror_loses_no_write_with_both_epoch_records() {
     for drive in &drives {
         let segment = drive.join("log/0000000001.segment");
         let mut bytes = fs::read(&segment).unwrap();
-        // The first group of the journal: its header, and the epoch record.
+        // Overwrite the first group of the journal, which consists of its header and the epoch record.
         bytes[4096..3 * 4096].fill(0x55);
         fs::write(segment, bytes).unwrap();
     }
@@ -434,7 +435,7 @@ async fn two_drive_server_without_auto_heal_is_read_only_until_missing_drive_is_
     s3.make_bucket(BUCKET).await.ok();
     s3.put(BUCKET, "kept", Bytes::from_static(b"on both")).await.ok();
     server.stop();
-    // One of two drives has all the data, but writes need both.
+    // The remaining drive has all the data, so reads work. Without auto-heal, writes need both drives and are refused.
     let server = Launch::server(CAIRN, &state, &drives[..1]).args(&["--auto-heal=false"]).start();
     let s3 = server.s3();
     assert_eq!(s3.get(BUCKET, "kept").await.ok(), Bytes::from_static(b"on both"));

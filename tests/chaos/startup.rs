@@ -21,7 +21,7 @@ fn assert_start_fails(launch: &Launch, fragments: &[&str]) {
 
 #[test]
 fn startup_takes_under_a_second() {
-    // A slow machine fails this test, so it is not among those that every change must pass.
+    // This test measures speed and would fail on a slow machine, so it runs only in the long mode.
     if !crate::long() {
         return;
     }

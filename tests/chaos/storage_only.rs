@@ -169,7 +169,7 @@ async fn node_deletes_its_log_only_after_its_vote_has_moved() {
         testbed.start(machine);
     };
 
-    // No learner can replace this voter.
+    // The voter `three` must refuse to become storage-only, because no learner can take over its vote.
     testbed.stop("three");
     set_roles(&testbed, "three", &[Role::Storage]);
     assert!(testbed.start_expecting_failure("three").contains("no other node can replace it"));
@@ -185,7 +185,7 @@ async fn node_deletes_its_log_only_after_its_vote_has_moved() {
     assert!(node(&status, 3)["member"].is_null() && node(&status, 4)["is_voter"] == true, "{status:#}");
     assert_eq!(status["metadata"]["voters"], 3);
 
-    // Without this voter there is no quorum.
+    // With `four` down, the quorum needs the voter `two`, so `two` cannot become storage-only.
     ["two", "four"].into_iter().for_each(|machine| testbed.kill(machine));
     set_roles(&testbed, "two", &[Role::Storage]);
     let log = testbed.path("two", "log");

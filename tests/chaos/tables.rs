@@ -117,7 +117,7 @@ impl Writers {
         }
     }
 
-    /// Returns the final responses that the writer has seen.
+    /// Commits a transaction, sometimes by duplicate or abandoned requests. Returns the responses that have a known outcome.
     async fn commit(&self, transaction: &Value) -> Vec<Response> {
         let send = || {
             Box::pin(self.retry(async |client| {

@@ -69,7 +69,7 @@ impl Home {
         fs::read_dir(self.path("tmp")).unwrap().map(|entry| entry.unwrap().path()).collect()
     }
 
-    /// Returns the error, which is one line that contains `expected`.
+    /// Checks that the command fails with one line that contains `expected`, and returns that line.
     pub fn assert_fails(&self, command: &mut Command, expected: &str) -> String {
         let mut process = Running::spawn(command.stderr(Stdio::piped()));
         let code = process.wait();
@@ -93,7 +93,7 @@ impl Running {
         BufReader::new(self.0.stdout.take().unwrap()).lines().map(Result::unwrap)
     }
 
-    /// Reads the line of `--json`, and closes the pipe.
+    /// Reads the line that `--json` prints at startup, closes the pipe, and returns a client for the server.
     fn ready(&mut self) -> S3 {
         let line: serde_json::Value = serde_json::from_str(&self.lines().next().unwrap()).unwrap();
         S3::new(line["endpoint"].as_str().unwrap(), serde_json::from_value(line.clone()).unwrap())
@@ -310,7 +310,7 @@ fn server_exits_when_its_parent_is_killed() {
         let mut parent = Running::spawn(home.command("/bin/sh").arg("-c").arg(format!("{child} & wait")));
         let mut lines = parent.lines();
         assert!(lines.next().is_some());
-        // It remains as a zombie.
+        // Kill the parent without waiting for it. The server must notice its exit although it remains as a zombie.
         parent.0.kill().unwrap();
         wait_until("the directory is removed", || home.temporary_dirs().is_empty());
         assert_eq!(lines.next(), None);

@@ -10,8 +10,8 @@ use crate::report::{Chart, Points, Report, Span, Table};
 /// A run is divided into about this many intervals, so that memory does not depend on the number of requests.
 const INTERVALS: u32 = 360;
 
-/// `CAIRN_DURATION` if it is set. Otherwise `long`, if `CAIRN_LONG` is set or the command line names `test` in full, as the cargo
-/// aliases do. `None` if the test should be skipped.
+/// Returns how long to run: `CAIRN_DURATION` if it is set, or else `long` if `CAIRN_LONG` is set or the command line names `test`
+/// in full, as the cargo aliases do. `None` means that the test is skipped.
 pub fn duration(test: &str, long: Duration) -> Option<Duration> {
     match std::env::var("CAIRN_DURATION") {
         Ok(text) => Some(cairn_loadgen::quantity::parse_duration(&text).expect("CAIRN_DURATION is a duration")),
@@ -41,7 +41,7 @@ struct Recorded {
     intervals: u32,
     /// The latencies of the current interval's successful requests, in milliseconds.
     latencies: Vec<f64>,
-    /// The current interval's requests that succeeded, were rejected, and have an unknown outcome.
+    /// How many requests of the current interval succeeded, were rejected, or have an unknown outcome.
     counts: [u32; 3],
     p50: Points,
     p99: Points,

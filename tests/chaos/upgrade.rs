@@ -14,7 +14,7 @@ const EARLIER: [&str; 2] = ["--state-machine-version", "11"];
 
 const TOO_OLD: &str = "supports only up to 11; upgrade this node";
 
-/// The previous release does not know the condition key of this policy.
+/// Puts a bucket policy with a condition key that the previous release does not know.
 async fn use_new_feature(s3: &S3) -> Response {
     let statement = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:GetObjectTagging", "Resource": "arn:aws:s3:::photos/*",
         "Condition": {"NumericLessThan": {"s3:TlsVersion": "1.2"}}});

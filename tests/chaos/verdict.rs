@@ -178,7 +178,7 @@ async fn margin_is_known_while_the_dead_repair_leader_holds_the_lease() {
     cluster.wait_until("full redundancy", TIMEOUT, |it| it["fully_redundant"] == true && it["metadata"]["voters"] == 3);
     let leader = cluster.status()["repair"]["node"].take();
     cluster.kill(&cluster.nodes().into_iter().find(|node| leader == node.id).unwrap());
-    // The first status after the election must be right.
+    // The new repair leader's very first report on the data must already count the dead node.
     cluster.wait_until("a status", TIMEOUT, |status| {
         if status["data"].is_object() {
             assert_eq!(status["data"]["survives_drives"], 0, "{:#}", status["reasons"]);

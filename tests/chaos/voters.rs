@@ -69,7 +69,7 @@ async fn voter_survives_the_loss_of_one_drive() {
     let drive = format!("drive-{}", of_three.number);
     destroy(cluster.dir(of_three).join(&drive));
     model.write_through(&gateways, &mut generator, 6, 40).await;
-    // On a slow machine the drive has been rebuilt by now.
+    // Check the failed drives and not the redundancy, because on a slow machine the data may already be rebuilt.
     cluster.wait_until("the drive failure is detected", TIMEOUT, |it| it["verdict"]["failed_drives"][0].is_string());
     assert_eq!(wait_for_vote(&cluster, "the node still votes", of_three, 3), before);
     let dir = cluster.dir(of_three);
@@ -200,7 +200,7 @@ async fn node_with_corrupt_log_resyncs_from_peers() {
     let before = wait_for_vote(&cluster, "all vote", &victim, 3);
     let s3 = cluster.s3(&leader);
     s3.make_bucket(BUCKET).await.ok();
-    // The body is stored inline in the log. Later entries move it away from the tail, which is verified at startup.
+    // The body is stored inline in a log entry. Append more entries, because a start verifies the tail of the log.
     let body = Bytes::from(vec![0xAB; 60_000]);
     s3.put(BUCKET, "rotten", body.clone()).await.ok();
     for number in 0..50 {

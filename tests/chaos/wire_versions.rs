@@ -19,7 +19,7 @@ const VERSION_MISMATCH: u8 = 1;
 
 type Handshake = [u8; HANDSHAKE_BYTES];
 
-/// Builds a handshake message. `before` is the hello if the message is a response.
+/// Builds a handshake message. For a response, `before` is the hello that it responds to; for a hello, it is empty.
 fn handshake(cluster: &ClusterFile, version: u16, (kind, detail): (u8, u8), before: &[u8]) -> Handshake {
     let mut bytes = [0; HANDSHAKE_BYTES];
     bytes[..8].copy_from_slice(b"CairnNet");

@@ -16,10 +16,11 @@ fn find_program(names: &[&str]) -> Option<PathBuf> {
     names.iter().flat_map(|name| dirs.iter().map(move |dir| dir.join(name))).find(|path| path.is_file())
 }
 
-/// The scripts whose redirects and cookies depend on the address. The others run behind the proxy only with `CAIRN_LONG=1`.
+/// The scripts that always run behind the proxy too, because their redirects and cookies depend on the address. The others do so
+/// only with `CAIRN_LONG=1`.
 const ALWAYS_BEHIND_PROXY: [&str; 2] = ["login", "oidc"];
 
-/// Slow scripts for pages whose operations also have tests through the APIs.
+/// Scripts that run only in the long mode or by name. They are slow, and API tests cover the same operations.
 const SLOW: [&str; 9] =
     ["access", "activity", "buckets", "history", "proxies", "rules", "tables", "uploads", "web_application"];
 
@@ -81,7 +82,7 @@ scripts!(
     transfers, uploads
 );
 
-/// This script does not use the console, so a proxy before it changes nothing.
+/// Not run behind the proxy, because this script does not use the console.
 #[test]
 fn web_application() {
     run("web_application", false);

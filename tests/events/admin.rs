@@ -22,7 +22,7 @@ const SIGNING_KEY: &str = "signing-key-5d41402abc4b";
 const TOKEN: &str = "bearer-token-7d793037a076";
 const QUERY: &str = "query-secret-9e107d9d372b";
 
-/// A server with a verbose log in a file, and all that the commands have printed.
+/// A server that writes a verbose log to a file, and the collected output of the commands that were run against it.
 struct Operator {
     server: Server,
     printed: RefCell<String>,

@@ -95,7 +95,7 @@ struct Sites {
 impl Sites {
     async fn start() -> Self {
         let link = Arc::new(Link { round_trip: ROUND_TRIP, ..Link::default() });
-        // Signatures are also checked against the real clock.
+        // Start the simulated clock at the real time, because `s3s` checks signatures against the system clock.
         let clock = SimulatedClock::at(SystemClock::start().wall());
         let env = Environment { clock, s3_transport: Some(link.clone()), ..environment() };
         let node = Node::start(&env).await;
@@ -173,7 +173,7 @@ impl Sites {
         self.replicated().await.comparison.unwrap()
     }
 
-    /// Drops the job's workers.
+    /// Pauses a job, and waits until its workers have been dropped.
     async fn pause(&self, job: &JobSpec) {
         assert!(self.node.control("pause", job).await);
         sleep(Duration::from_secs(5)).await;
@@ -267,7 +267,7 @@ async fn repair_destroys_only_what_its_plan_has_found() {
     assert!(repair(Some(&plan.id)).await);
     assert_eq!(result().await, (4, 1));
 
-    // A pause replaces the worker, and the new worker does not know which differences the plan has found.
+    // Pausing replaces the worker. The new one does not know the differences that the plan found, so it repairs nothing.
     let plan = sites.verify(false).await;
     sites.pause(catalog::REPLICATION).await;
     assert!(repair(Some(&plan.id)).await);
@@ -320,7 +320,7 @@ async fn assert_backlog_spares_a_copy(stored_source: fn(&str) -> &str) {
     sites.pause(catalog::REPLICATION).await;
     sites.data.delete("k1", Vec::new()).await.unwrap();
     sleep(Duration::from_secs(2)).await;
-    // Like CopyObject, this keeps the metadata of `k0`.
+    // Write `k1` at the target with the metadata of the replica `k0`, as a CopyObject there would.
     let metadata = sites.copy.head(ObjectRef::current("k0")).await.unwrap().metadata;
     let headers = metadata
         .into_iter()
@@ -368,7 +368,8 @@ async fn buckets_that_replicate_to_each_other_are_stopped_or_refused() {
         sites.copy.client().send(sites.copy.request(method).query("replication", "").body(body)).await.map(drop)
     };
     let reverse = crate::replication::everything_to("back");
-    // An empty bucket does not show that it has a rule.
+    // Give the target a rule in the reverse direction. It is accepted, because the bucket `data` is still empty and so cannot
+    // reveal its own rule.
     configure(Method::PUT, reverse.clone()).await.unwrap();
     write(&sites.data, "key", "first").await;
     sites.stopped("data").await;

@@ -63,7 +63,7 @@ impl Node {
         Self(Box::pin(starting).await.unwrap())
     }
 
-    /// `None` if the request is refused.
+    /// Sends a request to the admin API, and returns the response body. `None` if the request is refused.
     pub async fn call(&self, method: &str, path: &str, body: String) -> Option<Bytes> {
         let path = &format!("/.cairn/v1/{path}");
         let request = Request { method, host: "127.0.0.1:9000", path, query: "", body: Some(body.as_bytes()) };

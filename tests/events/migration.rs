@@ -141,8 +141,8 @@ async fn versions_and_delete_markers_of_one_second_keep_their_order() {
     let home = tempfile::tempdir().unwrap();
     let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
     let source = old.s3();
-    // Each name spells the key's history: `v` is a version and `d` a delete marker. The listings of the first two look like those
-    // of a server that sends the markers separately.
+    // Each bucket's name spells the history of its key: `v` is a version and `d` a delete marker. The listings of the first two
+    // buckets cannot be told from those of a server that lists all delete markers apart from the versions.
     let buckets = ["vvvdd", "dddvv", "vdvddv"];
     for bucket in buckets {
         source.make_bucket(bucket).await.ok();
@@ -277,7 +277,7 @@ async fn version_that_the_source_adds_is_not_taken_for_one_that_a_client_removed
     assert_eq!(versions(&s3, "data").await, before);
     assert_refused(&server, "migrate finish data", "resolved by hand");
 
-    // The source's version is written later, but its copy is inserted as older than the client's version.
+    // The source writes `new` after the client did, but the copy of the source's version is inserted as the older one.
     s3.put("data", "new", "client".into()).await.ok();
     migrate(&server, "verify data --wait", 3).await;
     put("/data/new").await;
@@ -482,7 +482,7 @@ async fn moments_during_a_migration_are_refused() {
     assert_eq!(s3.get(&alias, "own").await.ok(), "written here");
     assert_eq!([s3.get(&alias, "late").await.status(), s3.get(&alias, "").await.status()], [Some(400); 2]);
 
-    // The last change before this time is an import.
+    // Take a snapshot at a time whose latest change is an object that the migration imported.
     let now = cairn_metadata::query::Moment::Time(cairn_core::clock::SystemClock::start().wall());
     assert_eq!(cli(&server, &format!("snapshot create data complete --at {now}")).await.1, 0);
     s3.delete("data", "late").await.ok();
@@ -509,7 +509,7 @@ async fn all_buckets_are_planned_started_and_finished_together() {
         assert_eq!(plan.matches(once).count(), 1, "{once}: {plan}");
     }
 
-    // A refusal removes the destination only if the command has created it.
+    // A refused start removes the destination bucket only if the command itself created that bucket.
     server.s3().make_bucket("existing").await.ok();
     for (bucket, code) in [("fresh", 1), ("existing", 0)] {
         assert_refused(&server, &format!("migrate start old one={bucket} --yes"), "may not use the target");

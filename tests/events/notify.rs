@@ -276,7 +276,7 @@ async fn trimmed_events_are_reported_as_a_gap() {
     let (_home, server, s3) = start();
     let receiver = Receiver::of_new_bucket(&s3, "small").await;
     receiver.set(Behavior::Fail(Reply::Status(503)));
-    // Use the history's size limit to trim the change rows, because a test cannot reach their other limits quickly.
+    // Make the change feed drop changes by limiting the size of the history. Its other limits take too long to reach.
     let limit = ["bucket", "history", "small", "--window", "1h", "--guaranteed", "0s", "--limit", "16KiB"];
     assert_eq!(server.cli_async(&limit).await.1, 0);
     let mut written = Vec::new();

@@ -158,7 +158,7 @@ pub fn everything_to(target: &str) -> String {
     )
 }
 
-/// A key of each kind, and many plain ones.
+/// Writes objects with unusual keys, headers and sizes, and many plain ones.
 async fn fill(source: &Bucket) {
     for key in ["a b+c", "percent %41?&=#", "ünï/çode", "control\u{1}\t", "empty"] {
         source.put(key, if key == "empty" { "" } else { key }, &[]).await;
@@ -236,7 +236,7 @@ async fn minio_becomes_an_equal_replica_and_a_refused_key_blocks_no_other() {
     assert_eq!(site.catch_up(3).await["failures"], 1);
     assert_eq!(replica.head("customer").await.size, 5);
 
-    // MinIO takes this key for `later`.
+    // MinIO treats the key `/later` as `later`, so replicating it would overwrite another object.
     site.bucket.put("/later", "overwritten", &[]).await;
     assert_eq!(site.catch_up(3).await["failures"], 2);
     site.bucket.delete("/later").await;
@@ -282,7 +282,7 @@ impl Replicas {
         Some(Self { proxy: Proxy::start(cairn.server.endpoint()).await, minio, in_minio, cairn })
     }
 
-    /// The bandwidth limit keeps a backlog, so that the kills interrupt transfers.
+    /// Replicates the source to both replicas. A bandwidth limit keeps a backlog, so that the kills interrupt transfers.
     async fn attach(&self, source: &cairn_harness::S3) {
         let mut rules = String::new();
         let (minio, cairn) =

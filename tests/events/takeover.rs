@@ -25,7 +25,7 @@ use crate::{CAIRN, eventually};
 
 const KMS_KEY: (&str, &str) = ("MINIO_KMS_SECRET_KEY", "old-key:MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=");
 
-/// Values of `--import-reserve-percent` that do not depend on the machine's free space.
+/// Values of `--import-reserve-percent` that pause the copy or let it run, however much free space the machine has.
 const PAUSED: &str = "100";
 const COPYING: &str = "0";
 
@@ -68,14 +68,14 @@ impl Site {
         long_or_selected().then(|| Self::start(pool_sizes, None))?
     }
 
-    /// Returns what MinIO has served.
+    /// Records all that MinIO serves, and then kills it.
     async fn stop_minio(&mut self) -> Snapshot {
         let snapshot = Snapshot::take(&self.minio.s3()).await;
         self.minio.kill();
         snapshot
     }
 
-    /// Cairn with MinIO's arguments and variables, and a state directory.
+    /// Configures Cairn with MinIO's arguments and environment variables, and with a separate state directory.
     fn cairn(&self, reserve_percent: &str) -> Launch {
         let home = self.home.path();
         Launch::server(CAIRN, &home.join("state"), &self.pools)

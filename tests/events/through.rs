@@ -215,7 +215,7 @@ async fn check_authorization(endpoint: &str) {
     }
 }
 
-/// Each request depends on an object that only the source has.
+/// Sends requests whose results depend on objects that have not yet been copied from the source.
 async fn change_pending_keys(alice: &S3, root: &S3, model: &mut Model) {
     assert_eq!(status(alice, "PUT /plain/taken", &[("if-none-match", "*")]).await, 412);
     // This refused PUT imports the key's newest version, whose timestamp is later compared with the source's.

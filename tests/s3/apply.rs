@@ -89,7 +89,7 @@ async fn applied_file_takes_effect_once_and_its_export_reproduces_it() {
     assert_eq!(app.delete("photos", "public/a").await.status(), Some(403));
     assert_eq!(app.put("logs", "a", Bytes::new()).await.status(), Some(403));
 
-    // Concurrent runs conflict on every table.
+    // Apply the same file four times at once, so that the runs conflict on every item of the file.
     let second = fresh(&homes[1]).start();
     let runs = [(); 4].map(|()| spawn(command(&second, &[]), &exported, SECRET));
     assert!(runs.map(finish).map(Result::unwrap).iter().any(|printed| printed.contains("created")));

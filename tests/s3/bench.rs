@@ -117,7 +117,7 @@ async fn errors_are_reported_in_one_line() {
     };
     let rejected = run(server.endpoint(), "an unknown secret");
     assert!(rejected.contains("InvalidAccessKeyId") && !rejected.contains("unknown secret"), "{rejected}");
-    // A port with no listener.
+    // Find a port on which nothing listens.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let unreachable = run(&format!("http://{free}"), "x");
     assert!(unreachable.contains("refused"), "{unreachable}");

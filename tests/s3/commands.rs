@@ -1,4 +1,4 @@
-//! The commands of the first minutes: `cairn bucket add` and `rm`, and `cairn env` with a region and with TLS.
+//! The commands that a new user runs first: `cairn bucket add` and `rm`, and `cairn env` with a region and with TLS.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -25,10 +25,10 @@ pub const SSE_C: [(&str, &str); 3] = [
 const SECRET: &str = "this sentence must not reach a drive. ";
 const PLAINTEXT: &str = "this sentence is stored as plaintext. ";
 
-/// Repetitions that give an inline object, a packed object, and one with its own stripes.
+/// How often to repeat a sentence to get an inline object, a packed object, and an object with its own stripes.
 const TIMES: [usize; 3] = [3, 5_000, 80_000];
 
-/// The files below `dir` that contain `text`. They consist mostly of zeros, so NUL is the line separator.
+/// The files below `dir` that contain `text`. Drive files are mostly zeros, so `-z` keeps the lines that grep reads short.
 fn files_containing(text: &str, dir: &Path) -> Vec<String> {
     let found = Command::new("grep").args(["-r", "-l", "-z", "-a", "-F", text]).arg(dir).output().unwrap();
     assert!(found.status.code().is_some_and(|code| code < 2), "{}", String::from_utf8_lossy(&found.stderr));

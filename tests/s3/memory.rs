@@ -22,7 +22,7 @@ fn bytes(pid: u32, figure: &str) -> u64 {
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
 }
 
-/// Excludes the mapped executable, about 20 MiB.
+/// Counts only anonymous memory, and so excludes the mapped executable of about 20 MiB.
 #[tokio::test]
 async fn idle_server_uses_less_than_44_mib() {
     let home = tempfile::tempdir().unwrap();

@@ -42,7 +42,7 @@ async fn idle_connections_do_not_block_a_scraper() {
         idle.push(socket.connect(host.parse().unwrap()).await.unwrap().into_std().unwrap());
     }
     assert_eq!(get(&address, "GET", "/health/live").0, 200);
-    // The scraper did not have to wait until the connections ahead of it had timed out.
+    // An idle connection is still open, so the request above was served without waiting for idle connections to time out.
     let still_open = idle.pop().unwrap().read(&mut [0]).unwrap_err();
     assert_eq!(still_open.kind(), std::io::ErrorKind::WouldBlock);
 }
@@ -179,7 +179,7 @@ async fn health_is_served_on_s3_and_metrics_ports() {
     }
     assert_eq!(get(&metrics, "GET", "/").0, 404);
     assert_eq!(get(&metrics, "POST", "/metrics").0, 405);
-    // On the S3 port this path is a bucket name.
+    // The S3 port has no metrics: there, `/metrics` names a bucket.
     assert_eq!(get(server.endpoint(), "GET", "/metrics").0, 404);
     let program = server.program().to_owned();
     let script = std::process::Command::new(program).args(["completions", "bash"]).output().unwrap();

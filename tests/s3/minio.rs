@@ -23,7 +23,7 @@ struct Mc<'f> {
 impl Fixture {
     fn start() -> Option<Self> {
         let version = Command::new("mc").arg("--version").output();
-        // Midnight Commander has the same name.
+        // Check the version text, because Midnight Commander's program is also called `mc`.
         if !version.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("MinIO")) {
             skip("MinIO's `mc` is not on PATH; install minio-client from conda-forge, as .ci/run does");
             return None;
@@ -226,7 +226,8 @@ fn mc_cannot_exceed_the_permissions_of_its_key() {
     ];
     app.fails("admin accesskey create s", DENIED);
 
-    // Give the user permissions on itself, so that its requests pass the first check, made before the body is decrypted.
+    // Let the user manage its own keys, so that its requests pass the check that is made before the body is decrypted. The check
+    // of the decrypted body must then deny them.
     let own = ["iam:*AccessKey*", "iam:DetachUserPolicy"];
     fixture.write_policy("own.json", &own, "arn:aws:iam:::user/${aws:username}");
     root.ok("admin policy create s own-keys own.json");

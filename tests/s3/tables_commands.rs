@@ -13,7 +13,7 @@ use crate::encryption::SSE_C;
 
 const RESTORE: &str = "tables restore lake --to monday --yes";
 
-/// The arguments of the command that follows `label`, without its endpoint.
+/// Returns the arguments of the `cairn` command that is quoted after `label` in `output`, up to `--endpoint`.
 fn command_after<'a>(output: &'a str, label: &str) -> &'a str {
     let (_, rest) = output.split_once(&format!("{label} `cairn ")).unwrap_or_else(|| panic!("{output}"));
     rest.split_once(" --endpoint ").unwrap().0
@@ -114,8 +114,8 @@ async fn restore_works_in_a_versioned_bucket_whose_default_encryption_has_change
         lake.append("orders").await;
         let before = lake.snapshot(snapshot).await;
         lake.drop_and_purge("orders").await;
-        // Do not use `restore`, which expects a second restore to do nothing. The copies are encrypted differently from the
-        // originals, so they would be copied again.
+        // Do not use `Warehouse::restore`, which expects a second restore to do nothing. The restored files are encrypted
+        // differently from the originals, so a second restore would copy them again.
         lake.json(&format!("tables restore lake --to {snapshot} --yes"));
         assert_eq!(lake.tables().await, before);
     }

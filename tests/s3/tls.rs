@@ -11,7 +11,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 
 use crate::CAIRN;
 
-/// The certificate is reloaded every ten seconds.
+/// Allows for several reloads of the certificate, which happen every ten seconds.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates a CA and a server certificate signed by it.

@@ -86,7 +86,7 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time allowed after the last fault until all nodes serve.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Time allowed after that until full redundancy is restored.
+/// Time allowed to restore full redundancy once all nodes serve.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(180);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -224,7 +224,7 @@ impl World {
         }
     }
 
-    /// Follows the log for the coverage report, and skips what is purged or unreadable. Never returns.
+    /// Reads the operation log for the coverage report, and skips entries that are purged or unreadable. Never returns.
     async fn record_log(&self) {
         let mut next = LogIndex(0);
         for machine in self.machines.iter().cycle() {

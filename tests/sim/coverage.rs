@@ -43,9 +43,9 @@ struct Coverage {
     /// Counts by operation and fault, and then by outcome.
     pairs: BTreeMap<(String, String), BTreeMap<String, u64>>,
     features: BTreeSet<String>,
-    /// The reasons for which Cairn refuses pairs of features.
+    /// For each pair of features that Cairn refuses to combine, the reason.
     refused: BTreeMap<(String, String), &'static str>,
-    /// How often each feature was combined with a later feature or with a fault.
+    /// How often two features, or a feature and a fault, have acted on the same object.
     meetings: BTreeMap<(String, String), u64>,
     /// Counts by file and line.
     log_statements: BTreeMap<(&'static str, u32), u64>,
@@ -54,7 +54,7 @@ struct Coverage {
 }
 
 thread_local! {
-    /// Each simulation runs on one thread.
+    /// The faults that are active in this thread's simulation. Each simulation runs on one thread.
     static ACTIVE_FAULTS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 

@@ -1,4 +1,5 @@
-//! Two unequal sites, with crashes, partitions, rollbacks and changes of roles (invariants 37 and 38).
+//! A primary and a standby with different numbers of drives, under crashes, partitions, rollbacks and changes of roles
+//! (invariants 37 and 38).
 
 mod scenarios;
 pub mod site;

@@ -74,7 +74,7 @@ impl Seeds {
         assert!(failed.is_empty(), "{summary}\n\n{}", failed.join("\n\n"));
     }
 
-    /// The newest first.
+    /// The seeds of this test in `kept-seeds.txt`, newest first.
     fn kept_seeds(&self) -> impl Iterator<Item = u64> + Send {
         let lines = KEPT_SEEDS.lines().rev().filter(|line| !line.is_empty() && !line.starts_with('#'));
         lines.filter_map(|line| {

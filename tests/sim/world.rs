@@ -131,7 +131,7 @@ impl World {
     async fn start(&self, clock: Arc<dyn Clock>) -> anyhow::Result<NodeRuntime> {
         let plan = dev_layout::plan(&self.files, Self::dir(), Some(6))?;
         let env = self.environment(clock);
-        // The cluster file is on the system disk, which the simulation does not fail.
+        // Generate the same cluster file at each start. A real one is on the system disk, which the simulation never fails.
         let (cluster, root_key) = (ClusterFile::generate(&*SeededEntropy::new(1)), RootKeySources::default());
         NodeRuntime::start_dev(
             env,

@@ -286,7 +286,7 @@ fn relative(path: &Path) -> String {
 
 struct Crate {
     folder: String,
-    /// Those of this workspace, without dev-dependencies.
+    /// The workspace crates that it depends on, without dev-dependencies.
     dependencies: Vec<String>,
 }
 
@@ -345,7 +345,7 @@ fn files_have_a_header() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// ADR 0106: `document.rs` accounts for the memory of a body, so nothing else may take one from a connection or collect it.
+/// ADR 0106: only `document.rs` may read a request body into memory, because it charges that memory to the budget.
 #[test]
 fn bodies_are_read_in_one_place() {
     const DOCUMENT: &str = "gateway/src/http/body/document.rs";
@@ -354,9 +354,9 @@ fn bodies_are_read_in_one_place() {
         ("BodyStream", &[]),
         ("into_data_stream", &[]),
         ("body::to_bytes", &[]),
-        // The fields of a POST form need no reservation, and the admin router gets bodies that are already in memory.
+        // The fields of a POST form need no memory reservation, and the admin router gets bodies that are already in memory.
         ("BodyExt", &[DOCUMENT, "gateway/src/s3/post_object.rs", "node/src/admin/router.rs"]),
-        // Adapters that pass frames on.
+        // These files only pass body frames on, without collecting them.
         (
             ".poll_frame(",
             &["gateway/src/http/", "gateway/src/protocol/form_file.rs", "gateway/src/recording/recorder.rs"],
@@ -471,7 +471,7 @@ fn documented_files_and_tests_exist() {
     for path in files(".md") {
         let text = fs::read_to_string(&path).unwrap();
         let names_tests = path.ends_with("docs/invariants.md");
-        // Every second piece is enclosed in backticks.
+        // After a split at backticks, every second piece is a code span.
         for name in text.split('`').skip(1).step_by(2) {
             let found = if name.contains('/') && name.ends_with(".rs") {
                 [root(), path.parent().unwrap()].iter().any(|dir| dir.join(name).exists())
@@ -506,7 +506,7 @@ fn gateway_resolves_bucket_names_only_during_authorization() {
         "gateway/src/authz/explain.rs",
         // Finds the access log for a request that was rejected before its bucket was looked up.
         "gateway/src/recording/recorder.rs",
-        // The target bucket is named in the body, and is authorized by its id in the decision's view.
+        // The target bucket of PutBucketLogging is named in the body. It is looked up in the view that authorized the request.
         "gateway/src/s3/bucket/logging.rs",
         // CORS rules and website configurations are public.
         "gateway/src/web/cors.rs",
@@ -520,7 +520,7 @@ fn gateway_resolves_bucket_names_only_during_authorization() {
     assert_eq!(files(".rs").iter().filter(resolves).map(|path| relative(path)).collect::<Vec<_>>(), allowed);
 }
 
-/// Covers what `clippy::arithmetic_side_effects` does not.
+/// Searches for the unchecked arithmetic that `clippy::arithmetic_side_effects` misses, such as `Iterator::sum`.
 #[test]
 fn state_machine_has_no_unchecked_sum_or_difference() {
     let mut wrong = Vec::new();
@@ -549,7 +549,8 @@ fn state_machine_has_no_unchecked_sum_or_difference() {
 #[test]
 fn only_the_verdict_decides_on_safety() {
     let verdict = ["admin/api/src/api/verdict.rs", "node/src/status/verdict"];
-    // Patterns that repeat the verdict, construct one or read its inputs. Each has the files outside `verdict` that may use it.
+    // Each pattern would duplicate the verdict, construct one or read its inputs. It is listed with the files outside `verdict`
+    // that may contain it.
     let rules: [(&str, &[&str]); 10] = [
         (".fully_redundant", &[]),
         ("status.reasons", &[]),
@@ -645,7 +646,7 @@ fn first_level_modules_have_no_import_cycle() {
             let Ok(inner) = path.strip_prefix(root().join(dir)) else { continue };
             let module = inner.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
             let text = fs::read_to_string(&path).unwrap();
-            // `super` would be a second way to name the crate root.
+            // Forbid paths that reach the crate root through `super`, because this check would miss such imports.
             let outside_tests = text.split("#[cfg(test)]").next().unwrap();
             let to_root = "super::".repeat(inner.iter().count());
             assert!(!outside_tests.contains(&to_root), "{} must use `crate::`", relative(&path));

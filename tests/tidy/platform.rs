@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::{files, relative};
 
-/// Paths and calls that macOS lacks, or that do less there.
+/// Paths and calls that macOS lacks, or that give weaker guarantees there.
 const NOT_PORTABLE: &str = r#""/proc "/sys/ "/dev/shm target_os target_vendor os::linux os::macos libc::
     fsync( fdatasync( syncfs fallocate fadvise statx preadv2 pwritev2 renameat_with inotify eventfd memfd pidfd death_signal
     OFlags::DIRECT OFlags::PATH OFlags::TMPFILE OFlags::NOATIME EMPTY_PATH SeekFrom::Data SeekFrom::Hole

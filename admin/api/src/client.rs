@@ -36,9 +36,7 @@ const S3_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Target {
     /// Its S3 endpoint, such as `http://127.0.0.1:9000`.
     pub endpoint: String,
-    /// The access key.
     pub access_key: String,
-    /// The secret key.
     pub secret_key: String,
     /// The session token of temporary credentials.
     pub session_token: Option<String>,
@@ -53,7 +51,7 @@ impl Target {
     pub fn http_client(&self) -> Result<HttpClient, ClientError> {
         let tls = match self.uri()?.scheme_str() {
             Some("https") => self.trust.config()?,
-            // Loading the system's root certificates takes longer than a plaintext request.
+            // Do not load the system's root certificates for plain HTTP: that would take longer than the request itself.
             Some("http") => Trust::plaintext(),
             _ => return Err(self.invalid()),
         };
@@ -78,13 +76,10 @@ impl Target {
     }
 }
 
-/// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The trusted certificates cannot be loaded.
     #[error(transparent)]
     Trust(#[from] TrustError),
-    /// The endpoint is not an HTTP URL.
     #[error("{0} is not an address such as http://127.0.0.1:9000")]
     InvalidEndpoint(String),
     /// The request cannot be encoded, or the response cannot be decoded.
@@ -101,15 +96,12 @@ pub enum ClientError {
     /// The node has no quorum, and reports its local state.
     #[error("{}", .0.message)]
     NoQuorum(Box<NoQuorumReport>),
-    /// The admin API returned an error.
     #[error(transparent)]
     Api(ApiError),
     /// The request failed before it reached the admin API, for example during authentication.
     #[error("{endpoint} returned {status}: {message}")]
     Http {
-        /// The endpoint.
         endpoint: String,
-        /// The HTTP status.
         status: u16,
         /// The code of the S3 error, such as `NoSuchKey`. Empty for other responses.
         code: String,
@@ -119,7 +111,8 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Whether another node may succeed. A node that reaches a majority but no leader may just have been removed from the voters.
+    /// Whether the request may succeed on another node. That includes a node that reaches a majority of the voters but no leader:
+    /// it may just have been removed from the voters, while the others have a leader.
     pub fn should_try_another_node(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Http { status: 500.., .. } => true,
@@ -139,7 +132,6 @@ impl ClientError {
         }
     }
 
-    /// Whether this is an S3 error with the given code.
     pub fn has_s3_code(&self, expected: &str) -> bool {
         matches!(self, Self::Http { code, .. } if code == expected)
     }
@@ -255,7 +247,7 @@ impl Client {
     }
 }
 
-/// Chooses the error to report: a no-quorum report over an error response, and that over no response.
+/// Chooses which of two errors to report. A no-quorum report is the most useful, then an error response, then a lack of response.
 fn more_informative(earlier: Option<ClientError>, later: ClientError) -> ClientError {
     match (earlier, later) {
         (Some(earlier @ ClientError::NoQuorum(_)), _) | (Some(earlier), ClientError::Unreachable { .. }) => earlier,
@@ -266,13 +258,11 @@ fn more_informative(earlier: Option<ClientError>, later: ClientError) -> ClientE
 /// An encoded request.
 #[derive(Debug, Default)]
 pub struct HttpRequest {
-    /// The HTTP method.
     pub method: Method,
     /// The percent-encoded path.
     pub path: String,
     /// The percent-encoded query string.
     pub query: String,
-    /// The body, or nothing.
     pub body: Bytes,
     timeout: Duration,
 }

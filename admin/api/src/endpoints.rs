@@ -15,7 +15,8 @@ use crate::api::{
 /// The common prefix of all paths.
 pub const PREFIX: &str = "/.cairn/v1/";
 
-/// The action of an endpoint whose handler authorizes the `iam:` actions that the request needs, on the entities that it names.
+/// A placeholder for [`Route::action`]: the endpoint has no fixed action. Its handler derives the `iam:` actions and the entities
+/// from the request, and authorizes them itself.
 pub const IDENTITY: &str = "identity";
 
 /// Endpoints below this path are authorized against the bucket that the request names, not against the cluster.
@@ -37,7 +38,6 @@ pub struct Route {
     pub name: &'static str,
     /// What it does.
     pub summary: &'static str,
-    /// The HTTP method.
     pub method: Method,
     /// The path below [`PREFIX`]. It may end with one `{parameter}`.
     pub path: &'static str,
@@ -73,7 +73,6 @@ impl Route {
         self.action == IDENTITY || self.path.starts_with(BUCKET_SCOPE) || self.path.starts_with(OWN_SCOPE)
     }
 
-    /// Where the fields of a request are sent.
     pub fn input(&self) -> Input {
         match self.path.split_once('{') {
             Some((prefix, name)) => Input::Path { prefix, name: name.trim_end_matches('}') },
@@ -144,7 +143,7 @@ endpoints! {
     RELOAD_KMS: POST "kms/reload", Empty => OK kms::KmsStatus, LONG, "cairn:ReloadMasterKeys";
     /// Checks that a rewrap can start, and returns what depends on the old master key.
     PLAN_REWRAP: GET "kms/rewrap/plan", kms::PlanRewrapRequest => OK kms::RewrapPlan, LONG, "cairn:PlanRewrap";
-    /// Starts a rewrap on the node that receives the request, or joins the same one if it is running.
+    /// Starts a rewrap on the node that receives the request. If the same rewrap is already running there, returns its progress.
     START_REWRAP: POST "kms/rewrap", kms::StartRewrapRequest => OK kms::Rewrap, LONG, "cairn:StartRewrap";
     /// Returns the progress of the latest rewrap on the node that receives the request.
     GET_REWRAP: GET "kms/rewrap", kms::RewrapRequest => OK kms::Rewrap, SHORT, "cairn:GetRewrap";
@@ -211,7 +210,7 @@ endpoints! {
     FINISH_RECOVERY: POST "recovery/finish", recovery::FinishRecoveryRequest => OK recovery::Recovery, LONG, "cairn:FinishRecovery";
     /// Returns a page of the extents that were written after the recovered point.
     LIST_SALVAGE: GET "recovery/salvage", recovery::ListSalvageRequest => OK recovery::SalvagePage, LONG, "cairn:SalvageObjects";
-    /// Returns the bytes of such extents.
+    /// Returns the bytes of extents from the salvage listing.
     READ_SALVAGE: GET "recovery/salvage/data", recovery::ReadSalvageRequest => OK Vec<recovery::SalvageData>, LONG, "cairn:SalvageObjects";
 
     /// Returns a page of buckets with their usage.
@@ -231,7 +230,7 @@ endpoints! {
     SET_DEFAULT_HISTORY: POST "buckets/default-history", history::SettingsChange => OK history::DefaultHistory, LONG, "cairn:SetDefaultHistory";
     /// Removes the past of a key or prefix, also from snapshots. Repeat the request until `next` is null.
     PURGE_HISTORY: POST "buckets/purge-history", history::PurgeHistoryRequest => OK history::PurgedHistory, LONG, "cairn:PurgeHistory";
-    /// Gives up the history and the snapshots of a deleted bucket.
+    /// Permanently deletes the history and the snapshots of a deleted bucket.
     RELEASE_DELETED_BUCKET: POST "buckets/release-deleted", history::DeletedBucketRequest => OK Empty, LONG, "cairn:PurgeHistory";
 
     /// Returns the history settings of a bucket, the space that they cost, and the readable range.
@@ -275,7 +274,7 @@ endpoints! {
     FOLLOW_PRIMARY: POST "standby/follow", standby::FollowRequest => OK standby::PairingResult, LONG, "cairn:ManageStandby";
     /// Makes this site the primary.
     PROMOTE_STANDBY: POST "standby/promote", standby::PromoteRequest => OK standby::StandbyStatus, LONG, "cairn:ManageStandby";
-    /// Changes the address of the other site, or how long received history is kept. Needs a site key.
+    /// Changes the address of the other site, or how long a standby keeps overwritten and deleted data. Needs a site key.
     SET_STANDBY: POST "standby/settings", standby::StandbySettings => OK standby::StandbyStatus, SHORT, "cairn:ManageStandby";
     /// Ends the pairing at the primary, which then no longer serves the other site or acts on its requests.
     REMOVE_STANDBY: POST "standby/remove", Empty => OK standby::StandbyStatus, SHORT, "cairn:ManageStandby";
@@ -356,7 +355,8 @@ endpoints! {
     GET_TRACE: GET "trace", trace::TraceRequest => OK trace::TracePage, SHORT, "cairn:GetTrace";
     /// Counts requests for two seconds, and lists the running ones. Callers without permission for this action see only their own requests.
     GET_CLIENTS: GET "usage/clients", clients::ClientsRequest => OK clients::Clients, SHORT, "cairn:GetTrace";
-    /// Returns a page of a scan of the used space. It covers the buckets whose history the caller may list. The action is needed only to see other users' names.
+    /// Returns a page of a scan of the used space in the buckets whose history the caller may list. Without permission for this
+    /// action, the names of other users are hidden.
     GET_SPACE: GET "usage/space", space::SpaceRequest => OK space::SpacePage, SHORT, "cairn:GetSpace";
     /// Returns the settings, drives, recent log lines and metrics of one node, without secrets and object names.
     GET_REPORT: GET "report", report::ReportRequest => OK report::ReportFiles, SHORT, "cairn:GetReport";

@@ -49,7 +49,6 @@ pub enum ErrorCode {
 }
 
 impl ErrorCode {
-    /// The HTTP status of a response with this code.
     pub fn status(self) -> StatusCode {
         match self {
             Self::InvalidRequest => StatusCode::BAD_REQUEST,
@@ -66,27 +65,22 @@ impl ErrorCode {
 }
 
 impl ApiError {
-    /// An error with the given code.
     pub fn new(code: ErrorCode, message: impl Display) -> Self {
         Self { code, message: message.to_string() }
     }
 
-    /// An [`ErrorCode::InvalidRequest`] error.
     pub fn invalid(message: impl Display) -> Self {
         Self::new(ErrorCode::InvalidRequest, message)
     }
 
-    /// An [`ErrorCode::NotFound`] error.
     pub fn not_found(message: impl Display) -> Self {
         Self::new(ErrorCode::NotFound, message)
     }
 
-    /// An [`ErrorCode::Conflict`] error.
     pub fn conflict(message: impl Display) -> Self {
         Self::new(ErrorCode::Conflict, message)
     }
 
-    /// An [`ErrorCode::Unavailable`] error.
     pub fn unavailable(message: impl Display) -> Self {
         Self::new(ErrorCode::Unavailable, message)
     }

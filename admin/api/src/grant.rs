@@ -46,10 +46,8 @@ pub const PUBLIC_READ_SID: &str = "ConsolePublicRead";
 /// Why a text is not a valid bucket or `BUCKET/PREFIX` for a grant.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidScope {
-    /// The prefix ends with a wildcard.
     #[error("{0}: a prefix is not a pattern; leave out the final *")]
     Pattern(String),
-    /// No bucket can have this name.
     #[error("{0} is not a valid bucket name")]
     Bucket(String),
 }
@@ -86,8 +84,8 @@ impl Scope {
 
     /// The policy document.
     pub fn policy(&self, access: BucketAccess) -> String {
-        // The Iceberg catalog needs `cairn:Commit`. That action gives access to no additional objects, because each member of a
-        // commit is authorized separately.
+        // The Iceberg catalog needs `cairn:Commit` for its atomic commits. That action gives access to no additional objects,
+        // because each change in a commit is also authorized separately.
         self.policy_with(access, if access == BucketAccess::ReadWrite { &["cairn:Commit"] } else { &[] })
     }
 
@@ -121,7 +119,7 @@ impl Scope {
         document(&statements)
     }
 
-    /// The grant that generates this inline policy, if there is one.
+    /// Recognizes an inline policy that was generated from a grant, and returns that grant's scope and access.
     pub fn of_policy(name: &str, policy: &Value) -> Option<(Self, BucketAccess)> {
         let (bucket, prefix) = parse_resource(&policy["Statement"][0]["Resource"])?;
         let scope = Self::parse(&format!("{bucket}/{prefix}")).ok().filter(|scope| scope.policy_name() == name)?;

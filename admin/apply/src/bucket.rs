@@ -105,7 +105,7 @@ impl Quota {
     }
 }
 
-/// The result has no snapshot schedule, because a setup file does not manage schedules.
+/// Parses a bucket's `history` field. `schedule` is always `None`, because a setup file does not manage snapshot schedules.
 fn parse_history(node: &Node<'_>) -> Parsed<Option<HistorySettings>> {
     if node.value.as_bool() == Some(false) {
         return Ok(None);
@@ -211,7 +211,8 @@ impl WantedBucket {
         Ok(bucket)
     }
 
-    /// `policy`, or else the current policy, with the statement for `public_read` added or removed.
+    /// The policy that the bucket should have: the file's `policy`, or `current` if the file omits that field, with the statement
+    /// for `public_read` added or removed.
     fn wanted_policy(&self, current: Option<&Value>) -> Option<Value> {
         let base = self.policy.as_ref().map_or(current, Option::as_ref);
         let Some(public_read) = &self.public_read else { return base.cloned() };
@@ -276,8 +277,8 @@ impl WantedBucket {
             let stage = match (setting.key, &value) {
                 // Enable logging last, because the policy of the target bucket must already allow log delivery.
                 (LOGGING, _) => Stage::Final,
-                // An exported bucket can have both a public policy and a block that rejects new public policies. If the policy
-                // changes, set the block after it.
+                // An exported bucket can have both a public policy and `BlockPublicPolicy`, which would make the server reject
+                // that policy. So if the policy changes, set the block only afterwards.
                 (PUBLIC_ACCESS_BLOCK, Some(block)) if *block == true || block["BlockPublicPolicy"] == true => {
                     if policy == current_policy { Stage::Main } else { Stage::Final }
                 }
@@ -332,8 +333,8 @@ async fn read_policy(server: &dyn Transport, bucket: &str) -> Result<Option<Valu
     transport::get(server, bucket, "policy").await?.map(|text| document::from_server(&text)).transpose()
 }
 
-/// The field name and value for this policy in a file: `public_read` if that field generates the whole policy, otherwise
-/// `policy`.
+/// The field of a setup file that expresses this policy, and its value: `public_read` if that field alone would generate the
+/// policy, and otherwise `policy`.
 fn policy_field(bucket: &str, policy: &Value) -> (&'static str, Value) {
     let is_generated = *policy == json!({"Version": "2012-10-17", "Statement": [policy["Statement"][0]]});
     match grant::public_read_prefix(bucket, &policy["Statement"][0]).filter(|it| is_generated && !it.ends_with('*')) {

@@ -94,7 +94,8 @@ impl BucketCopy {
         self.documents.iter().map(|(subresource, _)| *subresource).collect()
     }
 
-    /// The document for Cairn, if anything is configured, or the reason why it is not copied.
+    /// Converts the source's document for one setting into Cairn's. Returns `Ok(None)` if the source has nothing configured, and
+    /// an error with the reason if the setting cannot be copied.
     fn convert(&mut self, setting: BucketSetting, document: &str) -> Result<Option<String>, String> {
         if setting == BucketSetting::Policy {
             let checked = |document: String| {
@@ -162,8 +163,8 @@ impl BucketCopy {
         Ok(Some(root.to_string()))
     }
 
-    /// Creates the destination, unless it exists and is empty, configures it, and starts the migration. After a failure, it removes a
-    /// bucket that it has created, and can be called again.
+    /// Creates the destination bucket, or reuses an empty one, configures it, and starts the migration. On failure, it deletes
+    /// the bucket if it created it, so the call can be repeated.
     pub async fn start(&self, server: &dyn Transport, migration: &StartMigrationRequest) -> Result<()> {
         let name = BucketName::new(&migration.bucket).map_err(|error| ServerError::Impossible(error.to_string()))?;
         let name = name.as_str();
@@ -206,8 +207,8 @@ impl BucketCopy {
     }
 }
 
-/// The note for a quota, which is never copied. MinIO enforces quotas with a delay, so a bucket can exceed its quota, and copying
-/// the quota could stop the migration.
+/// A note that tells the operator to set the source's quota by hand. It is not copied: MinIO enforces quotas with a delay, so the
+/// source may already exceed its quota, which would then stop the migration.
 pub fn omitted_quota(document: &str, bucket: &str) -> Option<String> {
     let Ok(quota) = serde_json::from_str::<serde_json::Value>(document) else {
         return Some(

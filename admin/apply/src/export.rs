@@ -68,7 +68,8 @@ async fn list_buckets(server: &dyn Transport) -> Result<BTreeMap<String, Option<
             if may_describe {
                 match bucket::describe(server, name).await {
                     Err(error) if error.status() == Some(403) => may_describe = false,
-                    // The listing of the cluster's root includes the buckets of other accounts, so filter by owner.
+                    // For the cluster's root, S3 also lists the buckets of other accounts, so keep only those that the caller's
+                    // account owns.
                     described => {
                         let own = described?.filter(|bucket| Some(&*bucket.owner) == page.text("Owner/ID"));
                         buckets.extend(own.map(|bucket| (name.to_owned(), Some(bucket))));

@@ -1,7 +1,8 @@
 //! One policy, group, user or role of a setup file. A field is `None` if the file omits it, and is then not changed.
 //!
-//! A name from MinIO was chosen by someone else, so it may collide with an unrelated identity on the server. An import therefore
-//! marks the identities that it creates, and both the name and the mark must match (ADR 0137).
+//! The name of an identity that is imported from MinIO may collide with an unrelated identity on the server. An import therefore
+//! marks the identities that it creates, and an existing identity counts as the wanted one only if both the name and the mark
+//! match (ADR 0137).
 
 mod parse;
 
@@ -29,15 +30,15 @@ pub const TABLES: [(Kind, &str); 4] =
 /// The most changes that the admin API accepts in one request.
 const CHANGES_MAX: usize = 100;
 
-/// The inline policy of a user that stands for a service account of MinIO.
+/// The name of the inline policy of a user that was created for a service account of MinIO.
 pub const SERVICE_ACCOUNT_POLICY: &str = "minio-service-account";
 
 /// The origin that an existing identity with the same name must have to count as the wanted identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// One that was not imported.
+    /// The existing identity must not be marked as imported from MinIO.
     Local,
-    /// One that was imported.
+    /// The existing identity must be marked as imported from MinIO.
     Imported,
     /// Any identity, because the operator chose to adopt existing ones. The identity is then marked as imported.
     Adopted,
@@ -59,7 +60,8 @@ pub struct WantedIdentity {
     pub has_access: bool,
     pub has_inline_policies: bool,
     pub keys: Vec<ImportedKey>,
-    /// Maps the id of a service account to another user, to whom an earlier import may have given the account's key.
+    /// For each access key of a MinIO service account in `keys`: the other user to whom an earlier import may have given that
+    /// key, and from whom it may be moved.
     pub former_holders: BTreeMap<String, String>,
     /// What a plan shows in place of a secret that it sets.
     pub secret_label: &'static str,
@@ -216,10 +218,11 @@ impl WantedIdentity {
         }
     }
 
-    /// Whether an earlier import of the same service account has given its key to another user, `holder`.
+    /// Whether the access key `id` may be moved to this user from its current `holder`. It may only if an earlier import of the
+    /// same service account gave it to `holder`.
     fn may_move_key(&self, id: &str, holder: &str, same_secret: bool) -> bool {
-        // Release 0.2.0 used the access key id as the user's name. Anyone could choose that id, so a matching name counts only if
-        // the secret matches too.
+        // Release 0.2.0 named a service account's user after its access key id. A MinIO user can choose any id, including the
+        // name of an unrelated user here, so a matching name counts only if the secret matches too.
         let is_named_after_id = id.eq_ignore_ascii_case(holder) && same_secret;
         self.former_holders.get(id).is_some_and(|former| former.eq_ignore_ascii_case(holder) || is_named_after_id)
     }

@@ -30,7 +30,7 @@ const TABLES: [&str; 7] =
 /// The entries of one file of the archive, by name. They stay untyped, because a serde error could quote a secret.
 type Table = BTreeMap<String, Value>;
 
-/// The reason why something is not imported.
+/// The error is the reason why the identity or policy is not imported.
 type Imported<T = ()> = Result<T, String>;
 
 /// The identities of an archive.
@@ -76,16 +76,17 @@ fn key(id: &str, entry: &Value) -> Imported<ImportedKey> {
     Ok(ImportedKey { access_key: id.to_owned(), secret_key, expires_ms: None, disabled: !is_enabled(entry) })
 }
 
-/// The name of the user that stands for a service account. Any user of MinIO can choose `id`, so no part of it may appear in a
-/// name that a file, a principal or `${aws:username}` could match. The result has at most 64 characters.
+/// The name of the user that is created for the service account `id` of `parent`; at most 64 characters. Any MinIO user can
+/// choose `id`, so it is only hashed: a chosen name could match a user in a setup file, a principal in a policy, or a path under
+/// `${aws:username}`.
 fn service_account_user(parent: &str, id: &str) -> String {
     let readable: String = parent.chars().filter(|it| it.is_ascii_alphanumeric() || "_.@-".contains(*it)).collect();
     format!("minio-{readable:.41}-{}", &blake3::hash(format!("{parent}/{id}").as_bytes()).to_hex()[..16])
 }
 
 impl MinioImport {
-    /// The service accounts of `root_user`, which the archive does not name, get access to S3 only. Keys that have expired by `now`
-    /// are left out.
+    /// Reads the archive at `path`. It does not say who MinIO's root is, so the caller names it in `root_user`; that user's
+    /// service accounts get access to S3 only. Keys that have expired by `now` are left out.
     pub fn read(path: &Path, root_user: Option<&str>, now: WallTime) -> Result<Self, InvalidFile> {
         let invalid = |reason: &dyn ToString| InvalidFile(format!("{}: {}", path.display(), reason.to_string()));
         let mut archive = Vec::new();
@@ -108,7 +109,7 @@ impl MinioImport {
         Ok(Self::from_tables(tables, root_user, now))
     }
 
-    /// Like [`Self::read`], from the files of an archive by their names.
+    /// Like [`Self::read`], but takes the parsed files of an archive, keyed by name.
     pub fn from_tables(mut tables: BTreeMap<&str, Table>, root_user: Option<&str>, now: WallTime) -> Self {
         let mut table = |name: &str| tables.remove(name).unwrap_or_default();
         let mut importer = Importer::default();
@@ -157,7 +158,7 @@ impl Importer {
         result.map_err(|reason| self.omitted.push(format!("{kind} {name}: {reason}"))).ok()
     }
 
-    /// Orders the identities so that each refers only to earlier ones.
+    /// The sort key of an identity: policies, then groups, then users, so that each refers only to earlier ones.
     fn position(kind: Kind, name: &str) -> (u8, String) {
         (u8::from(kind != Kind::Policy) + u8::from(kind == Kind::User), name.to_lowercase())
     }
@@ -181,8 +182,8 @@ impl Importer {
 
     fn add_policy(&mut self, name: &str, original: &Value) -> Imported<TranslatedPolicy> {
         let is_predefined = policy::is_predefined(name, original);
-        // Every MinIO has the predefined policies and `diagnostics`, so discard their translation notes. `diagnostics` has no S3
-        // action, and is reported where it is attached.
+        // The predefined policies and `diagnostics` exist on every MinIO server, used or not, so do not report what their
+        // translation omits. `diagnostics` has no S3 action; it is reported for each identity that it is attached to.
         let is_diagnostics = name == "diagnostics" && !original.to_string().contains("\"s3:");
         let statements = match is_predefined || is_diagnostics {
             true => policy::translate(original, &mut Vec::new())?,
@@ -196,7 +197,8 @@ impl Importer {
         Ok(TranslatedPolicy { name: (!statements.is_empty()).then_some(name), statements })
     }
 
-    /// An identity with the policies that `mapping` names, and their statements. Unknown names are skipped, as in MinIO.
+    /// Builds a user or group with the policies that `mapping` attaches to it, and also returns their statements. Unknown policy
+    /// names are skipped, as in MinIO.
     fn holder(&mut self, kind: Kind, name: &str, mapping: Option<&Value>) -> Imported<(WantedIdentity, Vec<Value>)> {
         let (mut attached, mut statements) = (BTreeSet::new(), Vec::new());
         for policy_name in mapping.map_or("", |mapping| text(mapping, "policy")).split(',').map(str::trim) {
@@ -256,7 +258,8 @@ impl Importer {
         key.expires_ms = expiry.map(WallTime::as_millis);
         let user_name = service_account_user(parent, id);
         let own_policy = &account["sessionPolicy"];
-        // MinIO ignores only a completely blank policy. One with a version and no statement allows nothing.
+        // MinIO ignores a service account's own policy only if it is completely blank. A policy with a version and no statement
+        // allows nothing.
         if !policy::statements(own_policy).is_empty() || !text(own_policy, "Version").is_empty() {
             statements = policy::intersect(&statements, &self.translate(&format!("service account {id}"), own_policy)?);
         } else if let Some(holder) = user.and(self.identities.get_mut(&Self::position(Kind::User, parent)))
@@ -272,8 +275,8 @@ impl Importer {
         require(!text.to_lowercase().contains("\"aws:user"), "a condition tests the name of its parent")?;
         let document = text.parse().map_err(|_| "the name of its parent is invalid")?;
         let mut identity = WantedIdentity { keys: vec![key], ..WantedIdentity::named(Kind::User, &user_name) };
-        // If the parent is MinIO's root, it cannot be a former holder: root is not imported, so a user with its name is someone
-        // else.
+        // An earlier import may have given this key to the parent user. That cannot be so if the parent is MinIO's root, which is
+        // never imported: a user of that name here is unrelated, and must keep its keys.
         identity.former_holders.insert(id.to_owned(), if user.is_some() { parent.to_owned() } else { user_name });
         let name = SERVICE_ACCOUNT_POLICY.to_owned();
         identity.inline.insert(name.clone(), Inline { name, document });

@@ -17,7 +17,7 @@ const CONTEXT_LINES: usize = 2;
 pub struct Report {
     pub dry_run: bool,
     pub changes: Vec<Change>,
-    /// Differences that remain.
+    /// Differences that applying the file does not remove, and other cautions.
     pub warnings: Vec<String>,
 }
 

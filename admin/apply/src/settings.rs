@@ -1,7 +1,7 @@
 //! The S3 configurations of a bucket. A setup file uses the S3 API's element names, without the enclosing elements.
 //!
-//! A value is converted to XML, normalized by the gateway's own code, and converted back. It then equals what the server returns
-//! once it is applied.
+//! To compare a file's value with the server's, it is converted to XML, normalized by the gateway's own code, and converted back.
+//! The result is what the server would return after the value has been applied.
 
 use std::sync::LazyLock;
 
@@ -26,7 +26,7 @@ pub struct Setting {
     expected: &'static str,
     /// Converts the setup file's value to the content of the XML root element. `None` if the value has the wrong type.
     encode: fn(Value) -> Option<Value>,
-    /// The inverse. Null stands for no configuration.
+    /// The inverse of `encode`. It returns JSON null if the XML configures nothing.
     decode: fn(Value) -> Value,
 }
 
@@ -178,7 +178,7 @@ fn form_in_file(kind: BucketSetting) -> Option<Setting> {
             encode: |value| value.is_object().then(|| json!({"LoggingEnabled": value})),
             decode: |root| {
                 let mut logging = root["LoggingEnabled"].clone();
-                // Remove the simple format, which is the default, so that naming it does not count as a difference.
+                // Remove the log key format `SimplePrefix`. It is the default, so naming it must not count as a difference.
                 if let Some(members) = logging.as_object_mut() {
                     members.retain(|_, value| value.get("SimplePrefix").is_none());
                 }
@@ -241,7 +241,8 @@ fn to_json(node: &Node<'_>) -> Parsed<Value> {
     }
 }
 
-/// Checks the type first. In XML, a filter of the wrong type would be an empty filter, which matches every object.
+/// Converts a member of a table, after checking that it is a table or an array where one is expected. Otherwise `Filter = "a"`
+/// would become an empty filter in XML, which matches every object.
 fn member_to_json(member: &Node<'_>) -> Parsed<Value> {
     let convert = |node: &Node<'_>| {
         node.require(known_keys(node.key).is_none() || node.value.is_table(), "expected a table")?;
@@ -253,7 +254,7 @@ fn member_to_json(member: &Node<'_>) -> Parsed<Value> {
 /// A configuration that the file sets.
 #[derive(Debug)]
 pub struct Configuration {
-    /// In the form of the file.
+    /// The normalized value, in the form that a setup file uses.
     pub value: Value,
     xml: String,
 }

@@ -39,7 +39,8 @@ pub struct ApplyError {
 }
 
 impl ApplyError {
-    /// Names the other resources that are refused for the same reason, because a remedy such as `--adopt` affects them all.
+    /// Adds to the error those of `others` that are refused for the same reason. The operator must see them all, because a remedy
+    /// such as `--adopt` affects each of them.
     async fn with_others(mut self, server: &dyn Transport, others: &[Resource]) -> Self {
         let ServerError::Impossible(reason) = &self.source else { return self };
         for other in others {
@@ -48,7 +49,7 @@ impl ApplyError {
                     self.subject = format!("{}, {other}", self.subject)
                 }
                 Ok(_) | Err(ServerError::Impossible(_)) => {}
-                // The list would be incomplete.
+                // This resource could not be checked, so the list of refused ones may be incomplete. Report this error instead.
                 Err(source) => return Self { subject: other.to_string(), started: false, source },
             }
         }
@@ -86,8 +87,8 @@ impl Resource {
         }
     }
 
-    /// Sends the requests of one stage. One may fail because another client applies the same file, so a failure counts only if
-    /// planning again finds the same differences.
+    /// Sends the requests of one stage. A request may fail only because another client is applying the same file. So after a
+    /// failure, plan again and continue; give up if the differences are still the same.
     async fn execute(&self, server: &dyn Transport, plan: &mut Plan, stage: Stage) -> Result<()> {
         let mut attempts = 0;
         'attempt: loop {

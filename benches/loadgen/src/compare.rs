@@ -20,7 +20,8 @@ use crate::report::Report;
 use crate::run::{RunError, Server, Session};
 use crate::worker::Turn;
 
-/// The reads of large objects that are reported separately, because a server may treat each of them differently.
+/// Names for the first three passes over the large objects. Each pass is reported separately, because a server may treat a
+/// repeated read differently.
 const READS: [&str; 3] = ["first", "second", "third"];
 
 const LARGE_BYTES_MIN: u64 = 1 << 20;
@@ -50,7 +51,7 @@ pub struct Row {
     pub workload: Workload,
     pub size_bytes: u64,
     pub concurrency: usize,
-    /// Which pass over the objects this row measures (see `READS`), if a pass reads each object once.
+    /// For a pass that reads each object once, the name of that pass (see `READS`). `None` for a timed measurement.
     pub read: Option<&'static str>,
     /// The median of the turns. A listing counts each listed key as an object.
     pub objects_per_second: [f64; 2],
@@ -85,7 +86,6 @@ impl Row {
         }
     }
 
-    /// The columns of [`Self::cells`].
     pub const HEADER: [&str; 10] =
         ["Load", "Clients", "First", "Second", "Ratio", "Range", "First p50", "Second p50", "First p99", "Second p99"];
 
@@ -146,7 +146,8 @@ pub struct Comparer {
 }
 
 impl Comparer {
-    /// Ends at the first load that fails. Returns the loads before it, and all errors, with the cause first.
+    /// Measures each plan in turn, and stops at the first failure. Returns the results so far and all errors: the error of the
+    /// measurement first, then those of the cleanup.
     pub async fn run(&self, plans: &[Plan], entropy: &dyn Entropy) -> (Comparison, Vec<CompareError>) {
         let (mut rows, mut errors) = (Vec::new(), Vec::new());
         for (plan, number) in plans.iter().zip(1..) {

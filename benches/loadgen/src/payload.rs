@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 
 use crate::rng::Rng;
 
-/// Longer bodies wrap around.
+/// The size of the ring buffer. A longer body wraps around to the start of the buffer.
 const RING_BYTES: usize = 4 << 20;
 
 /// The number of distinct start offsets. It is small so that their hashes can be cached.

@@ -15,7 +15,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
             unit if unit.starts_with(char::is_alphabetic) => unit.to_owned(),
             _ => return None,
         };
-        // `ByteSize` multiplies in floating point and saturates, so it is only used to look up the unit.
+        // Use `ByteSize` only to look up the unit's factor: it would multiply in floating point, and saturate on overflow.
         let ByteSize(factor) = format!("1{unit}").parse().ok()?;
         number.parse::<u64>().ok()?.checked_mul(factor)
     };

@@ -16,7 +16,6 @@ impl Rng {
         bits ^ (bits >> 31)
     }
 
-    /// A number in `0..bound`.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "the range is empty");
         // Multiply-shift avoids a division. Its bias is negligible for bounds far below 2^64.

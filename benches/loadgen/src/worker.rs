@@ -166,7 +166,7 @@ impl Worker {
         let now = clock.elapsed();
         let mut due = plan.rate.map_or(now, |rate| MonotonicTime(began.0 + Duration::from_secs(number) / rate.get()));
         if turn == Turn::Timed && due.max(now).since(began) >= plan.duration {
-            // The pause after the last request is part of the measured time.
+            // The next request would fall after the end of the turn. Sleep until then, so that the turn lasts its full duration.
             self.sleep(plan.duration.saturating_sub(now.since(began))).await;
             return None;
         }

@@ -11,10 +11,11 @@ use http::Response;
 use super::{Call, Detached};
 
 impl Detached {
-    /// Opens the catalog of `bucket`. Each page or table that it returns holds reserved memory, so drop the result before the
-    /// next call, which may wait for that memory.
+    /// Opens the catalog of `bucket`. Each listing or table that the catalog returns holds a memory reservation. Drop it before
+    /// the next call, which might otherwise wait for that same memory.
     pub fn catalog<'a>(&'a self, bucket: &'a str) -> cairn_tables::Result<Catalog<'a>> {
-        // System entropy is enough here, because reads use randomness only for the pause before a retry.
+        // The console only reads the catalog, and reads use randomness only to vary the pause before a retry. So this need not be
+        // the node's own source of entropy.
         Catalog::new(self, bucket, &*self.visit.site.clock, &SystemEntropy)
     }
 }

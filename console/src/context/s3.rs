@@ -30,7 +30,7 @@ pub struct S3Request<'a> {
     invalid: Option<Error>,
 }
 
-/// The name under which S3 serves a bucket at a moment, or at present.
+/// The name under which S3 serves `bucket` at the moment `at`, or the bucket's own name if `at` is `None`.
 pub fn alias(bucket: &str, at: Option<&str>) -> String {
     at.map_or_else(|| bucket.to_owned(), |at| format!("{bucket}--{at}-s3alias"))
 }
@@ -47,7 +47,7 @@ impl Context<'_> {
         S3Request { context: self, call: Call { method, path: format!("/{bucket}"), ..Call::default() }, invalid }
     }
 
-    /// Like [`Self::bucket`], but with a moment it addresses the bucket's read-only alias.
+    /// Like [`Self::bucket`], but if a moment `at` is given, it addresses the bucket's read-only alias for that moment.
     pub fn bucket_at(&self, method: Method, bucket: &str, at: Option<&str>) -> S3Request<'_> {
         let mut request = self.bucket(method, bucket);
         request.call.path = format!("/{}", alias(bucket, at));

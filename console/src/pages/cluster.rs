@@ -144,7 +144,7 @@ fn findings(status: &ClusterStatus) -> Markup {
     }
 }
 
-/// The read-only page that replaces every other one while there is no quorum.
+/// The read-only page that is shown in place of any other page while the cluster has no quorum.
 pub fn without_quorum(report: &NoQuorumReport) -> Page {
     let stale = ui::badge(Tone::Warning, html! { (icon("clock")) "Stale and read-only" });
     let body = html! {

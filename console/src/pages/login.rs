@@ -17,7 +17,8 @@ use crate::visit::{CookieKind, Visit};
 
 type Handler = for<'a> fn(&'a Visit) -> BoxFuture<'a, Result<Reply>>;
 
-/// A longer link is not carried through an OpenID Connect login, whose state must fit in a cookie.
+/// The longest `next` link that is kept through an OpenID Connect login. It is part of the login's state, which must fit in a
+/// cookie.
 const NEXT_BYTES_MAX: usize = 2048;
 
 static ROUTES: &[Route<Handler>] = routes![
@@ -39,7 +40,8 @@ fn next(visit: &Visit) -> Url {
     visit.optional("next").and_then(Url::parse).unwrap_or_else(|| url!(""))
 }
 
-/// The login page. When a login expires, the script shows it as a dialog, so that the open page keeps its input.
+/// The login page. When a login expires, the page's script fetches this and shows it as a dialog, so that the user's input on the
+/// open page is not lost.
 async fn page(visit: &Visit) -> Result<Reply> {
     if visit.is_fetch() {
         let body = html! { p { "Your login has expired. What you have entered is still there." } (methods(visit)?) };
@@ -49,8 +51,8 @@ async fn page(visit: &Visit) -> Result<Reply> {
         visit,
         html! {
             @if let Some(token) = visit.optional("token") {
-                // Mail scanners fetch links, so only a POST consumes the token. Submit the form automatically only if the user
-                // opened the link directly: a link from another site could log in to an attacker's account.
+                // Only a POST consumes the token, because mail scanners fetch links. Submit the form automatically only if the
+                // user opened the link directly: another site could otherwise log the user in to an attacker's account.
                 @let is_typed = visit.header("sec-fetch-site") == Some("none");
                 form.form method="post" action="login-link" data-submit-on-load[is_typed] {
                     input type="hidden" name="token" value=(token);
@@ -104,7 +106,7 @@ fn methods(visit: &Visit) -> Result<Markup> {
     })
 }
 
-/// Counts an attempt, and sets the cookie if it has succeeded.
+/// Records a login attempt in the metrics, and sets the login cookie if it succeeded.
 fn begin(visit: &Visit, method: &'static str, attempt: Result<Login, LoginError>) -> Result<()> {
     let result = match attempt.as_ref().map_err(LoginError::status) {
         Ok(_) => "success",
@@ -160,7 +162,7 @@ async fn finish_oidc(visit: &Visit) -> Result<Reply> {
     Ok(Reply::Redirect(next))
 }
 
-/// The browser forgets its cookie even if the logout cannot be recorded.
+/// Logs out. The cookie is cleared even if the cluster cannot record the logout.
 async fn log_out(visit: &Visit) -> Result<Reply> {
     let (logins, cookie) = (&visit.site.logins, visit.cookie(CookieKind::Login)?);
     visit.set_cookie(CookieKind::Login, "")?;

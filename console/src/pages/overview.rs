@@ -32,7 +32,7 @@ pub static ROUTES: &[Route] = routes![
 /// The interval at which nodes take samples.
 const REFRESH_SECONDS: u32 = 5;
 
-/// A forecast below this is a warning.
+/// Warn if the drives are forecast to be full in fewer days than this.
 const FULL_SOON_DAYS: u64 = 30;
 
 async fn page(cx: &Context<'_>) -> Result<Reply> {

@@ -50,7 +50,8 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
     let mut request =
         SpaceRequest { bucket: bucket.map(str::to_owned), prefix: prefix.to_owned(), by_user, after: None };
     let (mut ranking, deadline) = (Ranking::default(), Instant::now() + SCAN_TIME_MAX);
-    // Use a detached context: the request's own would keep memory reserved for every page until the request ends.
+    // Use a detached context. The request's own context would keep memory reserved for every API response of this loop until the
+    // request ends.
     let detached = cx.detach();
     loop {
         let page = detached.context().admin(endpoints::GET_SPACE, &request).await?;
@@ -107,7 +108,7 @@ fn link(request: &SpaceRequest, name: &str) -> Option<Url> {
         Some(bucket) => {
             (name.ends_with('/') && name != request.prefix).then(|| url!("space", bucket = bucket, prefix = name))
         }
-        // A deleted bucket gets no link. It is recognized by its entry, which is not a valid bucket name.
+        // A deleted bucket gets no link. Its entry can be recognized by its name, which is not a valid bucket name.
         None => cairn_core::BucketName::new(name).is_ok().then(|| url!("space", bucket = name)),
     }
 }

@@ -26,7 +26,7 @@ const SECURITY_HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
     ("x-content-type-options", "nosniff"),
     ("x-frame-options", "DENY"),
-    // With `no-referrer`, browsers would send `Origin: null`.
+    // Not `no-referrer`: browsers would then send `Origin: null` with a POST, which fails the console's origin check.
     ("referrer-policy", "same-origin"),
     ("cross-origin-resource-policy", "same-origin"),
     ("content-security-policy", CONTENT_SECURITY_POLICY),
@@ -42,7 +42,8 @@ fn json(value: &Value) -> Response<Body> {
     with_type("application/json", value.to_string())
 }
 
-/// Compresses only the responses to GET. Those to other methods can contain a secret next to text that a client has chosen.
+/// Compresses the content if the request is a GET. Other responses can contain a secret next to text that a client has chosen,
+/// and their compressed length could then leak the secret (the BREACH attack).
 fn compressed(visit: &Visit, content_type: &'static str, content: &str) -> Response<Body> {
     let accepts = visit.header(header::ACCEPT_ENCODING).is_some_and(|all| all.split(',').any(|it| it.trim() == "gzip"));
     if !accepts || content.len() < COMPRESSED_BYTES_MIN || visit.head.method != Method::GET {
@@ -58,7 +59,8 @@ fn compressed(visit: &Visit, content_type: &'static str, content: &str) -> Respo
 pub fn asset(visit: &Visit, asset: &Asset) -> Response<Body> {
     let mut response = compressed(visit, asset.content_type, asset.content);
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept-encoding"));
-    // Allow caching only if the versions match. During an upgrade, the page may come from a node of another release.
+    // Allow caching only if the URL asks for this node's version of the assets. During an upgrade, the page may come from a node
+    // of another release, and this content must not be cached under that release's URL.
     if visit.optional("v") == Some(&assets::VERSION) {
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=31536000, immutable"));
     }
@@ -73,7 +75,7 @@ pub fn redirect(location: &str) -> Result<Response<Body>> {
 pub fn render(visit: &Visit, context: Option<&Context<'_>>, reply: Result<Reply>) -> Response<Body> {
     let page = |page: Page| {
         let mut response = compressed(visit, "text/html; charset=utf-8", &layout::render(&page, context).0);
-        // A PDF is previewed in a frame on the S3 origin.
+        // Allow frames from the S3 endpoint, because that is how a PDF is previewed.
         let policy = visit.s3_endpoint().map(|s3| format!("{CONTENT_SECURITY_POLICY}; frame-src {}", s3.origin()));
         // A content security policy cannot name an IPv6 address, so omit `frame-src` for such an endpoint.
         if let Some(Ok(policy)) = policy.filter(|policy| !policy.contains('[')).map(HeaderValue::try_from) {
@@ -151,7 +153,8 @@ pub fn rejected(error: &Error, wants_json: bool) -> Response<Body> {
 pub fn finish(visit: &Visit, mut response: Response<Body>) -> Response<Body> {
     visit.write_cookies(response.headers_mut());
     if visit.address.secure {
-        // Denies a window handle to a stored HTML object that opens the console. Browsers ignore this over plain HTTP.
+        // If an HTML object on the S3 endpoint opens the console in a window, this header denies it a handle to that window.
+        // Browsers ignore the header over plain HTTP.
         response.headers_mut().insert("cross-origin-opener-policy", HeaderValue::from_static("same-origin"));
     }
     secure(response)

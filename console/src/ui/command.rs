@@ -1,4 +1,5 @@
-//! The shell command that does the same as a form. The script fills in the form's fields as the user types.
+//! The "equivalent command" of a form: the shell command that has the same effect. The browser's script fills in the values of
+//! the form's fields as the user types.
 
 use core::fmt::Display;
 
@@ -27,7 +28,7 @@ impl Command {
         self.push(html! { " " (words) })
     }
 
-    /// Appends a positional argument. One that looks like an option follows `--`, so that it cannot act as one.
+    /// Appends a positional argument. If it begins with a hyphen, `--` is put before it, so that it is not taken for an option.
     pub fn arg(self, value: impl Display) -> Self {
         let value = value.to_string();
         self.push(html! { (if value.starts_with('-') { " -- " } else { " " }) (quote(&value)) })
@@ -36,8 +37,8 @@ impl Command {
     /// Appends a flag and its value. A value that begins with a hyphen is attached with `=`.
     pub fn option(self, flag: &str, value: impl Display) -> Self {
         let value = value.to_string();
-        // The AWS CLI replaces a value that looks like a URL with the content at that URL, but only once. Passing such a value
-        // through `file://` therefore keeps it literal.
+        // The AWS CLI replaces a value that looks like a URL with the content at that URL. To keep such a value literal, pass it
+        // as the content of a `file://` URL, which the CLI does not expand again.
         let is_reference = ["file://", "fileb://", "http://", "https://"].iter().any(|it| value.starts_with(it));
         let word = if is_reference && !self.0.starts_with("cairn") {
             format!("file://<(printf %s {})", quote(&value))
@@ -47,14 +48,15 @@ impl Command {
         self.push(html! { " " (flag) (if value.starts_with('-') { "=" } else { " " }) (word) })
     }
 
-    /// Appends `flag`, which may be empty, and the value of the form's field `name`. An empty field is omitted, or is shown as its
-    /// name if it is required. Each checked box and each selected option of the field is one value.
+    /// Appends `flag`, unless it is empty, and the value of the form's field `name`. While the field is empty, both are omitted,
+    /// or its name is shown as a placeholder if it is required. Each checked box or selected option counts as one value.
     pub fn field(self, flag: &'static str, name: &str) -> Self {
         self.template(flag, &format!("{{{name}}}"))
     }
 
-    /// Like [`Self::field`], for one argument that is made of text and fields: `"Status={status}"`. The template must not contain
-    /// text that a client has chosen. `{name/}` is a folder: it may be empty, and otherwise gets a final slash.
+    /// Like [`Self::field`], for one argument that combines text and fields, such as `"Status={status}"`. `{name/}` stands for a
+    /// folder field, which may be empty and otherwise gets a final slash. The template must not contain text that a client has
+    /// chosen.
     pub fn template(self, flag: &'static str, template: &str) -> Self {
         self.push(html! { span data-flag=(flag) data-template=(template) {} })
     }

@@ -22,7 +22,7 @@ pub struct Form {
 }
 
 impl Form {
-    /// `label` is that of the submit button.
+    /// `label` is the text of the submit button.
     pub fn new(action: Url, label: impl Into<String>, command: Command) -> Self {
         Self {
             action,
@@ -82,11 +82,10 @@ enum Control {
     Input(&'static str),
     Checkbox(bool),
     Select(Vec<(String, String)>),
-    /// With its number of rows.
+    /// A text area with this number of rows.
     Code(usize),
 }
 
-/// A control with its label.
 #[derive(Debug)]
 #[must_use]
 pub struct Field {
@@ -173,7 +172,7 @@ impl Field {
         Self { autocomplete, ..self }
     }
 
-    /// `id` is that of a `datalist`.
+    /// Offers the options of the `datalist` element with this `id` as suggestions.
     pub fn suggestions(self, id: &'static str) -> Self {
         Self { suggestions: Some(id), ..self }
     }
@@ -211,7 +210,7 @@ impl Render for Field {
                     Control::Select(options) => select id=(id) name=(name) required[*is_required] aria-describedby=[&help_id] {
                         @for (option, label) in options { option value=(option) selected[option == value] { (label) } }
                     },
-                    // Browsers drop the first line end.
+                    // Browsers drop a newline at the start of a `textarea`, so add one in case the value begins with its own.
                     Control::Code(rows) => textarea id=(id) name=(name) rows=(rows) required[*is_required] placeholder=[placeholder]
                         autocapitalize="none" spellcheck="false" aria-describedby=[&help_id] { "\n" (value) },
                 }

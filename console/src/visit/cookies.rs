@@ -34,15 +34,15 @@ impl Visit {
         pairs.filter_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())).collect()
     }
 
-    /// Empty if the browser has none.
+    /// The value of the cookie, with its parts joined. It is empty if the browser sent no such cookie.
     pub fn cookie(&self, kind: CookieKind) -> Result<String> {
         let mut value = Vec::new();
         for part in 0..PARTS_MAX {
             match self.cookie_parts(kind, part)[..] {
                 [] => break,
                 [only] => value.extend_from_slice(only),
-                // Reject duplicate cookies. An HTML object on the S3 port can set a cookie of the same name for one path, to
-                // capture an upload or a logout.
+                // Reject duplicate cookies. An HTML object served on the S3 port can set a cookie of the same name for one path,
+                // so that the user's upload or logout would use the attacker's login.
                 _ => {
                     return Err(Error::invalid(
                         "another page on this host has set a login cookie; clear this site's cookies",
@@ -73,7 +73,7 @@ impl Visit {
         Ok(())
     }
 
-    /// Adds the cookies that were set to a response.
+    /// Adds a `Set-Cookie` header for each cookie that was set while this request was handled.
     pub fn write_cookies(&self, headers: &mut HeaderMap) {
         for line in self.new_cookies.lock().drain(..) {
             headers.append(header::SET_COOKIE, line);

@@ -31,8 +31,8 @@ pub fn address(config: &ConsoleConfig, headers: &HeaderMap, secure: bool) -> Res
 
 /// Checks that a page of the console itself has sent a request.
 ///
-/// `SameSite` is not enough, because an HTML object on the S3 port belongs to the same site. Browsers send `Sec-Fetch-Site` only to
-/// HTTPS and loopback addresses, and `Origin` with every change.
+/// `SameSite` cookies are not enough, because an HTML object on the S3 port belongs to the same site. Browsers send
+/// `Sec-Fetch-Site` only to HTTPS and loopback addresses, so fall back to `Origin`, which they send with every POST and PUT.
 pub fn check_same_origin(address: &PublicUrl, headers: &HeaderMap) -> Result<()> {
     let is_same = match (headers.get("sec-fetch-site"), headers.get(header::ORIGIN)) {
         (Some(site), _) => site == "same-origin",

@@ -22,7 +22,7 @@ const FOLDER_ATTRIBUTES: u32 = (0o040_755 << 16) | 0x10;
 /// 1980-01-01, the earliest date of DOS.
 const SECONDS_MIN: u32 = 315_532_800;
 
-/// The nearest time that an entry can have, in seconds since the Unix epoch.
+/// Converts a time to seconds since the Unix epoch, clamped to the range that a ZIP entry can store.
 pub fn seconds(milliseconds: u64) -> u32 {
     saturated(milliseconds / 1000).max(SECONDS_MIN)
 }
@@ -41,14 +41,14 @@ pub struct Entry {
     /// The path of a folder ends with a slash.
     pub path: String,
     pub size: u64,
-    /// A result of [`seconds`].
+    /// The modification time, as [`seconds`] returns it.
     pub modified: u32,
     pub crc: u32,
     pub offset: u64,
 }
 
 impl Entry {
-    /// The offset after its descriptor.
+    /// The offset in the archive at which the next entry begins.
     pub fn end(&self) -> u64 {
         let mut framing = Vec::with_capacity(self.path.len() + 128);
         self.write_header(&mut framing);

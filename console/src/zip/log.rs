@@ -1,4 +1,5 @@
-//! Compact queues for what the central directory needs. They grow in blocks, so their memory is known and never doubles.
+//! Compact queues that keep the data for the central directory until it is written. They grow by fixed blocks, so their memory
+//! use is known and, unlike that of a `Vec`, never doubles at once.
 
 use std::collections::VecDeque;
 
@@ -76,7 +77,7 @@ impl RecordLog {
     }
 }
 
-/// Keys, each without the prefix that it shares with the previous one.
+/// A queue of keys. Each is stored without the prefix that it shares with the previous key.
 #[derive(Debug, Default)]
 pub struct KeyLog {
     blocks: Blocks,

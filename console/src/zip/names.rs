@@ -1,7 +1,8 @@
 //! Turns object keys into paths that stay within their folder, and differ from each other, on Linux, macOS and Windows.
 //!
-//! The keys of a folder are adjacent, so only the names in the folders above the current key are remembered, each as a hash. A
-//! collision of hashes, or a key that is out of order, only causes a needless number in a name.
+//! Keys arrive sorted, so those of a folder are adjacent. To detect duplicate names, it is therefore enough to remember a hash of
+//! each name in the folders above the current key. A hash collision, or a key that is out of order, only adds a needless number
+//! to a name.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +15,10 @@ const NAME_BYTES_MAX: usize = 255;
 /// The longest file extension that is preserved when a name is shortened or numbered.
 const EXTENSION_BYTES_MAX: usize = 16;
 
-/// What Windows forbids, and what its conversion to a legacy code page turns into a slash or a backslash.
+/// Characters that Windows forbids in names, or turns into a slash or a backslash when it converts to a legacy code page.
 const FORBIDDEN: &str = "<>:\"\\|?*\u{2044}\u{2215}\u{2216}\u{FF0F}\u{FF3C}";
 
-/// Hashes are collected in a tree, and then moved to a sorted array, which takes a third of the memory.
+/// After this many hashes, a folder moves them from its B-tree to a sorted array, which takes a third of the memory.
 const RUN_HASHES: usize = 16 * 1024;
 const TREE_BYTES_PER_HASH: usize = 24;
 
@@ -33,7 +34,7 @@ struct Folder {
 }
 
 impl Folder {
-    /// A safe name for a segment of a key, which nothing else in this folder has.
+    /// Turns a segment of a key into a safe name that is unique in this folder, and marks that name as taken.
     fn claim(&mut self, segment: &str) -> String {
         let safe = sanitize(segment);
         // The suffix keeps a shortened name from ending with a dot or a space.
@@ -109,7 +110,7 @@ fn sanitize(segment: &str) -> String {
     if name.is_empty() || name.ends_with(['.', ' ', '\u{FF0E}']) {
         name.push('_');
     }
-    // Japanese and Korean code pages have these currency signs in place of the backslash.
+    // Japanese and Korean code pages turn these currency signs into backslashes, so `..¥a` could leave the folder.
     if name.split(['¥', '₩']).any(|piece| piece.trim_matches(['.', ' ']).is_empty()) {
         name = name.replace(['¥', '₩'], "_");
     }

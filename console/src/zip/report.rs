@@ -4,7 +4,7 @@ use crate::ui::{number, printable};
 
 pub const REPORT_NAME: &str = "CAIRN-REPORT.txt";
 
-/// Beyond this, a section only counts.
+/// Once a section of the report has this size, further objects are counted but not listed.
 const SECTION_BYTES_MAX: usize = 128 * 1024;
 
 #[derive(Debug, Default)]

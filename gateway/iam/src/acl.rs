@@ -12,7 +12,7 @@ pub enum CannedAcl {
     AuthenticatedRead,
     BucketOwnerRead,
     BucketOwnerFullControl,
-    /// The log delivery group may write and read the ACL.
+    /// The log delivery group may write objects, and may read the ACL.
     LogDeliveryWrite,
 }
 
@@ -64,7 +64,7 @@ pub fn permits_log_delivery(acl: &Acl) -> bool {
     grantees(acl, Permission::Write).any(|grantee| *grantee == Grantee::LogDelivery)
 }
 
-/// Whether `acl` grants `wanted` to everyone, or to all authenticated callers if this one is.
+/// Whether `acl` grants `wanted` to everyone or, if the caller is `authenticated`, to all authenticated users.
 pub fn permits_public(acl: &Acl, authenticated: bool, wanted: Permission) -> bool {
     grantees(acl, wanted)
         .any(|grantee| *grantee == Grantee::Everyone || (authenticated && *grantee == Grantee::Authenticated))

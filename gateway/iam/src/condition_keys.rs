@@ -69,7 +69,8 @@ const RELEASE_0_3_KEYS: &str = "aws:principalisawsservice aws:principalservicena
     s3:if-none-match s3:object-lock-legal-hold s3:object-lock-mode s3:object-lock-remaining-retention-days \
     s3:object-lock-retain-until-date s3:objectcreationoperation s3:signatureage s3:signatureversion s3:tlsversion";
 
-/// The keys for what Cairn does not have: VPCs, organizations, access points, MFA, and services that call on behalf of a user.
+/// The keys for AWS features that Cairn lacks: VPCs, organizations, access points, MFA, and calls by a service on behalf of a
+/// user.
 const ALWAYS_ABSENT_KEYS: &str = "aws:calledvia aws:calledviafirst aws:calledvialast aws:multifactorauthage aws:principalorgid \
     aws:principalorgpaths aws:resourceorgid aws:resourceorgpaths aws:sourceorgid aws:sourceorgpaths aws:sourcevpc aws:sourcevpcarn \
     aws:sourcevpce aws:vpceaccount aws:vpceorgid aws:vpceorgpaths aws:vpcsourceip s3:accesspointnetworkorigin \
@@ -109,9 +110,11 @@ pub fn is_existing_object_tag(key: &str) -> bool {
 /// A request, as policy conditions see it.
 pub trait ConditionContext {
     fn get(&self, key: &str) -> ConditionValue;
-    /// The number of bytes that [`Self::get`] may have to parse for an `s3:` key. They count against the step budget.
+    /// The number of bytes that [`Self::get`] may have to parse for an `s3:` key. They count against the limit on the work of one
+    /// policy evaluation.
     fn parsed_bytes(&self) -> usize;
-    /// Whether unknown condition values count in the caller's favor. If so, authorize again once they are known.
+    /// Whether a [`ConditionValue::Unknown`] counts in the caller's favor. If so, the request must be authorized again once the
+    /// value is known.
     fn is_provisional(&self) -> bool {
         false
     }

@@ -7,7 +7,6 @@ use crate::builtin;
 
 const ARN_PREFIX: &str = "arn:aws:iam::";
 
-/// An entity with its id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
     pub id: EntityId,
@@ -61,7 +60,6 @@ pub fn arn(entity: &Entity) -> String {
     Arn { account: Some(entity.account), kind: entity.kind(), path: &entity.path, name: &entity.name }.to_string()
 }
 
-/// The parts of an IAM ARN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arn<'a> {
     /// `None` for a built-in policy.

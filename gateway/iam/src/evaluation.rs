@@ -22,7 +22,7 @@ use crate::principal::{NamedPolicy, Principal, PrincipalKind};
 /// One action on one resource.
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
-    /// With its service, such as `s3:GetObject`.
+    /// The name of the action with its service prefix, such as `s3:GetObject`.
     pub action: &'a str,
     /// An ARN, or `*` for an action that has no resource.
     pub resource: &'a str,
@@ -50,7 +50,6 @@ pub struct ResourceGrant<'a> {
     pub public: bool,
 }
 
-/// The result of an evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
     pub allowed: bool,
@@ -98,7 +97,6 @@ impl fmt::Display for Reason {
     }
 }
 
-/// A denied request, with its reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{caller} is not authorized to perform {action} on {resource} because {reason}")]
 pub struct Denial {
@@ -132,7 +130,7 @@ impl Verdict {
     }
 }
 
-/// Puts the keys that describe the caller and the resource's account in front of those of the request.
+/// A context that adds the condition keys of the caller and of the resource's account. They override the request's keys.
 struct Context<'a>(&'a Principal, &'a Request<'a>);
 
 impl ConditionContext for Context<'_> {
@@ -157,8 +155,9 @@ impl ConditionContext for Context<'_> {
     }
 }
 
-/// The context of an inherited session policy. That policy was written for the name, tags and claims of the parent session. The
-/// child chooses its own, so their values count as unknown: they satisfy `Deny` statements and no `Allow` statement.
+/// The context of a session policy that a chained session has inherited from its parent. That policy was written for the parent's
+/// name, tags and claims, but the child chooses its own. These values therefore count as unknown, which satisfies `Deny`
+/// statements but no `Allow` statement.
 struct Inherited<'a>(&'a Principal, &'a dyn ConditionContext);
 
 impl ConditionContext for Inherited<'_> {
@@ -197,7 +196,7 @@ impl ConditionContext for OfResource<'_> {
     }
 }
 
-/// Evaluates policies of which any may allow the request. Returns the first `Allow`, or a `Deny` as an error.
+/// Evaluates all `policies`. Returns the first `Deny` as an error; otherwise the first `Allow`, if there is one.
 fn any_allows(
     policies: &[NamedPolicy],
     request: &Request<'_>,
@@ -218,7 +217,7 @@ fn any_allows(
 
 impl Principal {
     pub fn evaluate(&self, request: &Request<'_>, grant: ResourceGrant<'_>) -> Verdict {
-        // A role is assumed only as its trust policy says, even by root.
+        // The cluster's root bypasses all policies except trust policies: it may assume only the roles that trust it.
         if self.is_root() && !grant.policy.is_some_and(Policy::is_trust_policy) {
             return Verdict::allow(Reason::Root);
         }
@@ -269,8 +268,8 @@ impl Principal {
                 any_allows(policies, if source.inherited { &inherited } else { request }, &mut steps)?.is_some();
         }
         let same_account = it.account == request.account;
-        // A resource policy that names a session overrides the session policies. Exclude chained sessions: a restricted session
-        // could otherwise escape its limits by creating a child with that name.
+        // An `Allow` in the resource's policy that names this very session overrides the session policies. That does not hold for
+        // a chained session, or a restricted session could escape its limits by creating a child with the allowed name.
         let names_session = level == Some(Grant::Session) && it.session().is_some_and(|session| !session.chained);
         let allowed = match (by_identity, direct) {
             _ if level.is_none() && grant.policy.is_some_and(Policy::is_trust_policy) => {
@@ -331,7 +330,7 @@ impl Principal {
 }
 
 impl Policy {
-    /// The statement of a resource's policy that allows a request, or the one that denies it as an error.
+    /// Evaluates a resource's policy. Returns the `Allow` statement that applies, if any, or a `Deny` as an error.
     fn grant(&self, caller: Caller<'_>, request: &Request<'_>) -> Result<Option<(Reason, Grant)>, Reason> {
         let name = if self.is_trust_policy() { "the trust policy" } else { "the bucket policy" };
         let reason = |statement, allows| Reason::Statement { policy: name.into(), statement, allows };

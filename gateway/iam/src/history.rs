@@ -26,11 +26,12 @@ pub const UNDELETE_BUCKET: &str = "cairn:UndeleteBucket";
 /// Allows sending an atomic commit. Each change in the commit also requires its own S3 permission.
 pub const COMMIT: &str = "cairn:Commit";
 
-/// A cluster action: weakens guarantees, deletes protected snapshots, and reads removed versions that were locked.
+/// An action on the cluster. It allows weakening the guarantees of a bucket's history, deleting protected snapshots, and reading
+/// removed versions that were locked.
 pub const OVERRIDE_HISTORY: &str = "cairn:OverrideHistory";
-/// A cluster action.
+/// The resource of this action is the cluster, not a bucket.
 pub const PURGE_HISTORY: &str = "cairn:PurgeHistory";
-/// A cluster action.
+/// The resource of this action is the cluster, not a bucket.
 pub const SET_DEFAULT_HISTORY: &str = "cairn:SetDefaultHistory";
 
 pub(crate) const BUCKET_ACTIONS: [&str; 10] = [
@@ -70,7 +71,7 @@ impl Principal {
         self.authorize(&request)
     }
 
-    /// Whether the principal has [`OVERRIDE_HISTORY`] on the cluster. A statement on buckets does not grant that.
+    /// Whether the principal has [`OVERRIDE_HISTORY`] on the cluster. A statement whose resources are buckets does not grant it.
     pub fn is_history_administrator(&self, context: &dyn ConditionContext) -> bool {
         let request = Request { action: OVERRIDE_HISTORY, resource: "*", account: EntityId::DEFAULT_ACCOUNT, context };
         self.authorize(&request).is_ok()

@@ -1,10 +1,11 @@
 //! Wildcard matching under a step budget.
 //!
-//! One client writes a policy and another chooses the text that it is matched against, so the cost of an evaluation must not be
-//! their product. Every comparison is charged to a budget, and an evaluation that exhausts it denies the request.
+//! One client writes a policy, and another chooses the text to match, so together they could make matching take time proportional
+//! to the product of the two lengths. Every comparison is therefore charged to a budget, and an evaluation that exhausts it
+//! denies the request.
 
-/// The budget of one evaluation: a few hundred microseconds. A step is about one byte compared individually. The largest policy of
-/// prefix patterns takes a quarter of this, whatever the key.
+/// The budget of one evaluation, which amounts to a few hundred microseconds. A step is about one comparison of a byte. A policy
+/// of maximum size that has only prefix patterns uses a quarter of it, for any object key.
 const STEPS_MAX: usize = 100_000;
 
 /// How many bytes count as one step when they are searched, compared or copied in bulk.
@@ -38,7 +39,7 @@ impl StepBudget {
         self.left.is_some()
     }
 
-    /// Whether some work was not done.
+    /// Whether a charge has exceeded the budget, so that part of the evaluation was skipped.
     pub fn is_exhausted(&self) -> bool {
         self.left.is_none()
     }
@@ -50,7 +51,7 @@ pub fn wildcard_match(pattern: &str, text: &str, steps: &mut StepBudget) -> bool
     escaped_match(pattern.as_bytes(), text, steps)
 }
 
-/// Converts a byte to one that matches only itself in [`escaped_match`]. The two escapes cannot occur in UTF-8.
+/// Escapes `*` and `?`, so that [`escaped_match`] matches them literally. The bytes that replace them cannot occur in UTF-8.
 pub(crate) fn escape(byte: u8) -> u8 {
     match byte {
         b'*' => 0xFF,

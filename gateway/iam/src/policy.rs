@@ -230,10 +230,10 @@ impl Statement {
         self.actions.values.iter().any(|pattern| wildcard_match(pattern, action, steps)) != self.actions.inverted
     }
 
-    /// `None` if that depends on an unknown value.
+    /// Whether the statement covers the request's resource. `None` if that depends on a policy variable with an unknown value.
     fn matches_resource(&self, request: &Request<'_>, steps: &mut StepBudget) -> Option<bool> {
         let Some(Element { values, inverted }) = &self.resources else { return Some(true) };
-        // Most patterns share the prefix, which need not be compared byte by byte.
+        // Most patterns start with `S3_ARN_PREFIX`. Strip it from both sides, so that it is not matched byte by byte.
         let in_s3 = request.resource.strip_prefix(S3_ARN_PREFIX);
         for pattern in values {
             let Some(pattern) = pattern.expand(request.context, steps).ok()? else { continue };
@@ -328,7 +328,6 @@ impl Policy {
         self.statements.iter().any(|statement| statement.allows && statement.matches_action(action, &mut steps))
     }
 
-    /// A budget for one evaluation.
     pub fn budget(&self) -> StepBudget {
         StepBudget::new(self.meter)
     }

@@ -1,7 +1,8 @@
 //! The principal: the authenticated caller of a request, with all policies that apply to it, parsed.
 //!
-//! A principal is a snapshot of the rows at one index. [`Principal::refresh`] brings it up to date, usually by comparing two
-//! `changed` indexes, and [`Principal::guard`] lets the state machine make the same comparison for a write.
+//! A principal is a snapshot of the rows at one log index. [`Principal::refresh`] reloads it only if the `changed` index of its
+//! access key or account is later than that. [`Principal::guard`] lets the state machine make the same check when it applies a
+//! write.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,8 +25,8 @@ use crate::session::{Session, SessionPolicy, Subject};
 /// The name of the caller of an unsigned request.
 pub const ANONYMOUS: &str = "anonymous";
 
-/// The estimated memory of the parsed policies of one principal: a few hundred
-/// ordinary policies. It also bounds the time that loading a principal takes.
+/// The limit on the estimated memory of one principal's parsed policies, enough for a few hundred ordinary ones. It also bounds
+/// the time that loading a principal takes.
 const POLICIES_BYTES_MAX: usize = 1 << 20;
 
 /// The caller of a request. Cheap to clone.
@@ -47,7 +48,6 @@ pub enum PrincipalKind {
 pub(crate) struct Authenticated {
     pub kind: PrincipalKind,
     pub account: EntityId,
-    /// The account id as text.
     owner_id: String,
     /// The account, user, role or provider.
     pub entity: Stored,
@@ -61,7 +61,7 @@ pub(crate) struct Authenticated {
     credential: Credential,
     /// The permanent key that signed the request or created the session.
     key: Option<AccessKeyRow>,
-    /// The accounts whose `changed` index covers what was read.
+    /// The accounts of the entities that were read. A change of such an entity also raises its account's `changed` index.
     accounts: Vec<EntityId>,
     rate_limits: Vec<(LimitScope, RateLimit)>,
     /// The estimated memory of the entity and the policies.
@@ -86,7 +86,7 @@ impl Credential {
 
 #[derive(Debug)]
 pub(crate) struct NamedPolicy {
-    /// For explanations, such as `inline policy backup of user app`.
+    /// The name that explains a decision to the user, such as `inline policy backup of user app`.
     pub name: Arc<str>,
     pub policy: Policy,
 }
@@ -108,14 +108,13 @@ pub enum CredentialError {
     SessionRevoked,
     #[error("the policies of the caller are too large in total; an administrator must detach some")]
     TooManyPolicies,
-    /// A newer release stored the policy.
+    /// A stored policy cannot be parsed, because a newer release wrote it.
     #[error("{name} cannot be evaluated: {error}")]
     Policy { name: Arc<str>, error: PolicyError },
     #[error(transparent)]
     Rows(#[from] RowError),
 }
 
-/// Reads and parses policies.
 struct Loader<'r> {
     rows: &'r dyn RowSource,
     meter: CostMeter,
@@ -130,7 +129,7 @@ impl<'r> Loader<'r> {
     }
 
     fn parse(&mut self, name: String, document: &str, account: EntityId) -> Result<(), CredentialError> {
-        // Each value of a list is a separate allocation.
+        // Estimate the memory of the parsed policy. Each list value is a separate allocation, so count the commas.
         let (name, bytes) = (Arc::from(name), 512 + document.len() + 96 * document.matches(',').count());
         self.bytes += bytes;
         if self.bytes > POLICIES_BYTES_MAX {
@@ -160,7 +159,8 @@ impl<'r> Loader<'r> {
         Ok(())
     }
 
-    /// Adds groups and policies that a session token names. One that was deleted may have contained a `Deny`, so the session ends.
+    /// Adds the groups and policies that a session token names. If one of them was deleted, the session counts as revoked,
+    /// because continuing without that policy could drop a `Deny`.
     fn add_named(&mut self, ids: &[EntityId]) -> Result<(), CredentialError> {
         ids.iter().try_for_each(|id| self.add(&entity::get(self.rows, *id)?.ok_or(CredentialError::SessionRevoked)?))
     }
@@ -241,7 +241,8 @@ impl Authenticated {
         for policy in session.iter().flat_map(|session| &session.policies) {
             principal.session_policies.push(loader.session_policy(policy, account)?);
         }
-        // A plain root key depends on no policy, so its writes need not be repeated when its account changes.
+        // The permanent key of an account's root depends on no policy. Leave the account out of its guard, so that a change in
+        // the account does not force its writes to be retried.
         accounts.retain(|_| session.is_some() || principal.kind != PrincipalKind::Account);
         for id in limited.into_iter().filter(|_| id != EntityId::DEFAULT_ACCOUNT) {
             let rate = LimitRow::get(rows, &id)?.map(|row| row.rate).filter(|rate| *rate != RateLimit::default());
@@ -314,8 +315,8 @@ impl Principal {
         Authenticated::load(rows, index, credential, meter).map(|loaded| Self(Some(Arc::new(loaded))))
     }
 
-    /// A principal with the permissions of an account, user, group or role, for evaluating hypothetical requests. Its guard never
-    /// holds.
+    /// A principal with the permissions of an account, user, group or role, for evaluating hypothetical requests. The state
+    /// machine rejects any write that carries its guard.
     pub fn simulate(rows: &dyn RowSource, entity: Stored, meter: CostMeter) -> Result<Self, CredentialError> {
         let mut loader = Loader::new(rows, meter);
         loader.add(&entity)?;
@@ -336,9 +337,9 @@ impl Principal {
             return Ok(self.clone());
         }
         let new = Authenticated::load(rows, index, old.credential.clone(), old.meter)?;
-        // The signature was verified with the old secret, so fail if the key's secret or owner has changed. Comparing generations
-        // would be too strict: enabling a key again also changes its generation, and `old` may come from stale rows. For a
-        // session, `load` has already done the check.
+        // The signature was verified with the old secret, so fail if the key's secret or owner has changed. Do not compare the
+        // key's `generation`: that also changes when a key is enabled again, which leaves the signature valid. For a session,
+        // `load` has already checked the key.
         let keys = old.key.as_ref().zip(new.key.as_ref()).filter(|_| old.session().is_none());
         if keys.is_some_and(|(old, new)| old.encrypted_secret != new.encrypted_secret || old.owner != new.owner) {
             return Err(CredentialError::UnknownKey);
@@ -351,7 +352,7 @@ impl Principal {
         self.0.as_ref().is_none_or(|it| (it.loaded_at.0..=it.verified_at.load(Ordering::Relaxed)).contains(&index.0))
     }
 
-    /// Like a signature, a credential must be valid when a request starts.
+    /// Fails if the session or the access key has expired at `now`. A credential has to be valid only when a request starts.
     pub fn check_expiry(&self, now: WallTime) -> Result<(), CredentialError> {
         if self.session().is_some_and(|session| session.expires <= now) {
             return Err(CredentialError::TokenExpired);
@@ -373,7 +374,8 @@ impl Principal {
         self.0.as_ref().map_or(PrincipalKind::Anonymous, |it| it.kind)
     }
 
-    /// Whether it is the root of the default account, which no policy restricts, unless a session policy narrows it.
+    /// Whether this is the cluster's root, which no policy restricts. A session of that root with a session policy does not
+    /// count.
     pub fn is_root(&self) -> bool {
         self.0.as_ref().is_some_and(|it| it.entity.id == EntityId::DEFAULT_ACCOUNT && it.session_policies.is_empty())
     }
@@ -387,7 +389,8 @@ impl Principal {
         self.0.as_ref().map(|it| it.account)
     }
 
-    /// The principal's share of a node's pools. All keys and sessions of one user, role or identity provider use one share.
+    /// The share of a node's limited resources that the principal's requests are charged to. All keys and sessions of one user,
+    /// role or identity provider use the same share.
     pub fn share(&self) -> Share {
         self.0.as_ref().map_or(Share::ANONYMOUS, |it| Share::new(it.account.0, it.entity.id.0))
     }

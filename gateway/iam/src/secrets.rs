@@ -19,10 +19,8 @@ const VERSION: u8 = 1;
 /// XChaCha20 nonces are long enough to be chosen at random without risk of collision.
 const NONCE_BYTES: usize = 24;
 
-/// The maximum length of a secret access key.
 pub const SECRET_BYTES_MAX: usize = 256;
 
-/// Encrypts and decrypts the secret access keys of one cluster.
 #[derive(Clone)]
 pub struct SecretCipher {
     key: Zeroizing<[u8; 32]>,

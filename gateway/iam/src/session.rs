@@ -26,7 +26,7 @@ const ID_MAC_BYTES: usize = 4;
 /// The content of a session token. It names entities by id, and their permissions are read at each use.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Session {
-    /// The index of the rows from which it was issued. Revocations are compared with this.
+    /// The log index of the view in which the session was issued. A revocation at a later index ends the session.
     #[n(0)]
     pub issued_at: LogIndex,
     #[n(1)]
@@ -35,14 +35,14 @@ pub struct Session {
     pub expires: WallTime,
     #[n(3)]
     pub subject: Subject,
-    /// The permanent access key at the start of the chain. The session ends when that key is disabled or removed.
+    /// The permanent access key that created this session or its first ancestor. Disabling or removing that key ends the session.
     #[n(4)]
     pub origin_key: Option<String>,
-    /// The identity provider and the roles through which the subject was reached. The session ends when one of them is deleted
-    /// or its sessions are revoked.
+    /// The identity provider and the roles of the earlier sessions from which this one was created. The session ends when one of
+    /// them is deleted or its sessions are revoked.
     #[n(5)]
     pub ancestors: Vec<EntityId>,
-    /// Each of these must allow a request. A session inherits those of the session that created it.
+    /// A request needs an `Allow` from every element. A session inherits the elements of the session that created it.
     #[n(6)]
     pub policies: Vec<SessionPolicy>,
     /// Session tags. A key may occur more than once.
@@ -54,8 +54,8 @@ pub struct Session {
     /// Condition keys and values that an identity provider asserted, such as `jwt:sub` and `ldap:username`.
     #[n(9)]
     pub claims: Vec<(String, String)>,
-    /// Whether this session was created with temporary credentials, or by the catalog. If so, a bucket policy cannot allow more
-    /// than the session policies do.
+    /// Whether this session was created with temporary credentials, or by the Iceberg catalog. If so, a bucket policy cannot
+    /// allow more than the session policies do.
     #[n(10)]
     pub chained: bool,
     /// The bucket or alias that serves this session's GetObject and HeadObject requests, whichever bucket they name (ADR 0133).
@@ -113,7 +113,7 @@ cairn_core::opaque_debug!(TemporaryCredentials, access_key);
 #[error("the session policies and tags do not fit in a session token of {TOKEN_BYTES_MAX} bytes")]
 pub struct TokenTooLarge;
 
-/// Issues and opens the temporary credentials of one cluster.
+/// Issues the temporary credentials of one cluster, and decrypts their session tokens.
 #[derive(Clone)]
 pub struct SessionCipher {
     id_key: Zeroizing<[u8; 32]>,

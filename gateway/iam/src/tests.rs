@@ -57,7 +57,8 @@ fn put_key(rows: &mut MapRows, generation: u64, active: bool) {
     rows.apply([(AccessKeyRow::key(&"key".into()), Some(key.encode()))]);
 }
 
-/// The user `app` with the key `key`, whose group has these statements, and the role `r`, which has them too.
+/// Rows with a user `app` (access key `key`) and a role `r`. The user's group and the role have `statements` as their inline
+/// policies.
 fn rows(statements: &[Value]) -> MapRows {
     let inline_policies: Vec<_> =
         statements.iter().map(|statement| ("p".to_owned(), document(statement.clone()))).collect();
@@ -102,7 +103,8 @@ fn load(rows: &MapRows, session: Option<Session>) -> Principal {
     Principal::load((rows, LogIndex(5)), "key", session, drop).unwrap()
 }
 
-/// Evaluates a GET in a bucket of `account`, whose policy has `effect` for `named`.
+/// Evaluates a GET of `key` in a bucket of `account`. `bucket_policy` gives the effect and the principal of the bucket policy's
+/// only statement.
 fn get(principal: &Principal, key: &str, account: EntityId, bucket_policy: Option<(&str, &str)>) -> Verdict {
     let policy = bucket_policy.map(|(effect, named)| {
         let mut statement = statement(effect);

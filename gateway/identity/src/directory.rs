@@ -29,7 +29,7 @@ use crate::error::{IdentityError, Result};
 use crate::login::LoginCipher;
 use crate::sso::ProviderCipher;
 
-/// How often one request is attempted while concurrent changes invalidate it.
+/// The most attempts at one request. An attempt is repeated if a concurrent change has made its reads stale.
 const ATTEMPTS_MAX: usize = 64;
 
 /// The identity services of one node.
@@ -69,12 +69,10 @@ impl Caller {
         })
     }
 
-    /// See [`Principal::authorize_bucket`].
     pub fn authorize_bucket(&self, action: &str, bucket: &BucketRow) -> Result<(), Box<Denial>> {
         self.principal.authorize_bucket(action, bucket, &self.context)
     }
 
-    /// See [`Principal::is_history_administrator`].
     pub fn is_history_administrator(&self) -> bool {
         self.principal.is_history_administrator(&self.context)
     }
@@ -116,12 +114,13 @@ impl Directory {
         }
     }
 
-    /// Reports the action and the resource of each permission check, for the record of the current request.
+    /// Passes the action and the resource of each permission check to `observer`, so that they can be logged with the request.
     pub fn with_observer(self, observer: fn(&str, &str)) -> Self {
         Self { observer, ..self }
     }
 
-    /// Calls `operations` and commits the changes that it made, if any. It is called again if those were derived from stale rows.
+    /// Calls `operations` and commits the changes that it made, if any. If the rows that it read have changed in the meantime,
+    /// the commit is rejected and `operations` is called again.
     pub async fn run<T: Send>(
         &self,
         caller: &Caller,

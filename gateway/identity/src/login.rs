@@ -31,7 +31,7 @@ use crate::sts::{Issued, SESSION_SECONDS_MAX, SessionRequest};
 use crate::throttle::LoginThrottle;
 use crate::{Caller, Directory, IdentityError};
 
-/// The longest login.
+/// A login ends after this time, even if it is in use.
 pub const LOGIN_LIFETIME: Duration = Duration::from_secs(SESSION_SECONDS_MAX as u64);
 
 /// A login ends when its cookie has not been renewed for this long.
@@ -63,7 +63,6 @@ pub enum LoginError {
 }
 
 impl LoginError {
-    /// The HTTP status that describes it.
     pub fn status(&self) -> u16 {
         match self {
             Self::Throttled | Self::Sso(SsoError::Throttled) => 429,
@@ -89,7 +88,8 @@ struct Ticket {
     access_key: String,
     #[n(2)]
     session_token: Option<String>,
-    /// The generation of the permanent key. It changes with the secret, and when the key is disabled.
+    /// The `generation` of the permanent key at login. Replacing the key's secret or disabling the key changes it, and so ends
+    /// the login.
     #[n(3)]
     generation: Option<LogIndex>,
 }
@@ -141,14 +141,14 @@ impl Login {
         Some(claim("jwt:preferred_username").or(claim("jwt:email")).unwrap_or(name))
     }
 
-    /// When [`Self::key`] stops working, if that is known. It can be later than the end of the login.
+    /// When [`Self::key`] expires, or `None` if it has no expiry time. The key can outlive the login.
     pub fn key_expires(&self) -> Option<WallTime> {
         self.principal.session().map(|session| session.expires).or(self.principal.key().and_then(|key| key.expires))
     }
 }
 
 impl Directory {
-    /// Returns the token of a link that logs in as `principal`, once, and the time at which it expires.
+    /// Returns the token for a single-use link that logs in as `principal`, and the time at which the token expires.
     pub fn login_link(&self, principal: &Principal) -> Result<(String, WallTime), IdentityError> {
         let temporary = principal.session().map(|session| self.sessions.issue(session, &*self.entropy)).transpose()?;
         let (access_key, session_token) = match temporary {
@@ -173,7 +173,7 @@ impl Directory {
         BASE64.encode(secrets::encrypt(&self.logins.0, &[purpose as u8], &plaintext, &*self.entropy))
     }
 
-    /// Returns `None` unless this cluster sealed the text for this purpose and it has not expired.
+    /// Decrypts a result of `seal`. Returns `None` if it is from another cluster, has another purpose, or has expired.
     fn open<T: for<'b> Decode<'b, ()>>(&self, purpose: Purpose, text: &str) -> Option<T> {
         let plaintext = secrets::decrypt(&self.logins.0, &[purpose as u8], &BASE64.decode(text).ok()?).ok()?;
         let (expires, value): (WallTime, T) = minicbor::decode(&plaintext).ok()?;
@@ -214,18 +214,18 @@ impl Logins {
         access_key: &str,
         secret_key: &str,
     ) -> Result<String, LoginError> {
-        // Wait for the view before charging the throttle. An attempt counts as a failure while it runs, so an engine that starts
-        // many clients at once could otherwise be throttled.
+        // Wait for the view before charging the throttle. An attempt counts as a failure until it has succeeded, so if the wait
+        // were included, a query engine that starts many clients at once could be throttled.
         let view = self.read().await?;
-        // Throttle by address and key, so that one job with an old secret does not block all engines at that address. Use only
-        // one byte of the key's hash, so that invented keys cannot evict other addresses from the throttle.
+        // Throttle by address and key, so that one job with an outdated secret does not block all clients at that address. Use
+        // only one byte of the key's hash, so that an attacker cannot fill the throttle's table by inventing keys.
         let client = format!("{:?} {}", Source::from(source), blake3::hash(access_key.as_bytes()).as_bytes()[0]);
         let login = self.limit_failures(&client, async { self.check_key(&view, access_key, secret_key) }).await?;
         Ok(self.directory.seal(Purpose::CatalogToken, &(login.ticket, view.index()), CATALOG_TOKEN_LIFETIME))
     }
 
-    /// Logs in with a catalog token. Revoking a user's sessions also ends the token, which could otherwise obtain new vended
-    /// keys.
+    /// Logs in with a catalog token. The token is refused if the sessions of its user or account were revoked after it was
+    /// issued. Otherwise its holder could replace the revoked vended keys with new ones.
     pub async fn with_catalog_token(&self, token: &str) -> Result<Login, LoginError> {
         let (ticket, issued_at): (Ticket, LogIndex) =
             self.directory.open(Purpose::CatalogToken, token).ok_or(LoginError::Expired)?;
@@ -245,7 +245,7 @@ impl Logins {
         let row = if is_id { AccessKeyRow::get(view, &access_key.to_owned())? } else { None };
         let row = row.filter(|row| {
             let secret = self.directory.secrets.decrypt(access_key, &row.encrypted_secret);
-            // Hashes are compared in constant time.
+            // Compare hashes instead of the secrets, because `blake3::Hash` compares in constant time.
             secret.is_ok_and(|secret| blake3::hash(secret.as_bytes()) == blake3::hash(secret_key.as_bytes()))
         });
         let generation = Some(row.ok_or(LoginError::WrongKey)?.generation);
@@ -253,7 +253,7 @@ impl Logins {
         self.load(view, Ticket { id, access_key: access_key.to_owned(), session_token: None, generation })
     }
 
-    /// Uses up a link from [`Directory::login_link`].
+    /// Logs in with a link from [`Directory::login_link`], and revokes the link so that it works only once.
     pub async fn with_link(&self, source: IpAddr, token: &str) -> Result<Login, LoginError> {
         self.throttled(source, async {
             let ticket: Ticket = self.directory.open(Purpose::Link, token).ok_or(LoginError::InvalidLink)?;
@@ -281,7 +281,7 @@ impl Logins {
         self.throttled(source, issued).await
     }
 
-    /// Returns the provider's URL, and a value that the browser must present to [`Self::with_code`].
+    /// Starts an OpenID Connect login. Returns the provider's URL, and the encrypted state that [`Self::with_code`] needs.
     pub async fn begin_oidc(
         &self,
         (sso, caller): (&Sso, &Caller),
@@ -293,7 +293,7 @@ impl Logins {
         Ok((url, self.directory.seal(Purpose::CodeFlow, &flow, CODE_FLOW_LIFETIME)))
     }
 
-    /// Completes an OpenID Connect login. Also returns the `next` of [`Self::begin_oidc`].
+    /// Completes an OpenID Connect login. Also returns the page to go to, which was passed to [`Self::begin_oidc`] as `next`.
     pub async fn with_code(
         &self,
         (sso, caller, source): (&Sso, &Caller, IpAddr),
@@ -315,7 +315,8 @@ impl Logins {
         self.directory.open(Purpose::Cookie, text).map(Cookie).ok_or(LoginError::Expired)
     }
 
-    /// Checks a cookie against the local rows. The caller must first bring them up to date, if there is a quorum.
+    /// Checks a cookie against this node's rows, which may be stale. Unless the quorum is lost, the caller must first wait for
+    /// them to catch up with the leader.
     pub fn resume(&self, Cookie(ticket): Cookie) -> Result<Login, LoginError> {
         self.load(&self.directory.client.read_stale(), ticket)
     }
@@ -378,7 +379,7 @@ impl Logins {
         if self.successes.charge(&caller, self.directory.clock.elapsed()) { Ok(()) } else { Err(LoginError::Throttled) }
     }
 
-    /// Makes a login of credentials that this node has just issued.
+    /// Creates a login from temporary credentials that this node has just issued.
     fn adopt(&self, Issued { credentials, .. }: Issued) -> Result<Login, LoginError> {
         let (id, session_token) =
             (self.directory.login_id(LOGIN_LIFETIME), Some(credentials.session_token.to_string()));

@@ -85,7 +85,6 @@ impl Call {
     }
 }
 
-/// Executes the calls of both services.
 #[derive(Debug)]
 pub struct QueryApi {
     directory: Arc<Directory>,

@@ -40,7 +40,7 @@ use crate::error::invalid;
 use crate::sts::{ExternalUser, Issued, RoleRequest, SessionRequest};
 use crate::{Access, Caller, Directory, IdentityError};
 
-/// The name of the LDAP provider. A login does not name a directory, so a cluster has at most one.
+/// The fixed name of the LDAP provider. An LDAP login cannot select a provider, so a cluster has at most one.
 const LDAP_PROVIDER: &str = "ldap";
 
 /// The longest name of a provider's user.
@@ -100,7 +100,6 @@ pub struct WebIdentity {
     pub provider: String,
 }
 
-/// The single sign-on service of one gateway.
 #[derive(Debug)]
 pub struct Sso {
     directory: Arc<Directory>,
@@ -254,7 +253,7 @@ impl Sso {
         }))
     }
 
-    /// Calls `issue` in a view in which the provider still has the settings that verified the login.
+    /// Calls `issue`, unless the provider's settings have changed since they were used to verify the login.
     async fn issue(
         &self,
         caller: &Caller,
@@ -269,12 +268,13 @@ impl Sso {
     }
 }
 
-/// The token or the password is the only credential of a login. A signature on the request contributes nothing to the session.
+/// Drops the caller's principal. A login is authenticated only by its token or password, so a signature on the request must not
+/// affect the session.
 fn anonymous(caller: &Caller) -> Caller {
     Caller { principal: Principal::ANONYMOUS, context: caller.context.clone() }
 }
 
-/// Policies trust session tags, so a user must not choose them.
+/// Removes the session tags from a request. Policies can grant access by tag, so a user must not choose them.
 fn without_tags(request: SessionRequest) -> SessionRequest {
     SessionRequest { tags: Vec::new(), transitive_tag_keys: Vec::new(), ..request }
 }

@@ -1,8 +1,8 @@
 //! Issues temporary credentials.
 //!
-//! A session that is created with temporary credentials inherits their session policies and transitive tags, expires no later than
-//! they do, and ends when they are revoked. AWS drops the session policies at this point, which lets a restricted session widen
-//! itself by assuming a role again.
+//! A session that is created with temporary credentials inherits their session policies and transitive tags, expires no later
+//! than they do, and ends when they are revoked. In AWS, session policies are not inherited, so a restricted session can escape
+//! its restrictions by assuming a role again.
 
 use core::ops::RangeInclusive;
 
@@ -44,7 +44,6 @@ pub struct SessionRequest {
     pub transitive_tag_keys: Vec<String>,
 }
 
-/// Names the role to assume.
 #[derive(Debug, Clone, Copy)]
 pub struct RoleRequest<'a> {
     pub role_arn: &'a str,
@@ -181,7 +180,7 @@ impl Access<'_> {
         self.issue(session)
     }
 
-    /// Builds a session in `account` that is no wider than the caller's own.
+    /// Builds a session in `account`. If the caller has a session, the new one inherits its restrictions and ends no later.
     fn new_session(
         &self,
         subject: Subject,

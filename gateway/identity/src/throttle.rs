@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_core::clock::MonotonicTime;
 use cairn_core::lock::Mutex;
 
-/// Beyond this, the key with the fewest recent failures is forgotten.
+/// The most keys that are tracked. When the table is full, the key with the fewest recent failures is dropped.
 const KEYS_MAX: usize = 10_000;
 
 /// A token bucket for each key.
@@ -25,7 +25,7 @@ impl LoginThrottle {
         Self { burst, interval, full_at: Mutex::default() }
     }
 
-    /// Returns whether an attempt is allowed.
+    /// Takes a token from the bucket of `key`. Returns false if there is none, in which case the attempt must be refused.
     pub fn charge(&self, key: &str, MonotonicTime(now): MonotonicTime) -> bool {
         let mut buckets = self.full_at.lock();
         let full_at = buckets.get(key).map_or(now, |full_at| now.max(*full_at)) + self.interval;

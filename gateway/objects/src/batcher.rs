@@ -13,11 +13,11 @@
 //! is too small for a stripe is stored inline in the metadata until a rewrite moves it into one, so a single small PUT costs
 //! only the log's syncs and leaves no tiny stripe.
 //!
-//! A stripe has one profile, so each profile has its own queue and flushes. On a machine with more than two cores, a large batch need
-//! not wait for the flushes before it.
+//! A stripe has one profile, so each profile has its own queue and flushes. At most two flushes of a profile run at once, but a
+//! machine with more than two cores allows additional ones for large batches.
 //!
-//! A single client is never delayed. While another flush is in flight, the batcher yields to runnable tasks for as long
-//! as that grows the batch. After a large batch it [lingers](linger) briefly for the same clients' next writes.
+//! The write of a single client is flushed at once. While another flush is in flight, the batcher yields to other tasks for as
+//! long as they add writes to the batch. After a large batch it [lingers](linger) briefly for the same clients' next writes.
 
 mod linger;
 
@@ -57,15 +57,15 @@ use crate::write::Stored;
 /// Objects of at most this many bytes are batched. Larger ones fill a stripe well enough by themselves.
 pub const BATCHED_BYTES_MAX: u64 = MIB;
 
-/// Concurrent flushes of one profile: one that syncs its chunks, and one that commits.
+/// The most concurrent flushes of one profile. With two, one can sync its chunks while the other commits.
 const FLUSHES_MAX: usize = 2;
 
-/// A batch of this size takes longer to hash and encode than to sync, so it may get an extra flush on another core. For smaller
-/// batches, that would only add syncs.
+/// A batch of this size takes longer to hash and encode than to sync, so it may be flushed on another core even if
+/// [`FLUSHES_MAX`] flushes are running. For smaller batches, more flushes would only add syncs.
 const PARALLEL_FLUSH_BYTES_MIN: usize = 2 * MIB as usize;
 
-/// The queue holds two stripes' worth of objects. Their memory is already reserved, so this only bounds its length;
-/// further callers wait to enter it.
+/// The queue holds two stripes' worth of objects; further callers wait to enter it. This is not a memory limit, because the
+/// memory of each object is already reserved.
 const QUEUE_MAX: usize = 2 * STRIPE_EXTENTS_MAX;
 
 /// A batch of at most this many bytes is stored inline.
@@ -232,7 +232,7 @@ impl Lane {
         result.await.map_err(|_| ObjectError::Unknown("the flush task failed".into()))?
     }
 
-    /// Returns a permit for a direct flush if no flush is in flight and no batch is expected.
+    /// Returns a permit to flush in the caller's task, bypassing the queue, if no flush is in flight and no batch is expected.
     fn try_direct_flush_permit(&self) -> Option<OwnedSemaphorePermit> {
         if self.shared.linger.lock().expects_more(Instant::now()) {
             return None;
@@ -381,7 +381,8 @@ async fn flush(
 ) -> Vec<Result<Stored, ObjectError>> {
     let span = spans::start(Step::Flush { objects: objects.len() });
     let bodies: Vec<Bytes> = objects.iter().map(|(object, _)| object.data.clone()).collect();
-    // Multi-buffer hashing takes as long as the longest body, or as one lane's share of the total.
+    // Estimate the hashing time, as a number of bytes. Multi-buffer MD5 hashes several bodies in parallel, so it takes as long as
+    // the longest body, or as the total divided by the number of MD5 lanes.
     let longest = bodies.iter().map(Bytes::len).max().unwrap_or(0);
     let bytes = longest.max(bodies.iter().map(Bytes::len).sum::<usize>() / cairn_md5::lanes());
     let md5s = stripes.pool.run(bytes, move || cairn_md5::digest_all(&bodies)).await;
@@ -469,7 +470,7 @@ async fn store_inline(
         operations.push(entry.operation(to, NewContent::Extents(vec![extent]), session));
         held.push(memory);
     }
-    // The log copies the operations and has its own memory limits.
+    // The log's own copy of the data needs no reservation here, because the log has its own memory limits.
     let outcomes = stripes.client.propose(operations).await?;
     drop((ticket, held));
     Ok(outcomes)

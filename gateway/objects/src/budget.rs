@@ -81,7 +81,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock()
 }
 
-/// A claim on behalf of the request that this task is handling.
+/// Describes a request for `bytes`, with the share and the transfer of the S3 request that this task is handling.
 fn claim(bytes: u64) -> Claim {
     let transfer = transfer::current();
     let client = transfer.as_ref().map_or(Share::SERVER, |transfer| transfer.share());

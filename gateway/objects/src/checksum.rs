@@ -98,7 +98,6 @@ pub struct BodyHasher {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Digests {
-    /// The MD5, which becomes the ETag.
     pub md5: [u8; 16],
     pub checksum: (ChecksumKind, Vec<u8>),
 }

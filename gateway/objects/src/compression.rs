@@ -11,7 +11,7 @@ use cairn_core::lock::Mutex;
 use cairn_erasure::CodingPool;
 use zstd::bulk::{Compressor, Decompressor};
 
-/// Higher levels cost more CPU time than all the rest of a write.
+/// The zstd level. At higher levels, compression takes more CPU time than all the rest of a write.
 const LEVEL: i32 = 1;
 
 /// Shorter extents are stored as they are.
@@ -23,7 +23,7 @@ const SAMPLE_BYTES: usize = 4096;
 const SAMPLES_MIN: usize = 3;
 const BYTES_PER_SAMPLE: usize = 1024 * 1024;
 
-/// Compression is kept only if it saves this fraction (1/n).
+/// The compressed form is kept only if it is smaller by at least 1/`SAVING_DIVISOR`.
 const SAVING_DIVISOR: usize = 8;
 
 /// Pools of zstd contexts, because creating one takes longer than compressing a small extent. A pool grows only to the number of
@@ -81,7 +81,7 @@ fn seems_compressible(data: &[u8]) -> bool {
     })
 }
 
-/// `None` if too little is saved.
+/// Returns `None` if compression saves less than [`SAVING_DIVISOR`] requires.
 fn compress(data: &[u8]) -> Option<ExtentData> {
     let mut buffer = Buffers::shared().take(data.len() - data.len() / SAVING_DIVISOR);
     let (output, mut end) = (buffer.as_full_slice(), 0);
@@ -124,7 +124,8 @@ pub(crate) fn decode_range(frames: &Frames, range: Range<u32>, mut stored: &[u8]
     Ok(buffer.into_bytes())
 }
 
-/// Decompresses a whole extent for a salvage, which lacks the extent's row. zstd frames mark their own ends.
+/// Decompresses a whole extent without its row, which a salvage does not have. The frame lengths in that row are not needed,
+/// because zstd frames mark their own ends.
 pub fn decode_extent(stored: &[u8], logical_length: u64) -> Result<Vec<u8>, InvalidFrame> {
     let capacity = logical_length.min(cairn_core::units::EXTENT_BYTES_MAX) as usize;
     zstd::bulk::decompress(stored, capacity).ok().filter(|data| data.len() as u64 == logical_length).ok_or(InvalidFrame)

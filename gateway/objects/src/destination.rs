@@ -30,7 +30,7 @@ pub struct Destination {
 }
 
 impl Destination {
-    /// Converts the digests of the plaintext to their stored form.
+    /// Returns the ETag and checksum as they are stored: encrypted if the object is, and otherwise unchanged.
     pub(crate) fn stored_digests(&self, etag: Etag, checksum: Option<Checksum>) -> (Etag, Option<Checksum>) {
         let Some(key) = self.cipher.as_ref().map(DigestKey::derive) else { return (etag, checksum) };
         (key.encrypt_etag(etag), checksum.map(|checksum| key.encrypt_checksum(checksum)))
@@ -42,8 +42,8 @@ impl Destination {
 /// The state machine refuses a write whose [`Guard`] is stale. The store then calls this trait and repeats the commit, without
 /// receiving the body again.
 pub trait Reauthorize: Send {
-    /// Authorizes the write again from current rows. A provisional plan is replaced by a confirmed plan. In a confirmed plan,
-    /// only the guard and the ACL may change. Implementations must fail after a bounded number of calls.
+    /// Authorizes the write again from current rows, and updates `plan`. A [provisional](Self::is_plan_provisional) plan may be
+    /// replaced entirely; otherwise only its guard and ACL may change. Implementations must fail after a bounded number of calls.
     fn reauthorize<'a>(&'a mut self, plan: &'a mut WritePlan) -> BoxFuture<'a, Result<(), ObjectError>>;
     /// Returns a copy for a commit that may outlive its caller.
     fn to_boxed(&self) -> Box<dyn Reauthorize>;

@@ -81,7 +81,7 @@ impl KeyManager {
         Ok(WrappedDataKey { data, encryption, status })
     }
 
-    /// A name that is not in the key file refers to a key of the key service.
+    /// Uses the master key `name` from the key file or, if it is not there, from the external key service.
     async fn wrap_with_master_key(
         &self,
         holder: KeyHolder,
@@ -118,7 +118,7 @@ impl KeyManager {
         }
     }
 
-    /// The stored form, and not the name, says whether the master key is in the key file or in the key service.
+    /// The format of `wrapped` shows whether the key file or the key service wrapped it. `name` may exist in both.
     async fn unwrap_with_master_key(&self, name: &str, wrapped: &[u8]) -> Result<DataKey, ObjectError> {
         let data = match (Envelope::parse(wrapped), &self.master_keys.external) {
             (None, _) => self.master_keys.named(name).and_then(|key| key.unwrap_key(wrapped)),
@@ -132,8 +132,8 @@ impl KeyManager {
         data.ok_or_else(|| ObjectError::NoMasterKey { name: name.to_owned() })
     }
 
-    /// Checks that a request may read an object's metadata. SSE-C requires the right customer key. Server-managed
-    /// encryption does not need the master key for this.
+    /// Checks that a request may read an object's metadata. For SSE-C, that requires the right customer key. For SSE-S3 and
+    /// SSE-KMS, it succeeds even if the master key is unavailable.
     pub fn check_access(
         &self,
         encryption: Option<&Encryption>,

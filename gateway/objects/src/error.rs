@@ -148,7 +148,8 @@ impl From<Rejection> for ObjectError {
             | Rejection::NoSuchUpload
             | Rejection::BucketNotEmpty
             | Rejection::BucketExists { .. } => Self::Rejected(rejection),
-            // The write lost its session or its drives. A retry gets new ones.
+            // The write's session has ended, or one of its drives no longer accepts chunks. A retry gets a new session and other
+            // drives.
             Rejection::SessionEnded | Rejection::StaleWrite | Rejection::DriveNotActive { .. } => Self::Busy,
             other => Self::UnexpectedRejection(other),
         }

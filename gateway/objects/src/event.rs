@@ -20,9 +20,9 @@ pub enum Dialect {
 #[derive(Debug, Clone)]
 pub struct EventFormat {
     dialect: Dialect,
-    /// As JSON.
+    /// The region, already encoded as JSON.
     region: String,
-    /// As JSON.
+    /// The `bucket` member of an event, already encoded as JSON.
     bucket: String,
 }
 
@@ -58,7 +58,8 @@ impl EventFormat {
         self.record("cairn:Gap", (time, "cairn"), "", r#""key":"""#, position)
     }
 
-    /// Includes fields for the request's address and ids because parsers require them, although Cairn records neither.
+    /// Formats one event. The client's address and the request ids are placeholders: Cairn does not record them, but parsers
+    /// require them.
     fn record(&self, name: &str, (time, author): (WallTime, &str), rule: &str, object: &str, at: VersionId) -> String {
         let format = format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
         let time = OffsetDateTime::from(time.to_system()).format(format).expect("the year has four digits");

@@ -1,7 +1,7 @@
 //! Bounds the uncommitted bytes of a bucket, account or user with a quota.
 //!
-//! The state machine enforces a quota at the commit, but a large upload writes its chunks before that. Without this bound,
-//! uploads that never finish could fill the drives. With it, each node holds at most one quota of uncommitted bytes for each.
+//! The state machine enforces a quota at the commit, but a large upload writes its chunks before that, so uploads that never
+//! finish could fill the drives. Each node therefore limits the uploads in progress of each bucket, account or user to its quota.
 
 use std::collections::BTreeMap;
 

@@ -44,17 +44,17 @@ use crate::store::ObjectStore;
 use crate::transfer::spawn_for_request;
 use crate::upload::UploadBody;
 
-/// An extent grows beyond [`FULL_EXTENT_BYTES`] up to this fraction (1/n) of the free budget.
+/// An extent may be longer than [`FULL_EXTENT_BYTES`] as long as it takes at most 1/`BUDGET_SHARES` of the free memory.
 const BUDGET_SHARES: u64 = 8;
 
 /// An upload that has begun waits this many times as long for memory, so that overload rejects new uploads first.
 const STARTED_TIMEOUT_FACTOR: u32 = 3;
 
-/// A sender's speed is not checked during a grace period of 1/n of the budget's timeout. The period is half a second by default.
-/// A request that waits for memory therefore outlasts n successive stalled senders.
+/// A sender's speed is checked only after a grace period, which is the budget's timeout divided by this: half a second by
+/// default. This many stalled senders can therefore be cut off in turn before a request that waits for their memory times out.
 const GRACE_DIVISOR: u32 = 40;
 
-/// The grace period shrinks to this fraction (1/n) for a sender that has waited for memory, because a fast sender fills its
+/// Time spent waiting for memory shortens the grace period, down to this fraction (1/n), because a fast sender has filled its
 /// socket buffers meanwhile. A queue of slow senders then advances quickly.
 const QUEUED_GRACE_DIVISOR: u32 = 10;
 
@@ -75,8 +75,8 @@ pub struct StreamedObject {
     /// The manifest's last page, which is committed together with the object.
     last_page: Option<Operation>,
     session: SessionId,
-    /// Keeps the stream registered until the commit. On busy drives the commit takes half of the total time, and
-    /// without this the scheduler would undercount concurrent uploads and hash them one at a time.
+    /// Keeps the stream registered with the MD5 lane scheduler until the commit. On busy drives the commit takes half of the
+    /// total time, so the scheduler would otherwise undercount concurrent uploads and hash them one at a time.
     _hash_stream: Arc<ScheduledStream>,
     pub size: u64,
 }
@@ -93,7 +93,8 @@ pub async fn stream(
     let mut flushes: VecDeque<JoinHandle<Result<UncommittedStripe, ObjectError>>> = VecDeque::new();
     let mut durable = DurableExtents { stripes, profile: to.profile, pending: Vec::new(), manifest: None };
     let (mut offset, mut length_max) = (0, store.extent_bytes_max);
-    // This id only labels the origin of the extents. No chunk is written under it, so the ticket is dropped at once.
+    // This write id is recorded in the extents, so that a salvage can tell which of them belong together. No chunk is written
+    // under it, so its ticket is dropped at once.
     let write = Some(stripes.client.begin_write().id());
     let compresses = store.compresses(to, upload.left())?;
     while upload.left() > 0 {
@@ -113,15 +114,17 @@ pub async fn stream(
             // A body of unknown length ended exactly at an extent boundary.
             break;
         }
-        // If the length is unknown, `is_at_end` waits for the client, so allow eviction meanwhile. An extent that was cut short
-        // skips the check. If the body ends exactly there, a salvage treats the object as incomplete.
+        // For a body of unknown length, `is_at_end` waits for the client, so allow eviction meanwhile. Do not wait for a sender
+        // that was just cut short for being slow. If its body ends exactly here, no extent is marked as the last, and a salvage
+        // would report the object as incomplete.
         memory.set_evictable(!is_cut);
         let is_last = !is_cut && upload.is_at_end().await?;
         memory.set_evictable(false);
         let origin = Some(Origin { is_last, is_encrypted: to.cipher.is_some(), write, logical_length: None });
         let taken = data.len() as u64;
         length_max = (if is_cut { taken } else { 2 * length_max }).clamp(EXTENT_BYTES_MIN, store.extent_bytes_max);
-        // The digest is not needed until the extent has been written.
+        // Until the extent has been written, nothing waits for its MD5, so the hasher may delay it to batch it with other
+        // uploads.
         let written = CancellationToken::new();
         let writing = written.clone().drop_guard();
         hasher = hasher.add(data.clone(), Arc::clone(&memory), written).await;
@@ -202,8 +205,7 @@ struct DurableExtents<'a> {
 
 impl DurableExtents<'_> {
     async fn add(&mut self, placed: UncommittedStripe) -> Result<(), ObjectError> {
-        // A full page is committed only when another extent follows, so that the last page is committed with the
-        // object.
+        // Commit a full page only when another extent follows. The last page is then always committed together with the object.
         if self.pending.len() == PAGE_EXTENTS {
             self.commit_page().await?;
         }

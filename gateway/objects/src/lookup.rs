@@ -29,7 +29,7 @@ pub struct ObjectVersion {
 }
 
 impl ObjectVersion {
-    /// Replaces the stored ETag and checksum with those that a client sees. Returns the view for the checksums of the parts.
+    /// Replaces the stored ETag and checksum with those that a client sees. The result does the same for the checksums of parts.
     pub async fn reveal_digests(
         &mut self,
         keys: &KeyManager,

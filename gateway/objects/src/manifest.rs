@@ -68,8 +68,8 @@ impl PendingManifest {
 }
 
 impl Drop for PendingManifest {
-    /// Abandons the manifest. If the proposal fails, the end of the session cleans it up. If a commit with an unknown
-    /// outcome did succeed, the state machine rejects the proposal.
+    /// Proposes to abandon the manifest. If that fails, the manifest is removed when its session ends. This is safe after a
+    /// commit with an unknown outcome: the state machine refuses to abandon a manifest that was committed.
     fn drop(&mut self) {
         if self.kept || self.pages == 0 {
             return;

@@ -1,11 +1,11 @@
 //! The read path: locates the extents of a version, reads them, and decrypts and decompresses them.
 //!
-//! Short reads are buffered. A long read runs in a task that reads ahead of the client (`window`). The minimum memory for a long
-//! read is reserved before it begins.
+//! Short reads are buffered. A long read runs in a task that reads ahead of the client (`window`), and delivers the data in
+//! **steps** of at most 512 KiB. The minimum memory for a long read is reserved before it begins.
 //!
-//! A read always holds a view that references its content, so none of its chunks is garbage-collected (invariant 7). A
-//! view also delays the collection of all later garbage, so a long read regularly moves to a fresh one. It then needs no
-//! time limit. If its content has been deleted, it keeps the old view for a bounded time, and is then aborted.
+//! A read always holds a view that references its content, so none of its chunks is garbage-collected (invariant 7). But a view
+//! also delays the collection of all later garbage, so a long read regularly moves to a fresh view, and can then last any time.
+//! If the content has been deleted, the read must keep its old view, and is aborted after a bounded time.
 //!
 //! Decryption and decompression come last, after all integrity checks. Drives, repair and hedged reads see only stored bytes.
 //!
@@ -50,8 +50,8 @@ use crate::transfer::{self, spawn_for_request};
 /// Reads up to this size are buffered, without a task or a queue.
 const BUFFERED_BYTES_MAX: u64 = 64 * KIB;
 
-/// The largest step of a long read. It stays in the core's caches while it is read, verified and sent. With 4 MiB, each
-/// stage reloaded it from memory and took 50% longer.
+/// The most bytes that a long read delivers in one step. This much stays in the CPU cache while it is read, verified and sent.
+/// With steps of 4 MiB, each stage reloaded the data from memory and took 50% longer.
 const STEP_BYTES_MAX: u64 = 512 * KIB;
 
 /// The step size under memory pressure: four blocks of a large stripe.
@@ -71,7 +71,7 @@ const STALL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a long read moves to a fresh view.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a read of deleted content may continue, counted from when a fresh view last had that content.
+/// How long a read may continue after its object was deleted, counted from the last view that still referenced the data.
 const DELETED_READ_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Replaces `DELETED_READ_MAX` while the drives are low on free space.
@@ -102,10 +102,8 @@ impl ReadSource {
     }
 }
 
-/// Reads object data. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ObjectReader {
-    /// Provides fresh metadata views.
     pub client: Client,
     pub stripes: StripeReader,
     pub pool: CodingPool,
@@ -150,7 +148,8 @@ impl ObjectReader {
         })
     }
 
-    /// A drive whose row cannot be read does not count as lost, so the error remains retryable.
+    /// Whether a drive is lost or removed. If its row cannot be read, the result is false, so that the read's error stays
+    /// retryable.
     fn is_lost(&self, drive: DriveId) -> bool {
         matches!(DriveRow::get(&self.client.read_stale(), &drive), Ok(Some(row)) if matches!(row.state, DriveState::Lost | DriveState::Removed))
     }
@@ -163,7 +162,7 @@ impl ObjectReader {
         let locations = locate(&source.view, &source.content, range.clone())?;
         // Decryption briefly needs a second copy.
         let extra_copies = u64::from(source.cipher.is_some());
-        // Compressed data needs extra memory for the stored bytes of a step. Even a very short step may span two frames.
+        // Compressed data needs extra memory for the frames that are being decoded. Even a very short range may span two frames.
         let is_compressed = locations.iter().any(|location| location.frames.is_some());
         let frame_bytes = if is_compressed { (1 + extra_copies) * STEP_BYTES_MAX } else { 0 };
         if length <= BUFFERED_BYTES_MAX {
@@ -322,7 +321,8 @@ impl ObjectReader {
         let mut parts = Vec::new();
         let mut at = range.start;
         while at < range.end {
-            // If the object has been deleted, the fresh view has no locations, and the old ones have already failed.
+            // `locate` fails if the object has been deleted meanwhile. There is then no other place to try, so return the first
+            // error.
             let Ok(locations) = locate(&fresh, &source.content, at..range.end) else { return Err(error.into()) };
             for location in locations {
                 let end = at + u64::from(location.length);
@@ -370,7 +370,7 @@ async fn stream_to(steps: StepSender, mut window: Window, client: Client) {
         let wanted = permit.is_some();
         tokio::select! {
             biased;
-            // Stop even in the middle of a step: the reservation was released with the stream.
+            // The client is gone. Stop even in the middle of a step, because dropping the stream has released this read's memory.
             () = steps.closed() => return,
             reserved = steps.reserve(), if !wanted => (permit, is_stalled) = (reserved.ok(), false),
             _ = ticks.tick() => {
@@ -432,7 +432,6 @@ pub struct ObjectStream {
     left: u64,
     ready: VecDeque<Bytes>,
     steps: Option<mpsc::Receiver<Result<Vec<Bytes>, ReadAborted>>>,
-    /// Released when the stream is dropped.
     _memory: Option<Reservation>,
 }
 
@@ -449,7 +448,8 @@ impl Stream for ObjectStream {
                 return Poll::Ready(None);
             }
             let Some(steps) = &mut self.steps else { return Poll::Ready(None) };
-            // A cancelled download ends when its connection is closed. A cancelled copy ends only through this check.
+            // Check whether the request was cancelled to reclaim its memory. That closes the connection of a download, but a
+            // server-side copy notices it only here.
             let step = match transfer::current().is_some_and(|transfer| transfer.is_cancelled()) {
                 true => Poll::Ready(Some(Err(ReadAborted::Evicted))),
                 false => steps.poll_recv(cx),

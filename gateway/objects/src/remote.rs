@@ -78,7 +78,7 @@ pub enum ImportScope {
 
 pub type RemoteResult<'a, T> = BoxFuture<'a, Result<T, RemoteError>>;
 
-/// The sources of all migrations. A `BucketId` is that of the destination. The caller bounds each wait.
+/// Reads from the sources of all migrations. Each `BucketId` names the destination bucket. The caller must apply a timeout.
 pub trait MigrationSource: Debug + Send + Sync {
     /// `None` if the key is absent or has a delete marker at the source. Without `needs_tags`, tags may be missing.
     fn head<'a>(
@@ -88,7 +88,7 @@ pub trait MigrationSource: Debug + Send + Sync {
         needs_tags: bool,
     ) -> RemoteResult<'a, Option<RemoteObject>>;
 
-    /// Fails if the object no longer has this ETag.
+    /// Reads a range or a part of an object. Fails if the object no longer has the ETag `etag`.
     fn read<'a>(
         &'a self,
         bucket: BucketId,
@@ -100,7 +100,8 @@ pub trait MigrationSource: Debug + Send + Sync {
     /// The current versions and common prefixes, in ascending order. Pages are requested as the stream is read.
     fn list(&self, bucket: BucketId, listing: RemoteListing) -> BoxStream<'_, Result<RemoteEntry, RemoteError>>;
 
-    /// Adds the uncopied versions to a listing page from `view`. Only a migration from files supports this.
+    /// Merges the versions that have not been copied yet into `page`, which was listed from `view`. Only a migration from files
+    /// supports this.
     fn extend_versions<'a>(
         &'a self,
         view: &'a View,
@@ -111,7 +112,7 @@ pub trait MigrationSource: Debug + Send + Sync {
     /// Copies a key ahead of the migration job, if the source has it. The copy continues if the future is dropped.
     fn import(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> RemoteResult<'_, ()>;
 
-    /// Whether a target is known to replicate its own objects below `prefix`. The method is in this trait because the gateway has
-    /// no other way to reach a target.
+    /// Whether the S3 target `target` is known to replicate its own objects below `prefix`. This has nothing to do with
+    /// migration, but this trait is the gateway's only way to contact a target.
     fn is_replication_source<'a>(&'a self, target: &'a str, prefix: &'a str) -> RemoteResult<'a, bool>;
 }

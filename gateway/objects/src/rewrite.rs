@@ -1,7 +1,7 @@
 //! Copy by rewrite: when a copy needs another profile or encryption, the source is read and stored like an upload.
 //!
-//! The decision is based on the source's extents. Its attributes only record the storage class at creation, and its
-//! bucket may have been converted since. A copy that trusted them could end up with less redundancy than its profile
+//! The decision is based on the source's extents, not on its storage class attribute. That attribute records only the class at
+//! creation, and the data may have been re-encoded since. Relying on it could give the copy less redundancy than its profile
 //! requires.
 
 use core::ops::Range;
@@ -33,7 +33,7 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     range: Range<u64>,
     profile: ProfileId,
 ) -> Result<bool, RowError> {
-    // The state machine refuses to share a manifest whose extents were offloaded, even if they were fetched back.
+    // The state machine refuses to share a manifest once any of its extents has moved to a remote class, even if it moved back.
     if let Content::Manifest(id) = content
         && ManifestRow::get(rows, id)?.is_some_and(|row| row.has_offloaded.is_some())
     {
@@ -61,8 +61,9 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     Ok(true)
 }
 
-/// Whether a range has many short extent ranges, or more inline data than one part may reference. Without this check, each copy
-/// could double the number of ranges, but reads, quotas and background jobs bound their work only by an object's size.
+/// Whether a range has many short extent ranges, or more inline data than one part may reference. Such a range is rewritten
+/// instead of shared. Otherwise repeated copies could build an object of very many tiny ranges, and reads and background jobs,
+/// which limit their work by bytes, would have no bound.
 pub fn is_fragmented<S: RowSource + ?Sized>(rows: &S, content: &Content, range: Range<u64>) -> Result<bool, RowError> {
     let mut inline_bytes = 0;
     let mut at = range.start;
@@ -84,8 +85,8 @@ pub fn is_fragmented<S: RowSource + ?Sized>(rows: &S, content: &Content, range: 
     Ok(false)
 }
 
-/// Whether the extents of a range are at most an eighth larger than the range. A reference keeps a whole extent stored, but a quota
-/// counts only the range.
+/// Whether the extents of a range are at most an eighth larger than the range. Sharing a smaller range would evade quotas: a
+/// reference keeps the whole extent stored, but a quota counts only the range.
 pub fn fills_its_extents<S: RowSource + ?Sized>(
     rows: &S,
     content: &Content,
@@ -103,8 +104,8 @@ pub fn fills_its_extents<S: RowSource + ?Sized>(
     Ok(unused <= (range.end - range.start) / 8)
 }
 
-/// Returns a range of a version as an upload body, optionally with a checksum algorithm. It is read like a download, so
-/// it returns this version even if that is deleted or overwritten meanwhile, or fails.
+/// Returns a range of a version as an upload body, optionally with a checksum algorithm. If the version is deleted or overwritten
+/// meanwhile, the body still yields the old bytes or fails, like a download.
 pub async fn source_body(
     store: &ObjectStore,
     source: ReadSource,

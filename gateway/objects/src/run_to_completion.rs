@@ -1,7 +1,7 @@
 //! A cancellation-safe future: the work completes even if the caller is dropped.
 //!
-//! The work runs in the caller's task, which saves two wakeups. It moves to a task of its own only if the caller is
-//! dropped first, for example when a client disconnects.
+//! The work runs in the caller's task, which saves the two wakeups that spawning it would cost. It moves to a task of its own
+//! only if the caller is dropped first, for example when a client disconnects.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,7 +10,6 @@ use std::task::{Context, Poll};
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 
-/// Holds the work until it has completed.
 pub(crate) struct RunToCompletion<T: Send + 'static>(Option<BoxFuture<'static, T>>);
 
 impl<T: Send + 'static> RunToCompletion<T> {
@@ -36,7 +35,7 @@ impl<T: Send + 'static> Future for RunToCompletion<T> {
 
 impl<T: Send + 'static> Drop for RunToCompletion<T> {
     fn drop(&mut self) {
-        // Without a runtime, the process is shutting down.
+        // If there is no runtime, the process is shutting down, and the work is dropped.
         if let (Some(work), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             runtime.spawn(work);
         }

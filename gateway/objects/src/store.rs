@@ -36,7 +36,7 @@ pub struct StoreConfig {
     pub read_budget: MemoryBudget,
     /// For objects and parts that are batched.
     pub write_budget: MemoryBudget,
-    /// For larger ones.
+    /// For objects and parts that are too large to be batched.
     pub stream_budget: MemoryBudget,
     /// The largest extent of an object that is not batched.
     pub extent_bytes_max: u64,
@@ -134,7 +134,8 @@ impl ObjectStore {
             let compresses = self.compresses(&to, data.len() as u64)?;
             let mut data = ExtentData::new(self.pool(), data, compresses).await;
             if data.frames.is_some() {
-                // Shrink the buffer to the compressed length, because the caller has reserved no memory for a second copy.
+                // Copy the compressed bytes into a buffer of their exact size. The compressor's buffer is almost as large as the
+                // input, and the caller has not reserved memory for that.
                 data.bytes = Bytes::copy_from_slice(&data.bytes);
             }
             verified.push(VerifiedObject { to, entry, data, memory: None });
@@ -190,7 +191,6 @@ impl ObjectStore {
         Ok(Checksum { kind, digest: hasher.finish(), parts: None })
     }
 
-    /// Generates, wraps and unwraps data keys.
     pub fn keys(&self) -> &KeyManager {
         &self.data_keys
     }

@@ -1,10 +1,11 @@
 //! Keeps expensive requests from filling the scheduler's queues.
 //!
-//! The step budget bounds one policy evaluation, but thousands of runnable evaluations would still delay every other task, Raft
-//! included. Requests from a client address that has recently made an expensive request therefore pass a gate one at a time,
-//! after the other runnable tasks. On a server with spare CPU that costs one yield.
+//! Each policy evaluation has a bounded cost, but thousands of runnable evaluations would still delay every other task, including
+//! Raft. If a client address has recently made an expensive request, its requests therefore take a lock one at a time, and yield
+//! to the other runnable tasks while they hold it. On a server with spare CPU that costs one yield.
 //!
-//! Listings cost milliseconds as well, but their caller is known. They always pass a second gate, at which accounts take turns.
+//! Listings also take milliseconds, but their caller is already authenticated. They always wait for a semaphore that serves the
+//! accounts in turn.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -14,10 +15,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use cairn_core::admission::Source;
 use cairn_core::share::{FairPermit, FairSemaphore, Share};
 
-/// Sources are hashed into this many cells. A collision only sends another source through the gate.
+/// Source addresses are hashed into this many cells. After a collision, an innocent address is merely throttled too.
 const CELLS: usize = 16_384;
 
-/// For how many rounds of the watchdog a source stays throttled: 30 seconds.
+/// How long a source address stays throttled, in calls of [`Throttle::tick`]: 30 seconds.
 const THROTTLED_ROUNDS: u64 = 120;
 
 /// The minimum number of threads for long computations. With fewer, one account could occupy them all.
@@ -60,7 +61,7 @@ impl Default for Throttle {
 }
 
 impl Throttle {
-    /// Counts a round of the watchdog.
+    /// Advances the throttle's time. The gateway's watchdog calls this four times per second.
     pub fn tick(&self) {
         self.round.fetch_add(1, Relaxed);
     }
@@ -87,7 +88,7 @@ impl SourceThrottle {
         self.throttle.threads.acquire(share, 1).await
     }
 
-    /// Waits at the gate if the source is throttled.
+    /// If the source is throttled, waits behind the other throttled requests and yields once. Otherwise returns at once.
     pub async fn pass(&self) {
         if self.throttle.until[self.cell].load(Relaxed) > self.throttle.round.load(Relaxed) {
             let _gate = self.throttle.gate.lock().await;

@@ -41,13 +41,13 @@ const SLOW_LAG_MIN: Duration = Duration::from_secs(2);
 /// Bounds the lag behind [`RATE_SLOW`], so that a transfer that speeds up soon stops counting as slow.
 const SLOW_LAG_MAX: Duration = Duration::from_secs(30);
 
-/// The policy steps from which a request is expensive: a few times the cost of an ordinary request.
+/// A request counts as expensive once its policy evaluations have taken this many steps, a few times the usual number.
 const EXPENSIVE_STEPS: u64 = 16_000;
 
-/// The policy steps that a request may take each time it has passed the throttle.
+/// A request that evaluates many policies goes through the throttle again after each this many steps.
 const STEPS_PER_PASS: u64 = 100_000;
 
-/// The scope of a request that has this transfer, and no principal yet.
+/// A new request scope with this transfer, and no principal yet.
 pub fn scope(transfer: Arc<Transfer>) -> RequestScope {
     RequestScope { transfer: Some(transfer), authors: Authors::Request(Arc::default()), ..RequestScope::default() }
 }
@@ -74,7 +74,8 @@ pub fn set_share(share: Share) {
 /// Spawns work on behalf of the current request, with its id, principal, traces and share. It does not keep the request alive.
 pub fn spawn_for_request<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     let share = share();
-    // Use a dangling parent, so that this work's memory cannot be evicted: cancelling the request would not free it.
+    // Give the work a parent that does not exist, so that its memory cannot be evicted. The work would continue after the request
+    // was cancelled, so an eviction would free nothing.
     let parent = Some(Weak::new());
     let transfer = Arc::new(Transfer { source: share.source, caller: share.into(), parent, ..Transfer::default() });
     tokio::spawn(RequestScope { transfer: Some(transfer), ..RequestScope::detached() }.run(work))
@@ -98,8 +99,8 @@ pub async fn wait_if_throttled() {
     }
 }
 
-/// Like [`wait_if_throttled`], between the evaluations of one request. The request holds memory and a metadata view, so
-/// the wait counts as a wait for the client: it can time out or be evicted. Returns false if that has happened.
+/// Like [`wait_if_throttled`], between two evaluations of one request. The request holds memory and a metadata view, so this wait
+/// is treated like a wait for a slow client. Returns false if the request has timed out or been evicted.
 pub async fn throttle_between_evaluations() -> bool {
     let Some(transfer) = current().filter(|transfer| transfer.steps.load(Relaxed) >= STEPS_PER_PASS) else {
         return true;
@@ -111,7 +112,7 @@ pub async fn throttle_between_evaluations() -> bool {
     !transfer.is_cancelled()
 }
 
-/// Lets the listings of other accounts, and all other work, go first. Called after the last wait that precedes a listing.
+/// Lets the listings of other accounts, and all other work, go first. Call it right before a listing, with no `await` in between.
 pub async fn take_turn() {
     if let Some(transfer) = current()
         && let Some(throttle) = &transfer.throttle
@@ -128,8 +129,8 @@ pub async fn reserve_thread() -> Option<FairPermit> {
     Some(throttle.reserve_thread(transfer.share()).await)
 }
 
-/// [Takes a turn](take_turn) whenever `read` resumes. `read` must not take turns itself, and must not write: a delayed proposal
-/// would stall the request window that all accounts share.
+/// Runs `read`, and [takes a turn](take_turn) before each poll of it. `read` must not take turns itself. It must not write
+/// either, because a delayed proposal would hold up the proposals of all other accounts.
 pub async fn in_turns<F: Future + Unpin>(mut read: F) -> F::Output {
     loop {
         take_turn().await;
@@ -140,14 +141,14 @@ pub async fn in_turns<F: Future + Unpin>(mut read: F) -> F::Output {
     }
 }
 
-/// One request and its response. The default has no connection, and therefore no timeouts.
+/// The progress of one request and its response. `Transfer::default()` has no connection, and therefore never times out.
 #[derive(Debug, Default)]
 pub struct Transfer {
     source: Option<Source>,
     caller: OnceLock<Share>,
     /// The request on whose behalf this internal one runs.
     parent: Option<Weak<Self>>,
-    /// Ends the connection.
+    /// The connection's task. Aborting it closes the connection.
     task: Option<AbortHandle>,
     throttle: Option<Arc<SourceThrottle>>,
     steps: AtomicU64,
@@ -167,7 +168,6 @@ struct Sampled {
     slow_lag: Duration,
 }
 
-/// What sampling a transfer has found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Continue,
@@ -227,7 +227,8 @@ impl Transfer {
         self.waiting.load(Relaxed)
     }
 
-    /// Records that the request body is pending. Returns false if the transfer is cancelled; otherwise `waker` is woken when it is.
+    /// Records that the request is waiting for its body. Returns false if the transfer is cancelled. Otherwise a later
+    /// cancellation wakes `waker`.
     pub fn wait_for_body(&self, waker: &Waker) -> bool {
         self.set_waiting(true);
         self.reader.register(waker);
@@ -243,7 +244,8 @@ impl Transfer {
         self.bytes.load(Relaxed)
     }
 
-    /// Starts the response. It has its own timeout, so that a request timeout can still be reported to the client.
+    /// Resets the lag and the cancellation for the response, so that a request that timed out can still report that to the
+    /// client.
     pub fn begin_response(&self) {
         let mut sampled = self.sampled.lock();
         *sampled = Sampled { responding: true, bytes: self.bytes(), ..Sampled::default() };
@@ -260,7 +262,7 @@ impl Transfer {
         self.cancelled.load(Relaxed)
     }
 
-    /// How far the client is behind, if it is slow.
+    /// The lag behind `RATE_SLOW`, or `None` if the transfer does not count as slow.
     pub fn slowness(&self) -> Option<Duration> {
         Some(self.sampled.lock().slow_lag).filter(|lag| *lag >= SLOW_LAG_MIN)
     }

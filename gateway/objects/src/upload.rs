@@ -109,7 +109,8 @@ impl UploadBody {
                 joined.extend_from_slice(&std::mem::take(&mut self.ahead));
                 self.rest = joined.freeze();
             }
-            // s3s holds back a signed chunk until it is complete. The rest of a long chunk must arrive under a reservation.
+            // Stop waiting once enough bytes have arrived on the connection, even if the stream has yielded none. s3s buffers a
+            // signed chunk until it is complete, and the rest of a long chunk must not be buffered before memory is reserved.
             let next = poll_fn(|cx| match self.stream.poll_next_unpin(cx) {
                 Poll::Pending if received() >= enough => Poll::Ready(Some(Ok(Bytes::new()))),
                 polled => polled,
@@ -122,7 +123,8 @@ impl UploadBody {
                 None => return Err(UploadError::Incomplete.into()),
             }
         }
-        // From here on the request waits for the server, even if its body was last seen pending.
+        // The request now waits for memory, not for its client. Clear the flag, so that this wait does not count as the client's
+        // lag.
         if let Some(transfer) = transfer {
             transfer.set_waiting(false);
         }
@@ -137,8 +139,9 @@ impl UploadBody {
 
     /// Like [`Self::take`], and passes each piece to `observe` while it is still in the CPU cache.
     ///
-    /// While the body is pending, `stop` is polled, and the bytes taken so far are returned once it is ready. It gets their
-    /// number, or `None` if stopping is impossible and must not be requested.
+    /// `stop` lets the caller end the wait for a slow client. It is polled while the body is pending, and once it is ready, the
+    /// bytes taken so far are returned. Its argument is their number, or `None` if stopping is impossible; it must then stay
+    /// pending.
     pub async fn take_observed(
         &mut self,
         wanted: u64,
@@ -171,8 +174,8 @@ impl UploadBody {
             if left == 0 {
                 break;
             }
-            // Allow an early stop only while s3s has buffered little of a signed chunk, because those bytes would stay in memory
-            // without a reservation.
+            // Allow an early stop only if s3s has buffered little of an incomplete signed chunk. The caller releases its
+            // reservation after a stop, but those bytes would stay in memory.
             let (taken, held_max) = ((length - left) as u64, received() + 2 * UNRESERVED_BYTES);
             match self.next_or_stop(|cx| stop(cx, (received() <= held_max).then_some(taken))).await? {
                 Next::Piece(next) => part = next,

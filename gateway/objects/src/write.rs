@@ -17,8 +17,8 @@
 //! A write takes effect at most once, because an attempt is repeated only if it is known to have created no object or part. An unknown
 //! outcome ends the write: the metadata client has already resent the proposal, and a new one could create a second version.
 //!
-//! The commit loop ends, because a write plan is no longer provisional after its first reauthorization, and [`Reauthorize`]
-//! limits the number of calls.
+//! The commit loop terminates: only a stale guard repeats a write more than once, and [`Reauthorize`] limits the number of its
+//! calls.
 
 use std::sync::Arc;
 
@@ -47,17 +47,18 @@ pub struct Stored {
     pub checksum: Option<Checksum>,
 }
 
-/// The length of a POST Object upload is an upper bound that includes the fields after the file. This much is not counted, so
-/// that a file of exactly the quota is accepted.
+/// This much of an upload's declared length is not counted against a quota. The length of a POST Object form also includes the
+/// fields after the file, so a file of exactly the quota would otherwise be refused.
 const FORM_SLACK_BYTES: u64 = 64 * 1024;
 
 /// A complete body, in a form that can be committed again after a rejection.
 enum Body<'a> {
     /// Content of this size that needs no new stripe.
     Existing(NewContent, u64, Etag, Option<Checksum>),
-    /// Each attempt stores the bytes again, as its plan specifies. A rejected attempt leaves garbage in a shared stripe.
+    /// Each attempt writes the bytes again, according to its own plan. A rejected attempt leaves unreferenced bytes in a shared
+    /// stripe.
     Small(SmallBody<'a>),
-    /// Each attempt proposes the same stripes. An attempt whose authorization guard is stale does not create them.
+    /// Each attempt proposes the same stripes. That is safe because an attempt whose guard is stale does not create their rows.
     Streamed(&'a mut StreamedObject, Etag, Option<Checksum>),
 }
 
@@ -67,7 +68,8 @@ struct SmallBody<'a> {
     checksum: (ChecksumKind, Vec<u8>),
     expected: FinishedUpload,
     memory: Arc<Reservation>,
-    /// The bucket's compression setting when the memory was reserved. Later attempts read the setting again.
+    /// Whether to compress, as decided when the memory was reserved. The first attempt takes it, and later ones read the bucket's
+    /// setting again.
     compresses: Option<bool>,
 }
 
@@ -144,7 +146,8 @@ pub async fn store(
     upload: UploadBody,
     mut plan: WritePlan,
 ) -> Result<Stored, ObjectError> {
-    // A full cluster refuses a write before reading its body. If the authorization is provisional, confirm it first.
+    // A full cluster refuses a write before reading its body. If the write was authorized from possibly stale rows, authorize it
+    // again from current rows before refusing it.
     while store.stripes.client.is_full() {
         if !should_repeat(Err(&ObjectError::Full), authorization.is_plan_provisional()) {
             return Err(ObjectError::Full);

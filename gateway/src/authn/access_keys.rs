@@ -3,8 +3,9 @@
 //! A cached principal is checked against the rows whenever the applied index has advanced, so a revoked credential stops working on
 //! a node as soon as that node applies the log entry.
 //!
-//! A partitioned node applies nothing. Local rows are therefore trusted for only [`KEY_CACHE_TTL`] after the last
-//! linearizable read. If the next such read fails, no key is accepted. Local rows never refuse a key or a signature (ADR 0135).
+//! A partitioned node applies nothing, so local rows are trusted for only [`KEY_CACHE_TTL`] after the last linearizable read. If
+//! the next such read fails, no key is accepted. A key or a signature is rejected only after a linearizable read, never on the
+//! basis of possibly stale rows (ADR 0135).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,8 +33,8 @@ const CACHE_BYTES_MAX: usize = 64 << 20;
 /// The estimated memory of an entry without a principal.
 const ENTRY_BYTES: usize = 1024;
 
-/// The longest time for which a removed key can still work on some node. It exceeds the duration of an election, so
-/// that elections cause no additional failures here.
+/// The longest time for which a removed key can still work on a partitioned node. It is longer than a leader election, so that
+/// authentication keeps working during one.
 pub const KEY_CACHE_TTL: Duration = Duration::from_secs(10);
 
 pub struct AccessKeyCache {
@@ -54,7 +55,7 @@ struct Entries {
 
 #[derive(Default)]
 struct CachedKey {
-    /// For a temporary key, with the token that it was loaded from.
+    /// The principal and, for a temporary key, the session token that it was loaded from.
     principal: Option<(Principal, Option<SessionToken>)>,
     bytes: usize,
     secret: Option<CachedSecret>,
@@ -69,7 +70,8 @@ struct CachedSecret {
 }
 
 impl Entries {
-    /// The entry of a key, whose principal is about to occupy `bytes` if that is given.
+    /// Returns the entry of a key, creating it if necessary. `bytes` is the size of a principal that the caller is about to store
+    /// in it.
     fn entry(&mut self, id: &str, bytes: Option<usize>) -> &mut CachedKey {
         if self.bytes > CACHE_BYTES_MAX {
             *self = Self::default();

@@ -45,7 +45,8 @@ impl KeyUse {
         Arc::new(Self { client, state: ShardedRwLock::default() })
     }
 
-    /// Notes an authenticated request. The use of a session counts for the key that created it, because removing that key ends it.
+    /// Records the use of a key. A request with a session counts as a use of the permanent key that created the session, because
+    /// removing that key would end the session.
     pub fn record(self: &Arc<Self>, principal: &Principal, now: WallTime) {
         let Some(id) = principal.permanent_key() else { return };
         let is_skipped = |state: &State| is_recent(state.seen.get(id).copied(), now) || state.batch.len() == BATCH_MAX;
@@ -75,7 +76,7 @@ impl KeyUse {
 
     async fn flush(&self, now: WallTime) {
         let (mut batch, view) = (std::mem::take(&mut self.state.write().batch), self.client.read_stale());
-        // Another gateway may have recorded the key.
+        // Skip the keys whose use another gateway has recorded within the last hour.
         batch.retain(|id| !matches!(AccessKeyRow::get(&view, id), Ok(Some(key)) if is_recent(key.last_used, now)));
         drop(view);
         if batch.is_empty() || self.client.read_only().is_some() {

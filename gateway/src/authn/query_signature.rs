@@ -45,7 +45,8 @@ fn mismatch(message: &str) -> QueryError {
 }
 
 fn signed_headers<'r>(head: &'r request::Parts, names: &[&'r str]) -> Result<Vec<(&'r str, &'r str)>, QueryError> {
-    // Strict order rules out repeated names, which could make the canonical request longer than the request head.
+    // Require strictly ascending names, which rules out duplicates. Repeating a name could make the canonical request far longer
+    // than the request itself.
     if !names.contains(&"host") || !names.is_sorted_by(|left, right| left < right) {
         return Err(incomplete("SignedHeaders must be sorted and must include host"));
     }
@@ -101,7 +102,7 @@ impl<'r> QuerySignature<'r> {
             signed_at.ok_or_else(|| mismatch("X-Amz-Date is invalid or differs from the credential's date"))?;
         let age = (now.as_millis() / 1000) as i64 - signed_at.as_second();
         if !(-skew..valid_for).contains(&age) {
-            // The SDKs recognize these words and correct their clock.
+            // Keep this wording: the AWS SDKs recognize it, and adjust for the skew of their clock.
             return Err(mismatch(if age < 0 { "Signature not yet current" } else { "Signature expired" }));
         }
         Ok(Some(Self { credential, date, headers: signed_headers(head, &names)?, signature }))
@@ -115,7 +116,8 @@ impl<'r> QuerySignature<'r> {
         Service::ALL.into_iter().find(|service| service.name() == self.credential.aws_service)
     }
 
-    /// `path` is percent-encoded once more for the canonical request.
+    /// Verifies the signature with `secret`. `path` is percent-encoded once more here, as SigV4 requires for services other than
+    /// S3.
     pub fn verify(
         &self,
         method: &Method,

@@ -18,7 +18,8 @@ pub fn build(region: Option<&str>) -> Option<S3Config> {
     config.presigned_url_max_skew_time_secs = sigv4::SKEW_SECONDS_MAX;
     config.xml_max_body_size = XML_BYTES_MAX;
     config.put_object_max_size = Some(PUT_BYTES_MAX);
-    // The admin API limits its own bodies, and object uploads pass through a custom route when they need normalization.
+    // No limit here. The admin API limits its own bodies, and object uploads that need normalization also pass through a custom
+    // route, where a limit would refuse large objects.
     config.custom_route_max_body_size = None;
     config.aws_chunked_stream_max_chunk_size = SIGNED_CHUNK_BYTES_MAX as usize;
     config.sig_v4_allowed_services = vec!["s3".to_owned()];
@@ -28,7 +29,7 @@ pub fn build(region: Option<&str>) -> Option<S3Config> {
     // The gateway verifies POST forms and SigV2 itself.
     config.allow_post_signature = false;
     config.enable_sig_v2 = false;
-    // The method, path and subresources determine the operation. `x-id` never does.
+    // Ignore the `x-id` query parameter. Only the method, the path and the subresources may select the operation.
     config.operation_id_routing = false;
     Some(config)
 }

@@ -11,7 +11,7 @@ use crate::http::query_string::Pair;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthScheme {
-    /// Handled by s3s.
+    /// A SigV4 signature in the `Authorization` header or in the query, or no signature at all.
     SigV4OrAnonymous,
 
     /// In the `Authorization` header or in the query.
@@ -63,12 +63,13 @@ pub fn detect(head: &request::Parts, pairs: &[Pair<'_>]) -> S3Result<AuthScheme>
 fn validate_method(method: &Method) -> S3Result<()> {
     match *method {
         Method::GET | Method::HEAD | Method::PUT | Method::POST | Method::DELETE => Ok(()),
-        // CORS preflight requests are handled earlier.
+        // OPTIONS does not get here, because CORS preflight requests are answered before authentication.
         _ => Err(s3_error!(MethodNotAllowed)),
     }
 }
 
-/// Rejects a POST form before s3s can buffer all of it in memory. Its `Content-Type` may have come from the query.
+/// Rejects a POST form that is signed outside its fields, before s3s can buffer all of it in memory. Call this again after moving
+/// query parameters into headers, because one of them can set `Content-Type`.
 pub fn reject_form(method: &Method, headers: &HeaderMap) -> S3Result<()> {
     if is_form(method, headers) {
         return Err(s3_error!(

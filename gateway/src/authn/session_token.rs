@@ -11,14 +11,14 @@ use crate::http::query_string;
 /// The name of the header, of the query parameter and of the form field, ignoring case.
 pub const NAME: &str = "x-amz-security-token";
 
-/// It is passed on in the request's extensions.
+/// The undecrypted token of a request. It is passed on in the request's extensions.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SessionToken(Arc<str>);
 
 cairn_core::opaque_debug!(SessionToken);
 
 impl SessionToken {
-    /// Some clients send an empty token with a permanent key.
+    /// Returns `None` for an empty token, which some clients send with a permanent key.
     pub fn new(text: &str) -> Option<Self> {
         (!text.is_empty()).then(|| Self(text.into()))
     }

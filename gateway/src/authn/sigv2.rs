@@ -1,9 +1,9 @@
 //! Signature Version 2, in the `Authorization` header or in a presigned URL.
 //!
-//! SigV2 covers the method, the path, and only some headers and parameters. Anything it does not cover must have no
-//! effect, or the holder of a presigned URL could turn it into a different request. Unsigned parameters are therefore
-//! rejected unless they only filter a listing or a read of an object ignores them, and signed ones must not be repeated. s3s cannot be used here: it
-//! dispatches on more subresources than it signs, and it ignores duplicates.
+//! SigV2 covers the method, the path, and only some headers and parameters. Anything else must have no effect, or the holder of a
+//! presigned URL could turn it into a different request. An unsigned parameter is therefore rejected, unless it only filters a
+//! listing, or is ignored because the request reads an object. A signed parameter must not be repeated. s3s cannot verify SigV2
+//! for us: it dispatches on more subresources than it signs, and it ignores duplicates.
 //!
 //! This module does no I/O. Call [`SigV2Signature::from_request`], [`SigV2Signature::verify`] and
 //! [`SigV2Signature::strip`], in that order.
@@ -103,7 +103,8 @@ pub const SCHEME: &str = "AWS ";
 pub struct SigV2Signature {
     pub access_key: String,
     signature: Vec<u8>,
-    /// The candidates: some clients append a slash to a path-style bucket name when they sign.
+    /// The strings that the client may have signed. There can be two, because some clients sign `/bucket/` for the path
+    /// `/bucket`.
     pub strings_to_sign: Vec<String>,
     /// Headers that the client moved into the query when it presigned the URL.
     hoisted: Vec<(HeaderName, HeaderValue)>,
@@ -180,8 +181,8 @@ impl SigV2Signature {
     pub fn strip(self, head: &mut request::Parts) {
         head.headers.remove(header::AUTHORIZATION);
         for (name, value) in self.hoisted {
-            // Classify by name alone. The holder of a URL could otherwise move a signed header into the query, and have its value
-            // discarded as a placeholder.
+            // Pass an empty value, so that only the name decides. `role` ignores a parameter whose value looks like a
+            // placeholder, so the holder of a URL could otherwise disable such a signed header by moving it into the query.
             if parameters::role(&head.method, name.as_str(), "") == Role::Header {
                 head.headers.insert(name, value);
             }
@@ -217,7 +218,7 @@ fn strings_to_sign(
     let path = head.uri.path();
     signed.push_str(path);
     let mut resources = String::new();
-    // The map iterates in signing order.
+    // A `BTreeMap` yields the parameters sorted by name, which is the order in which SigV2 signs them.
     for (number, (name, pair)) in parameters.iter().filter(|(name, _)| SIGNED.contains(name)).enumerate() {
         resources.push(if number == 0 { '?' } else { '&' });
         resources.push_str(name);

@@ -87,8 +87,8 @@ fn signed_headers(headers: &HeaderMap) -> Option<&str> {
     components.split(',').find_map(|it| it.trim().strip_prefix("SignedHeaders="))
 }
 
-/// Requires replication stamps to be signed in the `Authorization` header. Otherwise the holder of a presigned URL could mark a
-/// write as a replica, which release 0.2.0 does not replicate.
+/// Requires the headers that mark a write as a replica to be signed in the `Authorization` header. Otherwise the holder of a
+/// presigned URL could add them, and a node of release 0.2.0 would then not replicate the write.
 pub fn require_signed_stamp(headers: &HeaderMap) -> S3Result<()> {
     if !headers.contains_key(Stamp::HEADER) {
         return Ok(());
@@ -184,8 +184,8 @@ fn validate_query(pairs: &[Pair<'_>], server_region: &str) -> S3Result<()> {
     }
 }
 
-/// Repeats are limited because s3s copies a header into the canonical request each time that it is named, which can add up to
-/// hundreds of megabytes.
+/// Whether `SignedHeaders` has too many duplicates. s3s copies a header into the canonical request each time that it is named,
+/// which could add up to hundreds of megabytes.
 fn repeats_too_many_names(signed_headers: &str) -> bool {
     /// Some clients name a header such as `host` twice.
     const REPEATS_MAX: usize = 4;
@@ -202,7 +202,7 @@ fn credential_date(credential: &str) -> String {
 fn validate_scope(credential: &str, server_region: &str, malformed: &impl Fn(String) -> S3Error) -> S3Result<Date> {
     let mut parts = credential.rsplitn(5, '/');
     let mut next = |may_be_empty: bool| parts.next().filter(|part| may_be_empty || !part.is_empty());
-    // Clients that have no region configured sign with an empty one. It counts as a region like any other.
+    // Accept an empty region, which clients sign with if they have none configured.
     let (Some(terminal), Some(service), Some(region), Some(day), Some(_)) =
         (next(false), next(false), next(true), next(false), next(false))
     else {
@@ -217,7 +217,7 @@ fn validate_scope(credential: &str, server_region: &str, malformed: &impl Fn(Str
         let service = xml_safe(service);
         return Err(malformed(format!("incorrect service \"{service}\". This endpoint belongs to \"s3\".")));
     }
-    // Clients that guess a region retry with the one named in the error.
+    // Name the server's region in the error, because clients that guessed the region retry with the one that is named.
     if !region.is_empty() && Region::new(region.into()).is_err() {
         return Err(malformed(format!("the region '{}' is wrong; expecting '{server_region}'", xml_safe(region))));
     }
@@ -241,8 +241,8 @@ fn has_valid_date(headers: &HeaderMap) -> bool {
     }
 }
 
-/// Derives `x-amz-date` from `Date` if it is missing, because s3s reads only the former. The timestamp is part of the
-/// string to sign, so the new header need not be signed.
+/// Derives a missing `x-amz-date` from `Date`, because s3s reads only `x-amz-date`. The added header need not be among the signed
+/// headers, because every signature covers the timestamp anyway.
 pub fn fill_date_header(headers: &mut HeaderMap) {
     if !headers.contains_key(header::AUTHORIZATION) || headers.contains_key(DATE_HEADER) {
         return;

@@ -28,7 +28,8 @@ pub struct AccountAccess {
 }
 
 impl AccountAccess {
-    /// The outer error is for an anonymous caller, and the inner one also tells whether a `Deny` statement applies.
+    /// Evaluates `action` on a bucket. The outer error is for an anonymous caller. The inner error is a denial, with a flag that
+    /// is set if a `Deny` statement caused it.
     fn check(&self, action: &str, bucket: &str) -> Result<Result<(), (Box<Denial>, bool)>, GatewayError> {
         let account = self.principal.account().ok_or_else(|| s3_error!(AccessDenied))?;
         let context = RequestContext::new(action, &self.uri, &self.headers, &self.principal, self.peer, self.received);
@@ -58,8 +59,8 @@ impl AccountAccess {
         Ok(self.principal.guard(view.index()))
     }
 
-    /// Authorizes a listing according to `view`, and returns whether it shows all buckets of the account. Otherwise the caller has
-    /// `s3:ListAllMyBuckets` only for some buckets, which AWS would deny, and sees those.
+    /// Authorizes ListBuckets in `view`. Returns true if the caller may see all buckets of the account, and false if it has
+    /// `s3:ListAllMyBuckets` only for some. AWS denies such a caller; Cairn lists those buckets.
     pub fn authorize_list(&mut self, view: &View) -> Result<bool, GatewayError> {
         self.principal = self.principal.refresh((view, view.index()))?;
         match self.check(LIST, "*")? {

@@ -23,8 +23,8 @@ use crate::http::request_notes;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::tags::Tags;
 
-/// How often one request is authorized. Each retry means that another request changed the access configuration, so this is also
-/// the number of concurrent changes that are serialized without an error. After that the client gets SlowDown.
+/// The most times that one request is authorized, after which the client gets SlowDown. Each retry means that another request
+/// changed the access configuration, so this many concurrent changes all succeed.
 pub const DECISIONS_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -35,18 +35,20 @@ pub(crate) struct RequestHead {
     pub uri: Uri,
     pub headers: HeaderMap,
     pub peer: Option<Peer>,
-    /// Policy conditions on the time, like signatures, are evaluated for the start of the request, so long uploads can finish.
+    /// When the request began. Policy conditions on the time use this instead of the current time, so that a long upload can
+    /// finish.
     pub received: WallTime,
 }
 
-/// An authorized write request. It stays bound to the bucket id of its first linearizable decision.
+/// An authorized write request. Once it is authorized in a linearizable view, it keeps that bucket id, even if the name is
+/// reused.
 #[derive(Debug, Clone)]
 pub struct AuthorizedWrite {
     client: Client,
     configs: Arc<AccessConfigCache>,
     head: Arc<RequestHead>,
     bucket: BucketId,
-    /// The first decision, unless a body had to be received after it.
+    /// A decision that the next [`Self::decide`] can return without authorizing again.
     first: Option<Decision>,
     /// Set while the decision is based on possibly stale local rows: the authorizer and bucket name needed to confirm it.
     provisional: Option<Box<(Authorizer, String)>>,
@@ -98,7 +100,7 @@ impl AuthorizedWrite {
         Ok(())
     }
 
-    /// Discards the first decision, because the handler runs only after the client has sent a body.
+    /// Discards the first decision. The handler runs only after the body has arrived, and the decision may be stale by then.
     pub(crate) fn await_body(&mut self) {
         self.first = None;
     }
@@ -140,8 +142,8 @@ impl AuthorizedWrite {
         Ok(self.first.insert(decision))
     }
 
-    /// What has to be imported from the source of a migration for one of the request's objects. Fails if the caller may not use
-    /// that object.
+    /// Returns what must be imported from the source of a migration before the request can use the object `dependency`. Fails if
+    /// the caller may not use that object.
     pub async fn import_for(&mut self, dependency: Dependency<'_>) -> Result<Option<Import>, GatewayError> {
         let decision = self.decide().await?;
         let import = decision.import_for(dependency, self.request_context()).await;

@@ -45,7 +45,7 @@ pub struct AccessConfig {
     bytes: usize,
 }
 
-/// Access configurations by bucket and by the index of their last change, which together determine them.
+/// Caches access configurations by bucket id and the log index of their last change, so an entry never becomes stale.
 #[derive(Debug, Default)]
 pub struct AccessConfigCache(ShardedRwLock<CachedConfigs>);
 
@@ -56,7 +56,8 @@ struct CachedConfigs {
 }
 
 impl AccessConfigCache {
-    /// The bucket's server access logging, if it has any. An unreadable configuration logs nothing, so that root can still repair it.
+    /// The bucket's server access logging, if it has any. An unreadable configuration gives `None` instead of an error, so that
+    /// root's request to repair it does not fail too.
     pub fn logged(&self, view: &View, id: BucketId, row: &BucketRow) -> Option<Arc<LoggedBucket>> {
         // Enabling logging sets `access_changed`, so a bucket without it has no logging and needs no lookup.
         row.access_changed?;
@@ -113,7 +114,7 @@ impl core::ops::Deref for BucketAccess {
 pub struct ObjectRef<'a> {
     pub key: &'a str,
     pub version: Option<&'a str>,
-    /// Its multipart upload, if one is named.
+    /// The id of the multipart upload that the request names, if any.
     pub upload: Option<&'a str>,
 }
 
@@ -194,7 +195,8 @@ fn attributes_of(row: &ObjectRow) -> Option<Attributes> {
 }
 
 impl BucketAccess {
-    /// Bypasses the cache: a deleted bucket has no policy and no ACL, but the cache may still have its former ones.
+    /// The access configuration of a deleted bucket, which has no policy and no ACL. The cache is bypassed, because it may still
+    /// have the former ones.
     pub(super) fn of_deleted(view: &View, id: BucketId, row: &BucketRow) -> Result<Self, GatewayError> {
         Ok(Self {
             view: view.clone(),
@@ -225,8 +227,9 @@ impl BucketAccess {
         Ok(self.row(&self.view, object_ref)?.as_ref().and_then(attributes_of))
     }
 
-    /// The id of the version that a request reaches without naming that id. This happens if an alias reaches a version that is no
-    /// longer current, or if the null version is named by its position.
+    /// The id of the version that a request reads, if the request does not name it by that id. Policies for that version must
+    /// still apply. This happens if an alias reaches a version that is no longer current, or if the null version is named by its
+    /// log position.
     pub(super) fn unnamed_version(&self, object_ref: ObjectRef<'_>) -> Result<Option<String>, GatewayError> {
         let row = match (object_ref.version, &self.present) {
             (None, None) => None,
@@ -240,9 +243,9 @@ impl BucketAccess {
         Ok(id.filter(|id| object_ref.version != Some(id.as_str())))
     }
 
-    /// The additional attributes against which access to a past version must be authorized. If the version still exists, these
-    /// are its current attributes. Otherwise they are its last attributes, and also a copy without tags and public grants,
-    /// because those can no longer be revoked. `None` if the last tags are needed and cannot be found.
+    /// A read of a past version must also be allowed by the version's later attributes, which this returns. If the version still
+    /// exists, they are its current ones. If it was removed, they are its last ones, and also a copy without tags and public
+    /// grants, because its owner can no longer revoke those. `None` if a policy needs the last tags and they cannot be found.
     fn later_attributes(
         &self,
         object_ref: ObjectRef<'_>,
@@ -263,7 +266,8 @@ impl BucketAccess {
         Ok((last.is_some() || inputs == ObjectInputs::Acl).then(|| vec![attributes, private]))
     }
 
-    /// After a request is allowed as sent, also evaluates the equivalent direct requests for the same version (ADR 0109).
+    /// Called after a request was allowed as sent. Checks that the caller could also read the same version by its id and with its
+    /// later attributes, so that an alias cannot bypass a policy (ADR 0109).
     fn require_equivalents(
         &self,
         requirement: &Requirement,
@@ -284,8 +288,8 @@ impl BucketAccess {
         }
         let Some(version) = self.unnamed_version(named)? else { return Ok(()) };
         let by_id = ObjectRef { version: Some(&version), ..named };
-        // The policy of an unversioned bucket has no reason to allow version actions. There, only an explicit `Deny` counts,
-        // unless the request names a version.
+        // Policies of unversioned buckets rarely allow version actions such as `s3:GetObjectVersion`. In such a bucket, refuse
+        // only on an explicit `Deny`, unless the request itself names a version.
         let needs_allow = self.versioning != Versioning::Off || named.version.is_some();
         for attributes in later.iter().map(Some).chain([attributes]) {
             let verdict = self.evaluate(requirement, Some(by_id), attributes, request_context)?;
@@ -330,7 +334,7 @@ impl BucketAccess {
         }
     }
 
-    /// Like [`Self::evaluate`], but returns a denial as an error, and otherwise the attributes that it read.
+    /// Like [`Self::evaluate`], but returns a denial as an error. On success it returns the object's attributes, if it read them.
     pub(super) fn require(
         &self,
         requirement: &Requirement,
@@ -346,8 +350,8 @@ impl BucketAccess {
         if let (RequiredGrant::Object(_), Some(object_ref), None) = (requirement.grant, subject, &attributes)
             && !verdict.is_explicit_deny()
         {
-            // Only callers who may list the object may learn that it is absent. Policies can restrict listings by
-            // prefix, and the longest prefix that matches an object is its key.
+            // Only a caller who may list the object may learn that it is absent. Policies can restrict listings by prefix, so
+            // evaluate a listing whose prefix is the object's key.
             let listing =
                 self.evaluate(&requirements::LIST, None, None, &request_context.for_listing(object_ref.key))?;
             if listing.allowed {
@@ -398,7 +402,8 @@ impl BucketAccess {
         subject.map_or_else(|| self.arn.clone(), |object_ref| [&self.arn, "/", object_ref.key].concat())
     }
 
-    /// Evaluates a requirement for the bucket, or for the object `subject`. An absent object counts as one of the bucket's owner.
+    /// Evaluates a requirement for the bucket, or for the object `subject`. An absent object is treated as owned by the bucket's
+    /// owner.
     pub(super) fn evaluate(
         &self,
         requirement: &Requirement,
@@ -414,13 +419,15 @@ impl BucketAccess {
             RequiredGrant::Bucket(_) if action == requirements::DELETE.version_action => (is_owner, false),
             RequiredGrant::UploadWriter | RequiredGrant::Initiator => {
                 let initiator = if is_owner { None } else { self.initiator(subject)? };
-                // A writer may learn that an upload does not exist.
+                // Treat a missing upload as the caller's own, so that a caller with write access gets NoSuchUpload instead of
+                // AccessDenied.
                 let own =
                     initiator.as_deref().is_none_or(|initiator| initiator == principal.owner_id().unwrap_or(ANONYMOUS));
                 let signed_initiator = own && initiator.is_some() && principal.account().is_some();
                 let (account, public) = self.grants(self.acl(), principal, Permission::Write);
                 let as_initiator = requirement.grant == RequiredGrant::Initiator && signed_initiator;
-                // A public grant must not open the uploads of one user to the other users of the bucket's account.
+                // Ignore a public grant if the caller is in the bucket's account and must be the initiator. Only the initiating
+                // account is recorded, so the grant would open one user's uploads to all other users of that account.
                 (
                     is_owner || as_initiator || (own && account),
                     own && public && !(is_owner && requirement.grant == RequiredGrant::Initiator),
@@ -437,7 +444,7 @@ impl BucketAccess {
                 (account || owner.map_or(is_owner, |owner| principal.owner_id() == Some(owner)), public)
             }
         };
-        // No bucket policy can lock out the root of the owning account.
+        // The root of the owning account may always read and change the bucket policy, so that a policy cannot lock it out.
         let is_exempt =
             is_owner && principal.kind() == PrincipalKind::Account && requirements::is_policy_action(action);
         let policy = self.policy().filter(|_| !is_exempt);

@@ -20,13 +20,14 @@ use crate::protocol::error::GatewayError;
 
 #[derive(Debug, Clone, Copy)]
 pub enum BulkAccess<'a> {
-    /// Forks the bucket under this name. The policies for the new name then apply to every version.
+    /// Forks the bucket under this name. That exposes every version under the policies that apply to the new name.
     Fork(&'a BucketName),
     /// Restores the keys with this prefix, with their earlier tags and ACLs.
     Rewind(&'a str),
 }
 
-/// A context that has the connection's condition keys, and reports all other `s3:` keys as unknown.
+/// A context that stands for any object. It has the connection's condition keys, and reports all other `s3:` keys as unknown, so
+/// that a `Deny` that tests them applies.
 struct AnyObject<'a>(&'a KeyValues);
 
 impl ConditionContext for AnyObject<'_> {

@@ -50,7 +50,7 @@ pub struct Target {
     upload: Option<String>,
     /// `Some` if the request names the bucket by an alias.
     past: Option<Box<Past>>,
-    /// The rows that clients see while the bucket receives changes from another site.
+    /// On a standby, while a round is updating the bucket: the rows from before that round, which clients see until it ends.
     shown: Option<Box<View>>,
 }
 
@@ -123,7 +123,8 @@ impl Target {
         Ok(migration::read_through(view, (self.bucket, &self.row))?.filter(|_| self.past.is_none()))
     }
 
-    /// Checks that the bucket can be used, and resolves the moment of an alias. Only an authorized caller may get the error.
+    /// Checks that the bucket can be used, and resolves the moment of an alias. The error reveals the bucket's state, so it must
+    /// be reported only after the request has been authorized.
     fn open(&mut self, view: &View, request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
         if self.row.filling.is_some() {
             return Err(Rejection::BucketFilling.into());
@@ -134,7 +135,8 @@ impl Target {
         let administrator = request_context.principal.is_history_administrator(request_context);
         let at = |index| view.at(self.bucket, index, administrator);
         let opened = match query::resolve_moment((view, view.index()), self.bucket, &past.moment, request_context.now) {
-            // Allow a moment during a migration if the version existed then: history may have the only copy of a client's write.
+            // A moment during a migration is normally refused, because the bucket was incomplete. Allow it if the requested
+            // version existed then, because history may have the only copy of a client's write.
             Err(query::MomentError::Migrating { index, .. }) if self.exists_in(&at(index))? => at(index),
             resolved => at(resolved?),
         };
@@ -144,7 +146,6 @@ impl Target {
         Ok(())
     }
 
-    /// Whether the target is a version that the view has.
     fn exists_in(&self, view: &View) -> Result<bool, GatewayError> {
         Ok(self.key.is_some() && query::version(view, self.bucket, &self.key()?, self.version(view)?)?.is_some())
     }
@@ -189,7 +190,8 @@ impl Target {
         if self.past.is_some() {
             request_context.principal.authorize_bucket(history::READ_HISTORY, &self.row, request_context)?;
         }
-        // A deleted bucket has no policy. Require `UNDELETE_BUCKET`, so that deletion cannot bypass the policy's `Deny`.
+        // A deleted bucket has lost its policy. Require `UNDELETE_BUCKET`, or deleting a bucket would let callers read what it
+        // denied them.
         if self.is_deleted() {
             request_context.principal.authorize_bucket(history::UNDELETE_BUCKET, &self.row, request_context)?;
         }
@@ -288,7 +290,7 @@ impl Decision {
         if spec.needs_signature && principal.account().is_none() {
             return Err(signature_required().into());
         }
-        // The destination is checked even if the source is missing, so that an unauthorized client always gets 403.
+        // Keep an error of the source until the destination is authorized, so that an unauthorized client always gets 403.
         let source = decision.authorize_source(&mut request_context);
         decision.inputs = decision.authorize_target(&spec.requirement, &request_context)?;
         // Only the owning account may access the bucket policy. Otherwise allowing `s3:*` to everyone would let anyone replace
@@ -326,7 +328,8 @@ impl Decision {
         request_context: &RequestContext<'_>,
     ) -> Result<ObjectInputs, GatewayError> {
         if self.principal.is_root() {
-            // PutObjectAcl keeps the owner that it finds in the object's ACL.
+            // Root needs no check, but its write must still be guarded by the object's ACL, because PutObjectAcl copies the owner
+            // from it.
             return Ok(if matches!(requirement.grant, RequiredGrant::Object(_)) {
                 ObjectInputs::Acl
             } else {
@@ -337,7 +340,7 @@ impl Decision {
             self.principal.authorize_bucket(history::READ_CHANGES, &self.target.row, request_context)?;
         }
         if requirement.action == history::COMMIT {
-            // Authorize only the commit itself here. Its members are authorized one by one.
+            // Authorize only the atomic commit itself here. Its handler authorizes each change in it.
             self.principal.authorize_bucket(history::COMMIT, &self.target.row, request_context)?;
             return Ok(ObjectInputs::None);
         }
@@ -383,8 +386,8 @@ impl Decision {
             request_notes::denial(&reason);
             return Err(s3_error!(AccessDenied, "{reason}").into());
         }
-        // Writing a catalog's first record exempts the catalog's files from lifecycle rules, so it requires `cairn:Commit`. A
-        // replicated record requires the replication permission instead.
+        // The first Iceberg catalog record in a bucket exempts the catalog's files from lifecycle rules, so writing it requires
+        // `cairn:Commit`. If the record arrives by replication, the replication permission is enough.
         if self.target.key.as_deref().is_some_and(|key| key.starts_with(CATALOG_PREFIX))
             && !query::has_catalog(&self.view, self.bucket())?
             && !self.is_permitted_replica(request_context)?
@@ -403,8 +406,8 @@ impl Decision {
     }
 
     /// Refuses a replicated change to a key that this bucket replicates itself. Two buckets could otherwise send changes back to
-    /// each other, and undo later writes and deletes. On `OperationAborted` the source keeps its changes, and shows the message
-    /// in its status. A source that runs release 0.2.0 is recognized by its stamp.
+    /// each other, and undo later writes and deletes. The error is `OperationAborted`, on which the sender keeps its changes and
+    /// shows the message in its status. A sender of release 0.2.0 is recognized by its stamp header.
     fn refuse_two_way_replication(&self, request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
         if (request_context.headers.contains_key(SOURCE_HEADER) || request_context.headers.contains_key(Stamp::HEADER))
             && let Some(key) = self.target.key.as_deref()
@@ -462,7 +465,7 @@ impl Decision {
         Ok(Some(source))
     }
 
-    /// Authorizes reading an object in another bucket or alias, or in the same, as the source of a copy.
+    /// Authorizes reading `source` as the source of a copy. It may be in any bucket or alias.
     fn open_source(
         &self,
         mut source: Target,
@@ -482,7 +485,7 @@ impl Decision {
         opened.map(|()| source)
     }
 
-    /// Authorizes another request for a key of the same bucket, in the same view.
+    /// Authorizes one of the operations that this request contains, on `key` of the same bucket and in the same view.
     pub fn for_member(&self, key: &str, request_context: RequestContext<'_>) -> Result<Self, GatewayError> {
         let request_context = RequestContext { principal: &self.principal, ..request_context };
         Self::make(&self.configs, self.view.clone(), (self.target.row.name.as_str(), Some(key)), &request_context)
@@ -531,7 +534,6 @@ impl Decision {
         &self.principal
     }
 
-    /// The rate limits of the caller and of the bucket.
     pub fn rate_limits(&self) -> Vec<(LimitScope, RateLimit)> {
         self.target.rate_limits(self.source.as_ref(), &self.principal)
     }
@@ -545,7 +547,6 @@ impl Decision {
         self.target.view(&self.view)
     }
 
-    /// What the request's path and query name.
     pub fn target(&self) -> &Target {
         &self.target
     }
@@ -572,7 +573,8 @@ impl Decision {
         Ok(ClusterRow::version(&self.view)?)
     }
 
-    /// Refuses what release 0.2.0 could not read, until the upgrade is finalized. `what` is the subject of the message.
+    /// Fails until the upgrade from release 0.2.0 is finalized. Call it before storing anything that release cannot read. `what`
+    /// names the feature in the error message.
     pub fn require_release_0_3(&self, what: &str) -> Result<(), GatewayError> {
         if self.machine_version()? < RELEASE_0_3_VERSION {
             return Err(

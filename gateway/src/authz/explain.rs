@@ -13,8 +13,8 @@ use crate::operations::requirements::{self, RequiredGrant};
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 
-/// Whether `principal` may perform `action` on the ARN `resource`, and why. For an existing bucket, its policy and the ACLs take
-/// part. `keys` supplies the values of condition keys.
+/// Whether `principal` may perform `action` on the ARN `resource`, and why. If the bucket exists, its policy and ACLs are
+/// evaluated too. `keys` supplies the values of condition keys.
 pub fn explain(
     view: &View,
     principal: &Principal,

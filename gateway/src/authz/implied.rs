@@ -17,7 +17,7 @@ impl Requirement {
     }
 }
 
-/// Conditions of writes that compare with the existing object.
+/// The headers that make a write conditional on the existing object.
 const IF_MATCH: &[&str] =
     &["if-match", "x-amz-if-match-last-modified-time", "x-amz-if-match-size", "x-cairn-if-revision"];
 

@@ -55,7 +55,8 @@ pub fn authorize(
     let reason = match evaluate(key.as_str()) {
         Some(verdict) if verdict.is_explicit_deny() => Some(verdict.reason),
         Some(Verdict { allowed: true, .. }) => None,
-        // Policies that are written for Ceph name the prefix itself, without a wildcard.
+        // Also accept an `Allow` for the prefix itself, without a wildcard, because policies that were written for Ceph have that
+        // form.
         _ if by_acl || evaluate(&source.config.prefix).is_some_and(|verdict| verdict.allowed) => None,
         _ => Some(Reason::NoResourceGrant),
     };

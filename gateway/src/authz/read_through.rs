@@ -38,7 +38,7 @@ const PARALLEL_IMPORTS: usize = 8;
 #[derive(Debug, Clone, Default)]
 pub struct Sources(pub Arc<OnceLock<Arc<dyn MigrationSource>>>);
 
-/// A key that a request needs.
+/// A key that must be copied from the source of a migration before a request can proceed.
 #[derive(Debug)]
 pub struct Import {
     bucket: BucketId,
@@ -128,7 +128,8 @@ impl Sources {
         }
         let imported = self.import(imports).await;
         let view = client.read().await?;
-        // Fail only if something is still missing: an import that fails at an older version has copied the newer ones.
+        // Ignore the error if nothing that the request needs is still missing. An import copies the newest version first, so it
+        // may have failed only at an older one.
         if let Err(error) = imported
             && !needed(configs, &view, path, request)?.is_empty()
         {
@@ -138,7 +139,7 @@ impl Sources {
     }
 }
 
-/// What has to be imported before a version can be looked up, or deleted.
+/// What must be imported before `version` of `key` can be looked up or, if `deletes` is set, deleted. `None` if nothing.
 fn missing(
     view: &View,
     target: &Target,
@@ -192,10 +193,11 @@ fn copy_source(
     import_if_admitted(configs, view, &source, &[requirements::GET], false, request)
 }
 
-/// Only this function gives a request an [`Import`]. If the caller would be denied whatever object the migration's source has, it
-/// returns the denial, because a request that continued without its import could overwrite that object.
+/// Returns what must be imported for `target`; no other function gives a request an [`Import`]. If the caller would be denied no
+/// matter which object the source has, this returns the denial instead of `None`, because a request that continued without its
+/// import could overwrite that object.
 ///
-/// A request `is_blind` if its result does not depend on the current object. Its authorization still may.
+/// `is_blind` means that the request's result does not depend on the current object, although its authorization still may.
 fn import_if_admitted(
     configs: &AccessConfigCache,
     view: &View,

@@ -47,7 +47,8 @@ pub struct RequestContext<'r> {
     pub list_prefix: Option<String>,
     /// The version id that is being authorized. For a copy's source and for DeleteObjects it is not in the query.
     pub version: Option<String>,
-    /// The tags that a copy takes over from its source, or those in the body of PutObjectTagging, in place of `x-amz-tagging`.
+    /// The tags that a copy takes from its source, or those in the body of PutObjectTagging. If set, they replace
+    /// `x-amz-tagging`.
     pub new_tags: Option<tags::Tags>,
     /// What the body of PutObjectRetention or PutObjectLegalHold sets, once it has arrived.
     pub new_lock: Option<VersionLock>,
@@ -97,13 +98,13 @@ impl<'r> RequestContext<'r> {
         Self { tags, version: version.map(str::to_owned), ..self.clone() }
     }
 
-    /// The context of a listing with `key` as its prefix. The caller may learn whatever such a listing would show.
+    /// The context for checking whether the caller could list the prefix `key`, and may therefore learn whether that key exists.
     pub fn for_listing(&self, key: &str) -> Self {
         Self { list_prefix: Some(key.to_owned()), ..self.clone() }
     }
 
-    /// The header as operations read it, so that another spelling cannot bypass a condition: an empty one is absent, and the
-    /// source of a copy is decoded and has no leading slash.
+    /// The value of a header, normalized as the operations read it, so that another spelling cannot bypass a condition. An empty
+    /// header counts as absent, and the source of a copy is decoded and loses its leading slash.
     fn header(&self, name: &str) -> ConditionValue {
         let text = |value: &http::HeaderValue| {
             if name != "x-amz-copy-source" {
@@ -228,7 +229,7 @@ impl ConditionContext for RequestContext<'_> {
         }
         match (space.to_ascii_lowercase().as_str(), lower.as_str()) {
             ("aws", "sourceip") => ConditionValue::from(self.peer.map(|peer| peer.address.to_canonical().to_string())),
-            // A proxy that terminates TLS is not trusted, so its requests count as unencrypted.
+            // Behind a proxy that terminates TLS, this is false unless the proxy is configured as trusted.
             ("aws", "securetransport") => {
                 ConditionValue::from(Some(self.peer.is_some_and(|peer| peer.secure).to_string()))
             }
@@ -244,8 +245,8 @@ impl ConditionContext for RequestContext<'_> {
             ("s3", "versionid") => ConditionValue::from(self.version.clone()),
             ("s3", known) if self.depends_on_import(known) => ConditionValue::Unknown,
             ("s3", "if-match") => self.header("if-match"),
-            // Only `*` sets this key. Cairn also accepts an ETag in the header, but that allows an overwrite, which policies that
-            // test this key are meant to prevent.
+            // Only `*` sets this key. Policies test it to prevent overwrites, and the ETags that Cairn also accepts here do not
+            // prevent one.
             ("s3", "if-none-match") => {
                 text(self.headers, "if-none-match").filter(|it| *it == "*").map(str::to_owned).into()
             }
@@ -265,7 +266,7 @@ impl ConditionContext for RequestContext<'_> {
             ("s3", known) if known.starts_with("existingobjecttag/") && self.provisional && self.remote.is_some() => {
                 ConditionValue::Unknown
             }
-            // Tag keys are case-sensitive.
+            // Take the tag key from `name`, not from its lower-case form, because tag keys are case-sensitive.
             ("s3", known) if known.starts_with("existingobjecttag/") => {
                 let tag = &name["existingobjecttag/".len()..];
                 let tags = self.tags.iter().flatten();

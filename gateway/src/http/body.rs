@@ -1,4 +1,4 @@
-//! Monitors a request body below s3s.
+//! Monitors a request body between hyper and s3s.
 //!
 //! ```text
 //! hyper -> MonitoredBody (timeouts, truncation, digests of XML bodies) -> s3s (signatures, aws-chunked) -> operation
@@ -33,16 +33,16 @@ use sha2::{Digest as _, Sha256};
 use self::document::DocumentLimits;
 use crate::http::rate_limit::Pacer;
 
-/// Shorter frames from the middle of a body are copied. Each would keep a whole read buffer alive for as long as its reader
-/// collects frames, as s3s does for a signed chunk.
+/// A frame shorter than this is copied, unless it ends the body. Otherwise each small frame would keep a whole read buffer alive
+/// while its reader collects frames, as s3s does for a signed chunk.
 const SHARED_FRAME_BYTES_MIN: usize = 1024;
 
-/// After this many frames of a signed chunk, even long frames are copied, because padding can make each one hold its own read
-/// buffer.
+/// After this many frames of one signed chunk, even long frames are copied. A client could otherwise pad its frames so that each
+/// keeps a separate read buffer alive.
 const SHARED_CHUNK_FRAMES_MAX: u64 = 2;
 
-/// The most frames in one signed chunk, because s3s keeps about 70 bytes for each. It is about twice what the largest chunk needs
-/// in TCP segments of 536 bytes.
+/// The limit on the frames of one signed chunk, because s3s keeps about 70 bytes for each. A chunk of maximum size that arrives
+/// in TCP segments of 536 bytes needs about half as many.
 const CHUNK_FRAMES_MAX: u64 = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -143,7 +143,7 @@ pub struct BodyMonitor {
     decoded_at: OnceLock<AtomicU64>,
     /// The frames that have arrived since `decoded_at`.
     undecoded_frames: AtomicU64,
-    /// The memory of a body that is kept whole, for as long as its request lives.
+    /// The size and the reservation of the memory for parsing the body. It is held as long as the request lives.
     memory: OnceLock<(u64, Reservation)>,
     query_call: OnceLock<QueryCall>,
     received: AtomicU64,
@@ -152,10 +152,10 @@ pub struct BodyMonitor {
     pacer: OnceLock<Pacer>,
 }
 
-/// A request to IAM or STS, whose HTTP method does not show whether it can be executed again.
+/// Whether a request to IAM or STS only reads, and so may be executed again. The HTTP method does not show that.
 #[derive(Debug)]
 pub enum QueryCall {
-    /// With the body of the request.
+    /// A read, with its request body, which is needed to execute it again.
     Read(Bytes),
     Write,
 }
@@ -176,7 +176,7 @@ impl BodyMonitor {
 
     /// Declares that the body is parsed as a whole. Memory is reserved for it as it arrives.
     pub fn buffer(&self, document: DocumentLimits) {
-        // A second declaration is allowed once the body has ended, because a read may be executed again (see `buffered`).
+        // If the body has ended, do nothing. This happens when a read is executed again (see `buffered`).
         assert!(self.has_ended() || self.document.set(document).is_ok(), "a body is declared a document once");
     }
 
@@ -237,7 +237,7 @@ impl BodyMonitor {
         self.pacer.get().is_some()
     }
 
-    /// `None` unless a byte rate applies.
+    /// The pacer that limits the bandwidth of this request. `None` if no limit on bytes per second applies.
     pub fn pacer(&self) -> Option<&Pacer> {
         self.pacer.get().filter(|pacer| pacer.limits_bytes())
     }

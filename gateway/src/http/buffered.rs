@@ -1,7 +1,7 @@
 //! The memory of responses that are built whole, such as listings.
 //!
-//! Their size is known only afterwards, so a large one is counted as soon as it is built. If the budget has no room for it, it is
-//! never kept waiting:
+//! The size of such a response is known only after it is built, so memory for a large one is reserved afterward. If the budget
+//! has no room, the built response must not wait for it, because it would occupy unreserved memory meanwhile. Instead:
 //!
 //! - The result of a read is dropped. The request waits for that much memory and is then executed again.
 //! - A write has taken effect, so its result is sent if the memory that was reserved for parsing the request covers it, as it does
@@ -18,7 +18,7 @@ use s3s::{Body, HttpResponse};
 
 use crate::http::body::{BodyMonitor, QueryCall};
 
-/// The longest response that needs no reservation. Like the connection's own buffers, it is bounded by the number of requests.
+/// The longest response that needs no reservation. The limit on concurrent requests bounds the total of such responses.
 pub const UNRESERVED_BYTES_MAX: u64 = 64 * KIB;
 
 /// A body, and the memory that is released when its last byte has been sent.

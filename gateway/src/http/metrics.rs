@@ -135,7 +135,7 @@ impl RequestMetrics {
         assert!(self.traffic.set(counter).is_ok(), "the traffic counter is already set");
     }
 
-    /// Set whenever an S3 request has succeeded, so that background work yields.
+    /// A flag that is set whenever an S3 request has succeeded. Background work reads it to slow down while clients are active.
     pub fn client_activity(&self) -> &Arc<AtomicBool> {
         &self.client_activity
     }

@@ -12,7 +12,7 @@ pub struct Peer {
     pub address: IpAddr,
     /// Whether the client's connection is encrypted.
     pub secure: bool,
-    /// `1.2` or `1.3`. `None` also if a proxy terminates the client's connection.
+    /// `1.2` or `1.3`. `None` without TLS, and behind a proxy, where the client's version is unknown.
     pub tls_version: Option<&'static str>,
     /// How the client has signed this request. Authentication sets it.
     pub signature: Option<Signature>,
@@ -76,7 +76,7 @@ fn from_right<'h>(headers: &'h HeaderMap, name: &'static str) -> impl Iterator<I
     values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }
 
-/// Some proxies include the client's port.
+/// Parses an IP address with or without a port, because some proxies include the client's port.
 fn parse_address(text: &[u8]) -> Option<IpAddr> {
     let text = str::from_utf8(text).ok()?;
     let address = text.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|address| address.ip()));

@@ -15,20 +15,21 @@ use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{Clock, MonotonicTime, NodeId};
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 
-/// The most scopes that one gateway tracks; a report of that many fits in one message. Requests of further scopes are refused.
+/// The most scopes (users, roles, accounts and buckets) that one gateway tracks, so that its report fits in one message. Requests
+/// for further scopes are refused.
 pub const SCOPES_MAX: usize = 25_000;
 
 /// How long the token buckets of an unused scope are kept.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a peer's report applies. A peer without demand sends none.
+/// How long a peer's report of its demand stays valid. Reports must expire, because a peer without demand sends none.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// New requests are refused while the transfers in progress have to wait longer than this.
 const BACKLOG_MAX: Duration = Duration::from_secs(1);
 
-/// A paced body is sent in slices of this fraction (1/n) of the limit per second. This many bodies can therefore share a limit
-/// without exceeding [`BACKLOG_MAX`].
+/// A rate-limited body is sent in slices, each with the bytes allowed for 1/`SLICES_PER_SECOND` of a second. This many bodies can
+/// therefore share a limit without exceeding [`BACKLOG_MAX`].
 const SLICES_PER_SECOND: f64 = 32.0;
 
 const SLICE_BYTES_MIN: usize = 256;
@@ -71,19 +72,19 @@ struct Report {
 #[derive(Debug)]
 struct Scope {
     limit: RateLimit,
-    /// For requests and for bytes, if they are limited.
+    /// The token buckets for requests and for bytes. `None` if that quantity has no limit.
     buckets: [Option<TokenBucket>; 2],
     refilled: MonotonicTime,
     used: MonotonicTime,
 }
 
-/// Holds the tokens of one second, and at least one.
+/// Its capacity is the tokens of one second, but at least one token.
 #[derive(Debug, Default)]
 struct TokenBucket {
     /// This gateway's share of the limit. Positive.
     rate: f64,
     tokens: f64,
-    /// Since the last report.
+    /// The tokens taken since the last report to the peers.
     taken: u64,
     saturated: bool,
 }
@@ -110,7 +111,8 @@ impl TokenBucket {
     }
 }
 
-/// The max-min fair share of a gateway with unlimited demand: peers that want less keep what they want, and the others get the same.
+/// This gateway's max-min fair share of `limit`, assuming that it wants all of it. Peers that demand less than an equal share get
+/// their demand, and the rest is divided equally.
 fn fair_share(limit: u64, mut demands: Vec<u64>) -> f64 {
     demands.sort_unstable();
     let (mut left, mut gateways) = (limit as f64, demands.len() as f64 + 1.0);
@@ -234,7 +236,7 @@ impl ClientRateLimiter {
         demand.filter(|(_, demand)| *demand != [0, 0]).take(SCOPES_MAX).collect()
     }
 
-    /// Records what [`Self::rebalance`] returned on another gateway, or with `None`, that it is unreachable.
+    /// Records the demand that [`Self::rebalance`] returned on another gateway. `None` records that the gateway is unreachable.
     pub fn record_peer(&self, peer: NodeId, demand: Option<Vec<Demand>>) {
         let demand = demand.map(|demand| demand.into_iter().take(SCOPES_MAX).collect());
         let (mut state, received) = self.lock();

@@ -24,19 +24,19 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
-    /// Starts at a random value.
     pub fn new(node: NodeId, entropy: &dyn Entropy) -> Self {
         Self { node, start: entropy.next_u64(), next: AtomicU64::new(0) }
     }
 
-    /// Multiplying by an odd constant visits every `u64` once before it repeats.
+    /// The ids look random but do not repeat, because multiplying the counter by an odd constant is a permutation of `u64`.
     pub fn next(&self) -> RequestId {
         let count = self.next.fetch_add(1, Ordering::Relaxed);
         RequestId { node: self.node, number: self.start.wrapping_add(count.wrapping_mul(0x9E37_79B9_7F4A_7C15)) }
     }
 }
 
-/// The id and the [extended id](RequestId::extended) as header values. Avoids `fmt`, because it runs for every response.
+/// The id and the [extended id](RequestId::extended) as header values. This runs for every response, so it avoids the slower
+/// `fmt`.
 pub fn headers(id: RequestId) -> [HeaderValue; 2] {
     let mut text = [b'/'; 2 * DIGITS + 1];
     let write = |number: u64, to: &mut [u8], case| _ = hex_simd::encode(&number.to_be_bytes(), to.as_out(), case);

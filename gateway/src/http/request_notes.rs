@@ -1,4 +1,4 @@
-//! What the layers of the gateway learn about the current request, for its record (ADR 0065).
+//! Collects what the layers of the gateway learn about the current request, for its log record (ADR 0065).
 //!
 //! The notes are part of the [`RequestScope`]. Outside a request, the functions of this module do nothing.
 
@@ -26,7 +26,7 @@ pub struct LoggedBucket {
 /// The result for one key of a multi-key request, such as DeleteObjects.
 #[derive(Debug)]
 pub struct KeyResult {
-    /// As server access logs name it.
+    /// The operation's name in server access logs.
     pub operation: &'static str,
     pub key: String,
     pub status: u16,
@@ -35,12 +35,13 @@ pub struct KeyResult {
 
 #[derive(Debug, Default)]
 pub struct Notes {
-    /// Whether the request is known to be recorded. Otherwise a successful request notes nothing that needs an allocation.
+    /// Whether a log record of the request is certain to be written. If not, notes that need an allocation are skipped, unless
+    /// the request fails.
     pub is_recorded: bool,
     pub principal: Option<Principal>,
     /// The key that the signature names, whether or not the signature is valid.
     pub access_key: Option<String>,
-    /// A more specific name than the one in the metrics.
+    /// The operation's name, if it is more specific than its label in the metrics, such as the action of an IAM request.
     pub operation: Option<String>,
     /// The action and the ARN of an identity that the request acts on.
     pub identity_action: Option<(String, String)>,
@@ -64,7 +65,7 @@ pub struct Notes {
     pub denials: usize,
     /// The body of an error response, saved before it is stripped from a response to HEAD.
     pub error_document: Option<Bytes>,
-    /// The code of the last error. s3s sends no document for HEAD.
+    /// The code of the last error. It is noted separately, because s3s sends no error document for HEAD.
     pub error_code: Option<String>,
 }
 
@@ -80,7 +81,8 @@ pub fn principal(principal: &Principal) {
     note(|notes| notes.principal = Some(principal.clone()));
 }
 
-/// `id` must be known to be a key id: a misconfigured client may send its secret in that place.
+/// Call this only after `id` has been found to be a real key id. A misconfigured client may send its secret in that field, and it
+/// must not be logged.
 pub fn access_key(id: &str) {
     note(|notes| {
         if notes.is_recorded {
@@ -93,7 +95,7 @@ pub fn operation(name: &str) {
     note(|notes| notes.operation = Some(name.to_owned()));
 }
 
-/// Notes a permission check on an identity. The first one that is not a read describes the request best.
+/// Notes a permission check on an identity. Of several checks, the first one that is not a read is kept, or else the first.
 pub fn note_identity_action(action: &str, resource: &str) {
     let is_read = |action: &str| action.contains(":Get") || action.contains(":List");
     note(|notes| {
@@ -145,7 +147,7 @@ pub fn key_result(operation: &'static str, key: &str, status: u16, error_code: O
     });
 }
 
-/// Notes the full reason of a denial, of which the client may learn less. It must contain no secret.
+/// Notes the full reason for a denial, which may say more than the client is told. It must contain no secret.
 pub fn denial(reason: &dyn Display) {
     note(|notes| {
         notes.denials += 1;

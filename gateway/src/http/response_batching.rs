@@ -12,7 +12,7 @@ use core::task::Poll;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Batch if at least this many other requests arrived between two requests of a connection.
+/// A response yields before it is sent if at least this many other requests have arrived since its connection's previous one.
 const CONCURRENCY_MIN: u64 = 8;
 
 /// Counts the requests on all connections of one listener.

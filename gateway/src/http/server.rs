@@ -36,7 +36,8 @@ use crate::http::peer::Peer;
 use crate::http::response_batching::ResponseBatcher;
 use crate::http::tls::{self, Tls};
 
-/// How often the watchdog runs. It counts rounds and not time, so a stall of the server is not held against clients.
+/// How often the watchdog runs. Timeouts count its rounds instead of elapsed time, so that a pause of the server does not make
+/// clients time out.
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The most rounds that the watchdog skips while this listener has no connection. It cannot stop entirely, because requests from
@@ -46,8 +47,8 @@ const IDLE_ROUNDS_MAX: u32 = 20;
 /// The maximum number of request headers. S3 allows 2 KiB of metadata, which may be hundreds of short pairs.
 const HEADERS_MAX: usize = 512;
 
-/// The size of one socket read, which also limits a request head. An upload that waits for memory holds up to three such buffers.
-/// They count against no budget, so only a few connections get the large size.
+/// The size of one socket read, which also limits a request head. An upload that waits for memory holds up to three such buffers,
+/// which no memory budget covers, so only a few connections get the large size.
 const LARGE_READ_BYTES: usize = 256 * 1024;
 const SMALL_READ_BYTES: usize = 64 * 1024;
 
@@ -55,8 +56,8 @@ const SMALL_READ_BYTES: usize = 64 * 1024;
 /// the data has left the CPU caches by the time it is sent.
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
-/// How long open connections may send one more request after the listener has closed. A busy client then gets
-/// `Connection: close` with a response, and its next request does not race with the closing of an idle connection.
+/// How long open connections may still send a request after the listener has closed. A busy client then gets `Connection: close`
+/// with its next response, instead of having the connection closed just as it sends a request.
 const LAST_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How long to wait after `accept` has failed.
@@ -65,7 +66,7 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The length of the kernel's accept queue. With the default of 128, a burst of connections makes other clients retransmit.
 const BACKLOG: i32 = 4096;
 
-/// The most evicted connections that may not have closed yet.
+/// Accepting pauses while this many evicted connections have not closed yet.
 const CLOSING_MAX: usize = 64;
 
 /// The configurable bounds of a listener; see [`GatewayConfig`](crate::GatewayConfig).
@@ -250,7 +251,7 @@ async fn accept_all(listener: TcpListener, server: &Arc<Server>, mut shutdown: B
             biased;
             () = &mut shutdown => break,
             Some(ended) = running.join_next(), if !running.is_empty() => {
-                // A panic in a response body, after the status was sent.
+                // Count a panic in a response body. It happens after the status was sent, so the handler cannot catch it.
                 if ended.is_err_and(|error| error.is_panic()) {
                     server.service.metrics().limits.panics.inc();
                 }
@@ -286,7 +287,7 @@ async fn join_all(running: &mut JoinSet<()>) {
 /// the connection, and S3 clients do not pipeline.
 fn builder(read_bytes: usize) -> http1::Builder {
     let mut builder = http1::Builder::new();
-    // The watchdog bounds the time for a head.
+    // Disable hyper's timeout for the request head, because the watchdog enforces it.
     builder.header_read_timeout(None).max_headers(HEADERS_MAX).max_buf_size(read_bytes);
     builder
 }

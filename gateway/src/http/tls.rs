@@ -96,8 +96,8 @@ impl Tls {
         let config = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
         let config = config.expect("the provider supports TLS 1.2 and 1.3").with_no_client_auth();
         let mut config = config.with_cert_resolver(current.clone());
-        // HTTP/1.1 only, like AWS. Some clients wait a second for `100 Continue` before each body, and hyper sends that
-        // automatically only over HTTP/1.1.
+        // Offer only HTTP/1.1, like AWS. Some clients wait a second for `100 Continue` before each body, and hyper sends that
+        // response automatically only over HTTP/1.1.
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Arc::new(Self { files, provider, current, acceptor: TlsAcceptor::from(Arc::new(config)) }))
     }
@@ -106,12 +106,10 @@ impl Tls {
         &self.files
     }
 
-    /// When the current certificate expires.
     pub fn valid_until(&self) -> Option<WallTime> {
         self.current.0.read().valid_until
     }
 
-    /// Performs the server side of the handshake.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<TlsStream<S>> {
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream)).await {
             Ok(result) => result,

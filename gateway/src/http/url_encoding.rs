@@ -21,7 +21,7 @@ pub fn decode(text: &str) -> Option<Cow<'_, str>> {
     if memchr::memchr2(b'%', b'+', text.as_bytes()).is_none() {
         return Some(Cow::Borrowed(text));
     }
-    // `percent_decode_str` would pass malformed escapes through.
+    // Decode by hand, because `percent_decode_str` would pass malformed escapes through instead of failing.
     let mut bytes = text.bytes();
     let mut decoded = Vec::with_capacity(text.len());
     while let Some(byte) = bytes.next() {

@@ -8,8 +8,8 @@ use super::requirements::{LIST, bucket};
 use super::spec::{ALL_CONDITIONS, BodyKind, Route, requires};
 use crate::http::body::document::DocumentLimits;
 
-/// The limits of a commit document. A member of 22 bytes is parsed into 440 bytes, in a `Vec` that doubles, which gives the
-/// factor 40. That memory also covers the stripe for the members' bodies.
+/// The limits of the document of an atomic commit. The shortest entry has 22 bytes and is parsed into 440, in a `Vec` that can
+/// have twice the needed capacity, so each byte may need 40. That also covers the stripe for the entries' bodies.
 const COMMIT: BodyKind = BodyKind::Document(DocumentLimits::new(MIB, 40));
 
 table! {
@@ -20,7 +20,7 @@ table! {
     => {
         |route, Read(decision), request, _| route.feed.get(decision, request).await
     }
-    // Conditional headers pass validation so that the handler can refuse them, and point to per-member conditions.
+    // Conditional headers pass validation, so that the handler can refuse them with a hint to put conditions on each change.
     Commit: requires(bucket(cairn_iam::history::COMMIT, Owner))
         .route(Route::Post)
         .subresource("cairn-commit")

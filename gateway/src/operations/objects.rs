@@ -13,11 +13,11 @@ use super::spec::{ALL_CONDITIONS, BodyKind, PAYER, XML, requires};
 use crate::http::body::document::DocumentLimits;
 use crate::http::body::xml::check_xml;
 
-/// Validation accepts [`RESPONSE_OVERRIDES`](super::parameters::RESPONSE_OVERRIDES) without their being listed here.
+/// The query parameters of a read. Validation also accepts [`RESPONSE_OVERRIDES`](super::parameters::RESPONSE_OVERRIDES).
 const READ_PARAMETERS: &[&str] = &["partNumber", "versionId"];
 
-/// `mc` sends the tagging directive with its downloads, and the AWS SDK for Java a checksum of the empty request body. As on AWS,
-/// they have no effect there. With `x-amz-te`, that SDK offers to accept an MD5 after the body, which a server need not send.
+/// The headers of a read. Some have no effect, as on AWS, but clients send them: `mc` the tagging directive, and the AWS SDK for
+/// Java a checksum of its empty request body and `x-amz-te`, which asks for an optional MD5 after the response body.
 const READ_HEADERS: &[&str] = &[
     "x-amz-checksum-crc32",
     "x-amz-checksum-mode",
@@ -31,7 +31,7 @@ const READ_HEADERS: &[&str] = &[
 const KEY_LIST: BodyKind = BodyKind::Document(DocumentLimits {
     // 1,000 keys of 1,024 bytes, each byte up to six characters of XML, and the elements around them.
     bytes_max: 8 * MIB,
-    // Includes the result, which escapes each key (up to six times its length) and adds an outcome to it.
+    // This also covers the response, which repeats each key, escaped to up to six times its length, with its outcome.
     memory_per_byte: 10,
     check: check_xml,
 });
@@ -39,7 +39,7 @@ const KEY_LIST: BodyKind = BodyKind::Document(DocumentLimits {
 const PART_LIST: BodyKind = BodyKind::Document(DocumentLimits {
     // 10,000 parts, each with a number, an ETag and a checksum, plus the XML markup and white space.
     bytes_max: 3 * MIB,
-    // s3s needs 280 bytes per part, in a `Vec` that doubles as it grows. The shortest part element has seven bytes.
+    // s3s parses a part element of as few as seven bytes into 280 bytes, in a `Vec` that can have twice the needed capacity.
     memory_per_byte: 2 * 280 / 7,
     check: check_xml,
 });

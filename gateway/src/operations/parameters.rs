@@ -83,8 +83,8 @@ pub fn role(method: &Method, name: &str, value: &str) -> Role {
     if !is_header {
         return Role::Parameter;
     }
-    // Discard placeholder checksums. A presigner has no body, but the AWS SDK for JavaScript still adds the checksum of an empty
-    // one.
+    // Discard the checksum of an empty body. The AWS SDK for JavaScript adds one when it presigns a URL, although it does not
+    // know the body yet, and it would fail every real upload.
     let is_placeholder = name == "x-amz-sdk-checksum-algorithm" || is_digest_of_empty_body(name, value);
     // The S3 client of Bun adds its default ACL and storage class to every URL, even for a DELETE.
     let is_unused = *method == Method::DELETE && matches!(name, "x-amz-acl" | "x-amz-storage-class");

@@ -6,7 +6,7 @@ use cairn_state_machine::rows::acl::Permission;
 use self::Permission::{Read, Write, WriteAcl};
 use self::RequiredGrant::{Bucket, Object, Owner};
 
-/// What the caller's account needs if the bucket policy does not grant the action.
+/// The ownership or ACL permission that the caller's account needs if the bucket policy does not grant the action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequiredGrant {
     /// The operation concerns the caller's own account.
@@ -77,7 +77,8 @@ pub const PUT_LEGAL_HOLD: Requirement = object("s3:PutObjectLegalHold", Owner);
 /// Required to delete an object under governance retention, or to shorten that retention.
 pub const BYPASS_GOVERNANCE: Requirement = object("s3:BypassGovernanceRetention", Owner);
 
-/// Also required for a write or delete with a replication stamp, which a source on release 0.2.0 sends.
+/// A write or delete with a replication stamp, which only a source on release 0.2.0 sends, needs these in addition to its own
+/// action.
 pub const REPLICATE_OBJECT: Requirement = object("s3:ReplicateObject", Owner);
 pub const REPLICATE_DELETE: Requirement = object("s3:ReplicateDelete", Owner);
 
@@ -100,8 +101,8 @@ pub fn for_action(action: &str) -> Option<Requirement> {
         .or(Some(Requirement { object: action.contains("Object"), ..bucket(action, Owner) }))
 }
 
-/// Actions that a policy cannot grant to another account, or deny to the root of the owning account. A lockout can thus always
-/// be undone.
+/// Whether an action reads or changes the bucket policy. A policy cannot grant these to another account, or deny them to the root
+/// of the owning account, so that a lockout can always be undone.
 pub fn is_policy_action(action: &str) -> bool {
     matches!(action, "s3:GetBucketPolicy" | "s3:PutBucketPolicy" | "s3:DeleteBucketPolicy")
 }

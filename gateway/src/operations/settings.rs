@@ -19,8 +19,8 @@ pub enum OnMigration {
 
 macro_rules! settings {
     ($($name:ident: $subresource:literal, $log_name:literal, $on_migration:ident;)*) => {
-        /// A setting of a bucket in the S3 API. The gateway, `cairn apply` and the console match it without a wildcard, so a
-        /// new setting does not compile until each of them handles it.
+        /// A setting of a bucket in the S3 API. The gateway, `cairn apply` and the console each `match` on it without a wildcard,
+        /// so a new setting does not compile until all of them handle it.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum BucketSetting {
             $($name),*
@@ -46,8 +46,8 @@ macro_rules! settings {
     };
 }
 
-// The order matters: Object Lock needs versioning, a policy can deny later requests, and the public access block would refuse a
-// public policy.
+// Settings are applied in this order. Object Lock needs versioning first. The policy comes late, because it can deny the requests
+// after it, but before the public access block, which would refuse a public policy.
 settings! {
     Versioning: "versioning", "VERSIONING", Required;
     ObjectLock: "object-lock", "OBJECT_LOCK_CONFIGURATION", Required;

@@ -20,8 +20,8 @@ pub struct OperationSpec {
     pub log_name: Option<&'static str>,
     /// The supported query parameters, in addition to the subresource and those of a signature.
     pub parameters: &'static [&'static str],
-    /// Extensions that MinIO clients send to every server. Like AWS, the gateway ignores them. The response is still
-    /// correct, and those clients work without the extra data.
+    /// Query parameters that MinIO's clients send to every server, to ask for extensions. Like AWS, the gateway ignores them, and
+    /// those clients work without the extra data.
     pub ignored_parameters: &'static [&'static str],
     /// The supported `x-amz-*` headers, in addition to the common ones. A trailing `*` matches any suffix.
     pub headers: &'static [&'static str],
@@ -29,7 +29,8 @@ pub struct OperationSpec {
     pub conditions: &'static [&'static str],
     pub body: BodyKind,
     pub existing_object: ExistingObject,
-    /// Whether the operation works on an alias. True for reads of objects, and for the requests that clients send before a read.
+    /// Whether the operation works on an alias. True for reads and listings, and for the bucket queries that clients send before
+    /// those.
     pub serves_alias: bool,
     /// Whether anonymous callers are refused, as on AWS, even if a policy or an ACL allows the operation.
     pub needs_signature: bool,
@@ -98,7 +99,7 @@ pub(super) const POLICY: BodyKind = BodyKind::Document(SHORT_DOCUMENT);
 pub(super) const CONFIGURATION: BodyKind =
     BodyKind::Document(DocumentLimits { check: check_configuration, ..SHORT_DOCUMENT });
 
-/// An XML body whose values the handler validates. Tags, for example, have their own error for control characters.
+/// An XML body that may contain control characters. Its handler validates the values, and can return a more specific error.
 pub(super) const XML: BodyKind = BodyKind::Document(DocumentLimits { check: check_xml, ..SHORT_DOCUMENT });
 
 /// Begins a spec that accepts no parameter, header, condition, body or alias. `table!` fills in the name.
@@ -125,7 +126,7 @@ impl OperationSpec {
         ["Get", "Head", "List"].iter().any(|verb| self.name.starts_with(verb))
     }
 
-    /// `name` is that of an `x-amz-*` or `x-cairn-*` header.
+    /// Whether the operation accepts the header `name`, which must start with `x-amz-` or `x-cairn-`.
     pub fn supports_header(&self, name: &str) -> bool {
         let for_body = !matches!(self.body, BodyKind::None) && is_body_header(name);
         let for_object = matches!(self.body, BodyKind::Object) && name.starts_with("x-amz-meta-");

@@ -84,8 +84,8 @@ impl NameValidation for BucketOrAlias {
     }
 }
 
-/// s3s limits the length of the bucket name in a copy source, regardless of [`BucketOrAlias`]. If `source` starts with a longer
-/// alias, returns the alias, and `source` with a placeholder that names no bucket.
+/// s3s refuses a copy source whose bucket name is too long, regardless of [`BucketOrAlias`]. If `source` starts with such a long
+/// alias, returns the alias, and a copy of `source` in which a short placeholder replaces it, for s3s to parse.
 pub fn split_long_copy_source(source: &str) -> Option<(&str, String)> {
     let (alias, rest) = source.strip_prefix('/').unwrap_or(source).split_once('/')?;
     (!check_bucket_name(alias) && alias.parse::<Alias>().is_ok()).then(|| (alias, format!("long{SUFFIX}/{rest}")))

@@ -30,12 +30,13 @@ const FRAMING_BYTES_MAX: usize = 1024;
 #[derive(Debug, Clone, Default)]
 pub struct Trailers(pub Arc<OnceLock<HeaderMap>>);
 
-/// Returns the body as the operation reads it. Nothing is read yet.
+/// Wraps the body so that it is decoded and verified when the operation reads it. This function reads nothing.
 pub fn decode(head: &mut request::Parts, body: Body) -> S3Result<Body> {
     let decoded_length = text(&head.headers, "x-amz-decoded-content-length");
     let is_chunked = match text(&head.headers, PAYLOAD_HEADER) {
         Some(UNSIGNED_CHUNKS) => true,
-        // An SDK adds the payload header only when it signs. Without credentials, it only names the `aws-chunked` encoding.
+        // An SDK without credentials sends no payload header, so recognize its chunked body by the `aws-chunked` content
+        // encoding.
         None | Some("UNSIGNED-PAYLOAD") => decoded_length.is_some() && names_aws_chunked(&head.headers),
         Some(hash) => return expect_sha256(&head.extensions, hash).map(|()| body),
     };

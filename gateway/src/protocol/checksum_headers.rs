@@ -52,14 +52,15 @@ pub fn md5_only(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
 }
 
 /// Applies the two algorithm headers. `x-amz-sdk-checksum-algorithm` requires a matching checksum. `x-amz-checksum-algorithm`
-/// makes the server compute a checksum if none is sent. AWS ignores the latter header here, so it never causes an error.
+/// makes the server compute a checksum if none is sent. An invalid value in that second header is ignored, as on AWS.
 fn apply_algorithm_headers(expected_digests: &mut ExpectedDigests, headers: &HeaderMap) -> S3Result<()> {
     let kind_of = |value: &HeaderValue| Some(parse_kind(value.to_str().ok()?)?.0);
     if let Some(announced) = headers.get("x-amz-sdk-checksum-algorithm").filter(|value| !value.is_empty()) {
         let kind = kind_of(announced).ok_or_else(unsupported_algorithm)?;
         match expected_digests.checksum.as_ref().map(ExpectedChecksum::kind) {
             Some(sent) if sent == kind => {}
-            // Older clients announce a checksum but send Content-MD5, which protects the body too.
+            // Accept an announced checksum that is missing if there is a `Content-MD5`, as older clients send. It protects the
+            // body too.
             None if expected_digests.md5.is_some() => {
                 expected_digests.checksum = Some(ExpectedChecksum::Computed(kind))
             }

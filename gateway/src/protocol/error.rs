@@ -49,7 +49,8 @@ pub enum GatewayError {
 impl From<ObjectError> for GatewayError {
     fn from(error: ObjectError) -> Self {
         match error {
-            // Returned by the gateway's own authorization, which the object store called.
+            // This wraps an error of the gateway's own `Reauthorize`, which the object store called. Unwrap it to keep its S3
+            // code.
             ObjectError::Unauthorized(cause) => match cause.downcast() {
                 Ok(error) => *error,
                 Err(cause) => Self::Object(ObjectError::Unauthorized(cause)),
@@ -128,8 +129,8 @@ impl From<MomentError> for GatewayError {
     }
 }
 
-/// The error for a moment that has expired. Its header gives the oldest readable moment as a log index, because the oldest
-/// readable time would advance before the client could use it.
+/// The error for a moment that has expired. A header names the oldest readable moment. It is given as a log index, because the
+/// oldest readable time keeps advancing, and would have expired too before the client could use it.
 fn history_expired(message: String, oldest: LogIndex) -> S3Error {
     gone("HistoryExpired", message, ("x-cairn-oldest-moment", &Moment::Index(oldest).to_string()))
 }
@@ -248,7 +249,7 @@ fn object_error(error: ObjectError) -> S3Error {
         }
         ObjectError::Full => insufficient_capacity(),
         ObjectError::NeedsOperator(reason) => s3_error!(ServiceUnavailable, "{reason}"),
-        // A retry would not help, so this is not a 503.
+        // Respond with 500 instead of 503, because a retry cannot help.
         ObjectError::Lost(_) => {
             s3_error!(InternalError, "The object is lost: too few of its chunks remain to reconstruct it.")
         }
@@ -441,7 +442,7 @@ fn marker_error(version_id: &str, named: Option<WallTime>) -> S3Error {
     error
 }
 
-/// Includes `Content-Type`, because s3s replaces all of an error's headers with these.
+/// Builds the headers of an error. It adds `Content-Type`, because s3s replaces all of its own headers with these.
 fn with_headers<const N: usize>(headers: [(&'static str, HeaderValue); N]) -> HeaderMap {
     let xml = (header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
     headers.into_iter().map(|(name, value)| (http::HeaderName::from_static(name), value)).chain([xml]).collect()

@@ -120,7 +120,7 @@ impl RequestSummary {
         }
     }
 
-    /// Explains a signature mismatch. The text quotes only the request, so it is the same for a right and a wrong key.
+    /// Explains a signature mismatch. The text quotes only the request, so it reveals nothing about the secret key.
     pub fn signature_hint(&self) -> String {
         let host = self.host.as_ref().and_then(|host| host.to_str().ok()).unwrap_or_default();
         format!(
@@ -181,7 +181,8 @@ pub(super) fn complete(text: &Bytes, response_headers: &HeaderMap, context: Resp
     let unclosed = text.strip_suffix(b"</Error>")?;
     let code = std::str::from_utf8(between(unclosed, b"<Code>", b"</Code>")?.1).ok()?;
     let mut written = Vec::with_capacity(unclosed.len() + context.request.uri.path().len() + 320);
-    // Put the hint in the message, because clients show nothing else. Keep AWS's message unless a proxy is suspected.
+    // If the request seems to come through a proxy, which may have broken the signature, put the hint in the message, because
+    // clients show nothing else. Otherwise keep AWS's message.
     let hint =
         (code == "SignatureDoesNotMatch" && context.request.is_proxied).then(|| context.request.signature_hint());
     match (between(unclosed, b"<Message>", b"</Message>"), hint.as_deref().or(aws_message(code))) {
@@ -201,7 +202,7 @@ pub(super) fn complete(text: &Bytes, response_headers: &HeaderMap, context: Resp
         }
         (None, None) => written.extend_from_slice(unclosed),
     }
-    // Clients retry with the named region, which helps only if the region was the problem.
+    // Add `Region` only if the region was wrong, because clients retry with it, which does not help for other errors.
     if code == "AuthorizationHeaderMalformed" && memchr::memmem::find(unclosed, b"; the region ").is_some() {
         element("Region", context.region, &mut written);
     }
@@ -227,7 +228,7 @@ pub fn message(error: &S3Error) -> Option<&str> {
     error.message().filter(|message| Some(*message) != default).or_else(|| aws_message(code.as_str())).or(default)
 }
 
-/// The `x-amz-*` header with which a message begins. Some clients retry without that header.
+/// The `x-amz-*` header that an error message starts with, if any. Some clients retry without the header that is named.
 fn offending_header(message: &[u8]) -> Option<&str> {
     let name = std::str::from_utf8(message).ok()?.split(' ').next()?;
     name.starts_with("x-amz-").then_some(name)
@@ -287,7 +288,7 @@ fn details(code: &str, response_headers: &HeaderMap, context: ResponseContext<'_
             add("ResourceType", Some(kind.to_owned()));
         }
         "NoSuchUpload" | "InvalidPart" | "InvalidPartOrder" => add("UploadId", request.parameter("uploadId")),
-        // The error may concern the copy source, so do not name the target.
+        // For a copy, do not name the bucket or key of the request, because the error may concern the source.
         _ if request.is_copy => {}
         "NoSuchKey" => add("Key", request.target(context.hosts).1),
         "NoSuchVersion" => {

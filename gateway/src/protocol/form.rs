@@ -17,10 +17,10 @@ pub const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// The placeholder for the file name in field values.
 const FILE_NAME: &str = "${filename}";
 
-/// Fields that are verified as they were sent.
+/// The fields in which `${filename}` is not substituted, because the signature is verified on their original text.
 const SIGNED: &[&str] = &["policy", "signature", "x-amz-signature"];
 
-/// The limit from RFC 2046.
+/// The longest multipart boundary, from RFC 2046.
 const BOUNDARY_BYTES_MAX: usize = 70;
 
 /// The minimum length of the closing delimiter, not counting the boundary: CRLF and two hyphens on each side.

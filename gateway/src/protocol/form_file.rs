@@ -1,7 +1,7 @@
 //! Streams the file of a POST form, up to the next multipart delimiter.
 //!
-//! Bytes that may begin a delimiter are held back until that is known, which is never more than a delimiter's length.
-//! Fields after the file are ignored, as in S3. A limited amount of them is read so that the connection can be reused.
+//! If a frame ends with what may be the start of a delimiter, those bytes are held back until the next frame arrives. Fields
+//! after the file are ignored, as in S3, but a limited amount of them is read so that the connection can be reused.
 
 use core::ops::RangeInclusive;
 use core::pin::Pin;

@@ -16,7 +16,7 @@ pub fn bucket(name: &str) -> Result<BucketName, S3Error> {
     BucketName::new(name).map_err(|_| s3_error!(InvalidBucketName))
 }
 
-/// Fails, with the reason, if the name of a new bucket is reserved. An existing bucket with such a name keeps working.
+/// Fails if `name` is reserved. Only new buckets are checked: an existing bucket with such a name keeps working.
 pub fn check_not_reserved(name: &BucketName) -> Result<(), &'static str> {
     match name.as_str() {
         "minio" => Err("the bucket name minio is reserved for MinIO's admin API; choose another name"),
@@ -71,7 +71,6 @@ pub fn checksum(checksum: &Checksum) -> String {
     }
 }
 
-/// The S3 name of a composite or full-object checksum type.
 pub fn checksum_type(composite: bool) -> &'static str {
     if composite { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT }
 }

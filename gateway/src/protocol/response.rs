@@ -57,7 +57,8 @@ pub fn finish(mut response: HttpResponse, context: ResponseContext<'_>) -> HttpR
         if response.status().is_client_error() || response.status().is_server_error() {
             response.headers_mut().remove(CONTENT_LENGTH);
             response.headers_mut().remove(CONTENT_TYPE);
-            // Send the region in a header, since HEAD has no body. Clients discover it this way, even without permissions.
+            // An error response to HEAD has no document that could name the region, so send it in a header. Clients discover a
+            // bucket's region this way, even without permissions.
             if matches!(response.status(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN)
                 && let Ok(region) = HeaderValue::try_from(context.region)
             {
@@ -126,7 +127,7 @@ pub async fn call(s3: &S3Service, request: Request<Body>) -> HttpResponse {
     match Box::pin(s3.call(request)).await {
         Ok(response) => response,
         Err(error) => match error.into_std_error().downcast::<S3Error>() {
-            // s3s could not write an error, because the message quotes a control character of the request.
+            // s3s could not serialize an error as XML, because the error's message quotes a control character from the request.
             Ok(error) if error.message().is_some_and(|message| message.ends_with("control character")) => {
                 from_error(s3_error!(InvalidArgument, "An invalid value contains a control character."))
             }

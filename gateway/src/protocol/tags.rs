@@ -43,7 +43,6 @@ pub fn from_header(text: &str) -> S3Result<Tags> {
     validate(tags, OBJECT_TAGS_MAX)
 }
 
-/// Parses a `TagSet` with at most `max` tags.
 pub fn from_tag_set(set: Vec<Tag>, max: usize) -> S3Result<Tags> {
     let pair = |tag: Tag| match (tag.key, tag.value) {
         (Some(name), value) => Ok((name, value.unwrap_or_default())),
@@ -72,7 +71,7 @@ fn validate(mut tags: Tags, max: usize) -> S3Result<Tags> {
     if tags.windows(2).any(|pair| pair[0].0 == pair[1].0) {
         return Err(s3_error!(InvalidTag, "Cannot provide multiple Tags with the same key"));
     }
-    // AWS validates each tag first, and uses a different code for too many tags.
+    // Like AWS, check the number of tags last, and report too many tags as `BadRequest` instead of `InvalidTag`.
     if tags.len() > max {
         let of = if max == OBJECT_TAGS_MAX { "Object tags" } else { "Bucket tag count" };
         let code = S3ErrorCode::Custom("BadRequest".into());

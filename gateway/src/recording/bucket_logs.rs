@@ -20,10 +20,10 @@ use tokio_util::sync::CancellationToken;
 use crate::http::request_notes::LoggedBucket;
 pub use crate::recording::delivery::Delivery;
 
-/// The size of a log object.
+/// The maximum size of a log object.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// The memory of all lines that are not being delivered yet.
+/// The limit on the memory of all lines that wait for delivery.
 pub const BUFFERED_BYTES_MAX: usize = 32 << 20;
 
 /// The estimated memory of a line without its text.
@@ -34,7 +34,7 @@ const EARLY_INTERVAL: Duration = Duration::from_secs(1);
 
 const CONCURRENT_DELIVERIES_MAX: usize = 16;
 
-/// The most buckets per account whose count of dropped lines is kept until their next log object.
+/// The number of a bucket's dropped lines is reported in its next log object. This many buckets per account keep such a count.
 const LOSSES_MAX: usize = 10_000;
 
 /// How long the last batches may take to be delivered at shutdown. Without a quorum they never are.
@@ -45,7 +45,7 @@ pub const DAY_MILLIS: u64 = 86_400_000;
 #[derive(Debug)]
 pub struct Batch {
     pub bucket: Arc<LoggedBucket>,
-    /// The time of the first request. All requests of a batch are from the same day, which partitioned keys name.
+    /// The time of the first request. A batch covers only one day, because the key of a log object can contain the date.
     pub first: WallTime,
     pub text: String,
     pub lines: u64,
@@ -88,9 +88,9 @@ pub struct Buffers {
     pub dropped: u64,
 }
 
-/// A line's memory is charged to the account that owns the log, so that a caller cannot hide a request by flooding other logs.
-/// Each foreign account counts as one user of the owning account, so that a caller who floods this log displaces only its own
-/// lines.
+/// Returns the share that pays for a line's memory. A full buffer drops lines of the largest share, so callers could otherwise
+/// hide a request by flooding. The share belongs to the account that owns the log, and each other account counts as one of its
+/// users. A flood thus displaces neither another owner's lines nor another caller's.
 fn charged_share(owner: EntityId, caller: Share) -> Share {
     match caller.account {
         ShareAccount::Id(account) if account == owner.0 => caller,
@@ -117,7 +117,7 @@ impl Buffers {
         self.lines.weight() > BUFFERED_BYTES_MAX / 2
     }
 
-    /// Returns whether a delivery may be due earlier than before.
+    /// Buffers a line. Returns whether the delivery loop must wake up, because a delivery may now be due earlier.
     pub fn append(&mut self, caller: Share, line: Line) -> bool {
         let LoggedBucket { id, account, .. } = *line.bucket;
         let was_idle = self.open.is_empty();

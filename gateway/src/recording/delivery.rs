@@ -30,7 +30,7 @@ use crate::s3::bucket::logging::log_key;
 use crate::s3::object::attributes::ObjectHeaders;
 use crate::s3::object::storage_class;
 
-/// Together these outlast an election.
+/// With `RETRY_DELAY` between them, this many attempts outlast a Raft election.
 const ATTEMPTS_MAX: usize = 6;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -52,7 +52,7 @@ impl Delivery {
         let (context, configs) = (Arc::clone(&self.context), Arc::clone(&self.configs));
         let mut write = LogWrite { context, configs, bucket: batch.bucket, key, decisions: 0 };
         let text = Bytes::from(batch.text);
-        // Every attempt uses the same key, because one with an unknown outcome may have succeeded.
+        // Every attempt uses the same key, so that a retry after an unknown outcome cannot create a second log object.
         for _ in 1..ATTEMPTS_MAX {
             match Box::pin(write.put(text.clone(), lost)).await {
                 Err(GatewayError::Object(

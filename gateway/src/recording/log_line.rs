@@ -19,7 +19,7 @@ use crate::s3::bucket::logging::format_time;
 const QUOTED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\');
 const UNQUOTED: &AsciiSet = &QUOTED.add(b' ').add(b'\'').add(b'[').add(b']');
 
-/// What a line has in addition to the record. The URI and the referer may still contain credentials.
+/// The fields of a log line that `RequestRecord` lacks. The URI and the referer may still contain credentials.
 #[derive(Debug)]
 pub struct LogDetails {
     pub uri: Uri,
@@ -114,7 +114,8 @@ fn number(value: Option<u64>) -> String {
     value.map_or("-".into(), |value| value.to_string())
 }
 
-/// Without `pairs`, the line describes a part of a request and has no URI, sizes or times, as in AWS.
+/// Formats one line. `pairs` is the parsed query. It is `None` in the extra line for a copy source or for one key of a multi-key
+/// request, which has no URI, sizes or times, as in AWS.
 fn line(
     bucket: &LoggedBucket,
     record: &RequestRecord,
@@ -147,7 +148,7 @@ fn line(
         measure(details.object_size),
         measure(Some(record.duration.as_millis() as u64)),
         measure(Some(details.latency.as_millis() as u64)),
-        // The referring page may have been opened with a presigned URL.
+        // Omit the referer's query, which contains a signature if the referring page was opened with a presigned URL.
         quoted(details.referer.as_deref().and_then(|referer| referer.split('?').next())),
         quoted(record.user_agent.as_deref()),
         plain(parameter("versionId").map(|id| bounded(id, FOREIGN_ID_BYTES_MAX)).as_deref()),

@@ -19,7 +19,7 @@ pub const NAME_BYTES_MAX: usize = 256;
 /// The limit on a key or a path. It is the length of the longest valid key.
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// Leaves room for the caller's ARN and the longest key before the reason itself.
+/// The limit on the reason for a denial. It is large because the text first names the caller's ARN and the object's key.
 pub const REASON_BYTES_MAX: usize = 2048;
 
 /// The status of a request whose connection ended before the response began. nginx uses the same number.
@@ -43,9 +43,9 @@ pub struct RequestRecord {
     pub source: Option<IpAddr>,
     /// `None` if authentication failed or did not take place.
     pub caller: Option<RecordedCaller>,
-    /// The user or role that is charged while the record is queued.
+    /// The user or role to which the record's memory is charged while it waits in a consumer's queue.
     pub share: Share,
-    /// Present also if the key exists but was refused.
+    /// The access key id of the request. It is also recorded if the key exists but authentication failed.
     pub access_key: Option<String>,
     /// `None` if the request was rejected before its operation was known.
     pub operation: Option<String>,
@@ -129,7 +129,8 @@ pub fn parse_error(document: &Bytes) -> (Option<String>, Option<String>) {
         Some(json) => json.get(name.to_ascii_lowercase())?.as_str(),
         None => Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0),
     };
-    // A failed condition of a POST policy is quoted in brackets, and may contain a session token or an SSE-C key.
+    // Cut the message at the first bracket. What follows may quote a condition of a POST policy, with a session token or SSE-C
+    // key.
     let message = field("Message").and_then(|message| message.split(['[', '{']).next());
     let message =
         message.map(|message| bounded(&message.trim_end_matches([':', ' ']).replace("&apos;", "'"), REASON_BYTES_MAX));

@@ -250,7 +250,7 @@ impl Drop for Recording<'_> {
     }
 }
 
-/// Only a request that was denied or could not be served has a reason.
+/// Returns the error code and the reason for the record. Only a request that was denied or got a 503 has a reason.
 fn error_code_and_reason(notes: &mut Notes, status: u16, request: &RequestSummary) -> (Option<String>, Option<String>) {
     let (error_code, message) = notes.error_document.as_ref().map(record::parse_error).unwrap_or_default();
     let error_code = error_code.or(notes.error_code.take().filter(|_| status >= 400));
@@ -289,7 +289,7 @@ struct PendingRecord {
     notes: Notes,
     sampled: Option<Box<dyn SampledRequest>>,
     started: MonotonicTime,
-    /// The bytes of the transfer before the response, the length of the response, and the transfer.
+    /// For a response with a body: the transfer's byte count before the body, the body's declared length, and the transfer.
     body: Option<(u64, u64, Arc<Transfer>)>,
 }
 
@@ -314,7 +314,8 @@ impl Drop for PendingRecord {
     }
 }
 
-/// A response body, or one of its frames. Frames outlive the body in the connection's queue, so each keeps the record pending.
+/// A response body or one of its frames, with a reference that keeps the record pending. Frames need their own reference, because
+/// they can still be in the connection's send queue after the body is dropped.
 struct Attached<T> {
     inner: T,
     pending: Arc<(Option<Registration>, Option<PendingRecord>)>,

@@ -45,11 +45,10 @@ pub enum AdminPermission {
     Identity,
 }
 
-/// Serves admin requests.
 #[async_trait::async_trait]
 pub trait AdminApi: Send + Sync + 'static {
-    /// What a request requires. `path` starts with [`ADMIN_PREFIX`] or [`MINIO_ADMIN_PREFIX`], and need not be that of an
-    /// endpoint.
+    /// The permission that a request requires. `path` starts with [`ADMIN_PREFIX`] or [`MINIO_ADMIN_PREFIX`], but may name no
+    /// existing endpoint.
     fn permission(&self, method: &Method, path: &str) -> AdminPermission;
 
     /// Serves a request that has passed the check for [`Self::permission`]. Its extensions contain the [`Caller`]. Below
@@ -61,8 +60,8 @@ pub trait AdminApi: Send + Sync + 'static {
         None
     }
 
-    /// Whether the body of a request from the other site of a pair may be read. `None` if the request does not claim to come from
-    /// there.
+    /// Whether to accept a request from the paired site (the primary or its standby) and read its body. `None` if the request
+    /// does not claim to come from that site.
     fn admits_site(&self, _head: &request::Parts) -> Option<bool> {
         None
     }
@@ -159,7 +158,7 @@ impl S3Route for AdminRoute {
         if request.uri.path().starts_with(MINIO_ADMIN_PREFIX) {
             signature::check_unambiguous(&self.client.read_stale(), &request.headers)?;
         }
-        // Administration of the cluster is never limited, but a tenant's changes of its identities are.
+        // Rate limits apply to a tenant's requests about its identities, but never to the administration of the cluster.
         if self.api.permission(&request.method, request.uri.path()) == AdminPermission::Identity {
             self.rate_limits.count(caller.principal.rate_limits().to_vec(), None)?;
         }
@@ -169,7 +168,7 @@ impl S3Route for AdminRoute {
 
     async fn call(&self, mut request: S3Request<Body>) -> S3Result<S3Response<Body>> {
         let body = document::read(request.input).await?;
-        // The caller may have lost its key or its permission while the body arrived.
+        // Authorize again, because the caller may have lost its key or its permission while the body arrived.
         let caller = request.extensions.remove().ok_or_else(|| s3_error!(InternalError))?;
         let mut forwarded = Request::new(body);
         forwarded.extensions_mut().insert(self.authorize(caller, &request.method, &request.uri).await?);
@@ -178,11 +177,12 @@ impl S3Route for AdminRoute {
         }
         (*forwarded.method_mut(), *forwarded.uri_mut()) = (request.method, request.uri);
         *forwarded.headers_mut() = request.headers;
-        // Only endpoints with `AdminPermission::Identity` take turns with other accounts. Cluster administration never waits.
+        // Only endpoints with `AdminPermission::Identity` are scheduled fairly among accounts. Cluster administration never
+        // waits.
         let takes_turns = self.api.permission(forwarded.method(), forwarded.uri().path()) == AdminPermission::Identity;
         let is_read = forwarded.method() == Method::GET;
         if takes_turns && !is_read {
-            // A write takes only one turn, before it starts, because its proposal must not be delayed.
+            // A write waits for its account's turn only once, before it starts, so that its proposal is not delayed midway.
             transfer::take_turn().await;
         }
         let calling = self.api.call(forwarded);

@@ -29,7 +29,6 @@ use crate::s3::object::raw_headers::OriginalHeaders;
 #[derive(Debug, Clone)]
 pub struct Admission {
     pub authenticator: Arc<Authenticator>,
-    /// Decides whether the principal may perform the operation.
     pub authorizer: Authorizer,
     pub rate_limits: RateLimits,
 }
@@ -56,7 +55,7 @@ async fn require_primary(client: &Client) -> Result<(), GatewayError> {
 }
 
 impl Admission {
-    /// Admits a request that was signed with `key`, or is anonymous.
+    /// Admits a request. `key` is the access key that signed it, or `None` for an anonymous request.
     pub async fn admit(
         &self,
         key: Option<&VerifiedKey>,
@@ -76,8 +75,8 @@ impl Admission {
         }
         let throttle = |limits| self.rate_limits.count(limits, monitor);
         let mut admitted = self.authorizer.authorize(principal, request, throttle).await?;
-        // Reject writes before the body is read, but only after authorization, so that the cluster's state is not
-        // disclosed.
+        // If the metadata is read-only, reject a write before its body is read. Do so only after authorization, so that the
+        // cluster's state is not disclosed to unauthorized callers.
         if let Some(read_only) = self.authorizer.client.read_only()
             && !matches!(*method, Method::GET | Method::HEAD)
         {
@@ -148,7 +147,7 @@ pub fn expect_document(spec: &OperationSpec, headers: &HeaderMap, monitor: Optio
     };
     // The service attaches a monitor to every request. Without it, the body could not be verified.
     let monitor = monitor.ok_or_else(|| s3_error!(InternalError))?;
-    // s3s would report this mismatch on an empty body as an internal error.
+    // Report a wrong SHA-256 of an empty body here, because s3s would report it as an internal error.
     if monitor.has_ended() && sha256.is_some_and(|expected| expected != Sha256::digest([])[..]) {
         return Err(BodyError::Sha256.into());
     }

@@ -72,7 +72,7 @@ fn catalog_error(error: impl Into<GatewayError>) -> Error {
     };
     let message = error.message().unwrap_or(error.code().as_str()).to_owned();
     match (error.status_code().map(|status| status.as_u16()), error.code().as_str()) {
-        // Report these as retryable instead of invalid: the request is valid, and may be the retry of a commit.
+        // Report these errors as retryable. The request itself is valid, and may be the retry of a table commit.
         (_, "SlowDown" | "RequestTimeout" | "IncompleteBody") => Error::Throttled(message),
         (Some(403), _) => Error::Forbidden(message),
         (Some(400..500), _) => Error::Invalid(message),
@@ -118,13 +118,13 @@ pub async fn serve(service: &Service, head: request::Parts, body: Body, monitor:
 }
 
 fn respond(status: StatusCode, reply: Reply) -> HttpResponse {
-    // Use a streamed body, since the reply has its own reservation. A buffered body is replaced by an error if memory is short,
-    // even though its commit has succeeded.
+    // Send the reply as a streamed body, because its memory is already reserved. A buffered body would need another reservation,
+    // and would be replaced by an error if that failed, even after a successful commit.
     let mut response = HttpResponse::new(Body::http_body(Full::new(Bytes::from_owner(reply))));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    // It can contain credentials.
+    // The response can contain credentials, so it must not be cached.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if status == StatusCode::TOO_MANY_REQUESTS {
         headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
@@ -140,7 +140,8 @@ async fn call(
     monitor: &BodyMonitor,
 ) -> Result<Reply> {
     request_notes::operation(route.name);
-    // Subrequests wait for the parse budget, so this request must hold none of it.
+    // Reserve no memory for parsing here. The subrequests wait for memory from the same budget, and could deadlock with this
+    // request.
     monitor.buffer(DocumentLimits::new(BODY_BYTES_MAX, 0));
     let (credentials, body) = match authorization(head, "bearer") {
         Some(token) => (check_token(service, token).await?, document::read(body).await.map_err(catalog_error)?),
@@ -171,8 +172,8 @@ async fn check_token(service: &Service, token: &str) -> Result<Credentials> {
     Ok(Credentials { principal, secret, token: None })
 }
 
-/// Verifies a SigV4 signature. It covers the body, so the body is read before authentication, and is charged to the anonymous
-/// share.
+/// Verifies a SigV4 signature. The signature covers the body, so the body must be read before the caller is authenticated. Its
+/// memory is therefore charged to the share of anonymous callers.
 async fn check_signature(service: &Service, head: &request::Parts, body: Body) -> Result<(Credentials, Bytes)> {
     let malformed = || Error::invalid("The URL of a signed request must be percent-encoded, with %20 for a space");
     let pairs = query_string::pairs(head.uri.query().unwrap_or_default()).map_err(|_| malformed())?;
@@ -182,14 +183,15 @@ async fn check_signature(service: &Service, head: &request::Parts, body: Body) -
     let signature = signature.ok_or_else(|| {
         Error::Unauthenticated("The Authorization header must have an OAuth token, or SigV4 for s3tables".into())
     })?;
-    // Clients sign the path encoded once or twice, so try both. That cannot make a signature valid for another name, because
-    // names have no `%` and the path has no `+`.
+    // Some clients percent-encode the path once for the signature and others twice, so try both forms. A signature cannot become
+    // valid for another table that way, because names contain no `%`, and a path with `+` is refused.
     let path = head.uri.path();
     let decoded = url_encoding::decode(path).filter(|_| !path.contains('+')).ok_or_else(malformed)?;
     let authenticator = &service.authenticator;
     let secret = authenticator.keys.secret(signature.access_key()).await.map_err(catalog_error)?;
     let body = document::read(body).await.map_err(catalog_error)?;
-    // The secret may have changed while the body arrived. That is safe, because every subrequest then fails.
+    // `secret` may have been replaced while the body arrived. That is safe: the subrequests are signed with it, and then all
+    // fail.
     let verify = |path: &str| signature.verify(&head.method, path, &query, &body, secret.expose());
     verify(path).or_else(|_| verify(&decoded)).map_err(signature_error)?;
     let key = VerifiedKey { access_key: signature.access_key().to_owned() };

@@ -22,8 +22,8 @@ use crate::s3::{acl, atomic, multipart, object};
 #[derive(Debug, Clone)]
 pub struct Dispatcher(pub Arc<Context>);
 
-/// Generates one method for each row, in the form that `async_trait` produces. A handler runs only with the result of the access
-/// check, which is its only way to a bucket or an object.
+/// Generates one trait method for each operation in the table, in the form that `async_trait` produces. Each handler receives the
+/// request's `Authorization`, and can reach a bucket or an object only through it.
 macro_rules! implement {
     ($($name:ident {
         fn $method:ident($input:ty) -> $output:ty;

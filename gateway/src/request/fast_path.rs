@@ -47,7 +47,6 @@ impl SimpleRead {
 }
 
 impl FastPath {
-    /// Serves a read whose signature has been verified.
     pub async fn serve(
         &self,
         read: SimpleRead,

@@ -52,7 +52,7 @@ const RESPONSE_OVERRIDES: [(&str, HeaderName); 5] = [
     ("response-content-type", header::CONTENT_TYPE),
 ];
 
-/// The header that a parameter overrides, if its value is not ASCII.
+/// If `pair` is a `response-*` parameter with a non-ASCII value, returns the response header that it overrides.
 fn non_ascii_override(pair: &Pair<'_>) -> Option<HeaderName> {
     let name =
         RESPONSE_OVERRIDES.iter().find(|(parameter, _)| pair.name == *parameter).map(|(_, name)| name.clone())?;
@@ -89,7 +89,7 @@ pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     query_string::pairs(uri.query().unwrap_or_default()).is_ok_and(|pairs| pairs.iter().any(needs_change))
 }
 
-/// The SHA-256 that a parameter requires of the body. s3s verifies it only if it is in a header.
+/// The SHA-256 of the body, if `pair` declares it in the query. s3s verifies that hash only if it is in a header.
 pub fn payload_hash<'p>(pair: &'p Pair<'_>) -> Option<&'p str> {
     let is_hash = pair.name.eq_ignore_ascii_case(PAYLOAD_HEADER) && !matches!(&*pair.value, UNSIGNED | EMPTY_SHA256);
     is_hash.then_some(&pair.value)
@@ -110,8 +110,8 @@ pub fn normalize_copy_source(headers: &HeaderMap) -> Option<HeaderValue> {
     sent.contains('+').then(|| HeaderValue::try_from(sent.replace('+', "%20")).ok())?
 }
 
-/// Replaces an alias that is too long for s3s in the copy source. That is safe, because only authorization resolves the source
-/// bucket.
+/// Replaces the bucket in the copy source if it is an alias too long for s3s. The replacement is never resolved: authorization
+/// finds the source bucket from the original header.
 fn shorten_copy_source(headers: &HeaderMap) -> Option<HeaderValue> {
     alias::split_long_copy_source(headers.get(&COPY_SOURCE)?.to_str().ok()?)?.1.try_into().ok()
 }
@@ -218,7 +218,7 @@ fn hoist(pair: &Pair<'_>, headers: &mut HeaderMap) -> S3Result<()> {
     };
     let name = HeaderName::try_from(&*pair.name).map_err(|_| malformed())?;
     let value = HeaderValue::try_from(&*pair.value).map_err(|_| malformed())?;
-    // A browser sends a `Content-Type` of its own unless the page sets one. The value that the signer chose takes precedence.
+    // A browser adds a default `Content-Type` header. If the query also has a content type, the query's value replaces it.
     if headers.insert(&name, value.clone()).is_some_and(|sent| sent != value && name != header::CONTENT_TYPE) {
         return Err(s3_error!(InvalidArgument, "{name} was sent with two values."));
     }

@@ -130,7 +130,7 @@ impl QueryRoute {
         let body = document::read(body).await.map_err(query_error)?;
         let principal = match &signature {
             Some(signature) => {
-                // The key may have got a new secret while the body arrived.
+                // Read the secret again, because it may have been replaced while the body arrived.
                 let secret = keys.secret(signature.access_key()).await.map_err(query_error)?;
                 signature.verify(&head.method, head.uri.path(), &query, &body, secret.expose())?;
                 let key = VerifiedKey { access_key: signature.access_key().to_owned() };

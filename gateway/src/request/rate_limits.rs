@@ -1,8 +1,9 @@
 //! Finds the rate limits of an authorized request and counts it against them.
 //!
-//! The limits are part of the principal and of the bucket's row, which authorization has read anyway. Only authorized requests
-//! are counted, so that a caller without permission cannot use up the limits of a user or a bucket. A request that needs the
-//! source of a migration is counted before the source is contacted, once it is known that it could be authorized.
+//! The limits are stored in the principal and in the bucket's row, which authorization has read anyway. Only authorized requests
+//! are counted, so that a caller without permission cannot use up the limits of a user or a bucket. The exception is a request
+//! that can be authorized only with data from a migration's source: it is counted before the source is contacted, if it may be
+//! allowed.
 
 use std::sync::Arc;
 
@@ -23,7 +24,8 @@ pub struct RateLimits {
 }
 
 impl RateLimits {
-    /// Admits a request and makes its monitor pace its bodies. Its subrequests and repetitions are not counted again.
+    /// Counts a request against its rate limits, and makes `monitor` limit the bandwidth of its bodies. Subrequests and repeated
+    /// executions of the request are not counted again.
     pub async fn admit(
         &self,
         operation: &str,
@@ -34,7 +36,8 @@ impl RateLimits {
             Authorization::Read(decision) => decision.rate_limits(),
             Authorization::Write(write) => write.rate_limits().to_vec(),
             Authorization::Account(access) => {
-                // Otherwise only the handler authorizes ListBuckets.
+                // ListBuckets is normally authorized later, by its handler. Authorize it here too, so that a denied one is not
+                // counted.
                 if operation == "ListBuckets" && !access.principal.rate_limits().is_empty() {
                     access.authorize_list(&Box::pin(self.client.read()).await?)?;
                 }
@@ -44,7 +47,6 @@ impl RateLimits {
         self.count(limits, monitor)
     }
 
-    /// Counts a request against `limits`.
     pub fn count(
         &self,
         limits: Vec<(LimitScope, RateLimit)>,

@@ -58,7 +58,7 @@ use crate::web::{WebContext, cors, website};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The node is not ready once its log has hung for this long. Even a busy hard disk syncs much faster.
+/// The node reports that it is not ready once a write to its Raft log has hung this long. Even a busy hard disk is much faster.
 const LOG_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The maximum number of times that a GET is re-executed after its response did not fit in the memory budget.
@@ -97,7 +97,7 @@ pub struct Service {
     pub client: Client,
     pub clock: Arc<dyn Clock>,
     pub hosts: Hosts,
-    /// Whether anyone knows the root key.
+    /// Whether the root key is the well-known default key.
     pub has_public_key: bool,
     pub console: Option<ConsoleAddress>,
     /// The CORS rule for buckets that have no CORS configuration.
@@ -125,10 +125,12 @@ fn declared_bytes(response: &HttpResponse) -> u64 {
     declared.unwrap_or_else(|| http_body::Body::size_hint(response.body()).lower())
 }
 
-/// s3s reports every unreadable body as an internal error. This replaces it with the cause that the monitor has seen.
+/// s3s reports every failure to read a request body as an internal error. Replaces that response with the real cause, which the
+/// monitor has recorded.
 fn explain_body_error(http_response: HttpResponse, monitor: &BodyMonitor) -> HttpResponse {
     match monitor.error() {
-        // The monitor limits only the size of documents, so use the error for an oversized document, not an object.
+        // `TooLarge` from the monitor always means an oversized document. The default conversion would report an oversized
+        // object.
         Some(BodyError::TooLarge) if http_response.status().is_server_error() => {
             response::from_error(s3_error!(MaxMessageLengthExceeded))
         }
@@ -154,7 +156,7 @@ impl Service {
         parts.extensions.insert(Arc::clone(&monitor));
         let body = if incoming.is_end_stream() {
             monitor.end();
-            // s3s sees an empty body, and the monitor still verifies its digests.
+            // Wrap even an empty body, so that the monitor verifies the checksums that the client declared for it.
             Body::http_body_unsync(MonitoredBody::new(
                 http_body_util::Empty::new(),
                 Arc::clone(&monitor),
@@ -210,7 +212,7 @@ impl Service {
         let cors_request = cors::CorsRequest::from_request(&self.web, &head.method, &head.uri, &head.headers);
         let cors_request = cors_request.filter(|_| head.method != Method::OPTIONS && self.api(&head) == Api::S3);
         let repeatable = buffered::repeatable(&head, monitor);
-        // Nothing may wait between building a response and accounting for it.
+        // There must be no await between building a response and reserving its memory, or unaccounted responses could pile up.
         let accounted = account(self.route(Request::from_parts(head, body), monitor).await);
         let mut http_response = match accounted {
             Ok(http_response) => http_response,
@@ -224,8 +226,8 @@ impl Service {
         if let Some(cors_request) = cors_request {
             Box::pin(cors::annotate(&self.web, &cors_request, self.default_cors.as_ref(), &mut http_response)).await;
         }
-        // Under a bandwidth limit, every response is paced except a short error document. The status alone does not identify
-        // one, because a website's error page is an object.
+        // Under a bandwidth limit, pace every response except a short error document. An error with a streamed body is paced too,
+        // because it is a website's error page, which can be an object of any size.
         if monitor.pacer().is_some() && (http_response.status().is_success() || http_response.body().bytes().is_none())
         {
             return http_response.map(|body| Body::http_body_unsync(Paced::new(body, Arc::clone(monitor))));
@@ -233,7 +235,8 @@ impl Service {
         http_response
     }
 
-    /// Waits for the memory of a result of `length` bytes that had to be dropped, and executes its request again.
+    /// Called after a response of `length` bytes was dropped for lack of memory. Waits for that memory, then executes the request
+    /// again.
     async fn repeat(
         &self,
         head: Option<Box<request::Parts>>,
@@ -245,7 +248,7 @@ impl Service {
         let budget = &self.budgets.reply;
         for _ in 0..REPEATS_MAX {
             let request = buffered::repeat(&head, monitor).ok_or(OutOfMemory)?;
-            // The result may have grown in the meantime.
+            // Reserve an eighth more, because the response may be larger this time.
             let bytes = length + length / 8;
             let memory = budget.reserve(bytes).await?;
             let response = response::finish(self.route(request, monitor).await, context);
@@ -333,8 +336,8 @@ impl Service {
         recording.finish(http_response)
     }
 
-    /// The API of a request, which decides both the routing and whether CORS rules apply. A non-S3 request can seem to name a
-    /// bucket: an IAM request by its host, and a MinIO admin request by its path.
+    /// Determines which API a request is for. Routing and CORS both use this result, because a non-S3 request can appear to name
+    /// a bucket: an IAM request by its host, and a MinIO admin request by its path.
     fn api(&self, head: &request::Parts) -> Api {
         if query_route::is_match(&self.hosts, head) {
             Api::Query
@@ -398,7 +401,8 @@ impl Service {
             Ok(Verification::SigV2) => {
                 normalize::join_lists(&mut head.headers);
                 raw_headers::escape_metadata(&mut head.headers);
-                // The content headers of a read are not stored, and must not be mistaken for `response-*` overrides.
+                // Skip reads: their content headers are not stored, and a read takes `NonAsciiHeaders` as its `response-*`
+                // overrides.
                 if !matches!(head.method, Method::GET | Method::HEAD)
                     && let Some(texts) = NonAsciiHeaders::take(&mut head.headers)
                 {
@@ -412,7 +416,8 @@ impl Service {
                 Err(error) => Err(error),
             },
             Ok(Verification::Form) => {
-                // Treat the form as a stream. The fields before the file are small enough to need no reservation.
+                // Account for the form as a streamed upload, not as a buffered document. The fields before the file are small
+                // enough to need no memory reservation.
                 monitor.stream();
                 Box::pin(post_object::post(&self.authenticator, &self.verified, Request::from_parts(head, body))).await
             }

@@ -123,12 +123,12 @@ fn grants(requested_acl: &RequestedAcl, owner: &str, bucket_owner: &str) -> Vec<
     }
 }
 
-/// Renders an ACL. ACLs are ignored in a bucket whose owner is enforced.
+/// Converts an ACL for a response. If the bucket has ACLs disabled, the stored ACL is ignored and only the owner is listed.
 fn to_s3(bucket_access: &BucketAccess, acl: Option<&Acl>) -> (Owner, Vec<s3s::dto::Grant>) {
     grants::acl_to_s3(acl.filter(|_| bucket_access.acls_enabled()), &bucket_access.owner)
 }
 
-/// Validates the ACL in a request and returns it as it is stored. `owner` owns the object, if that is not the bucket's owner.
+/// Validates the ACL in a request and returns its stored form. `owner` is the object's owner; `None` means the bucket's owner.
 fn requested(
     decision: &Decision,
     headers: &HeaderMap,

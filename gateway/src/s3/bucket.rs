@@ -57,7 +57,7 @@ const BUCKETS_PAGE: usize = 1000;
 
 impl BucketSetting {
     /// Returns the XML that a GET of this setting would return after a PUT of `document`. Checks that depend on the state of the
-    /// server are left to that request.
+    /// server are skipped; only a real PUT makes them.
     pub fn normalize(self, document: &str) -> Result<Vec<u8>, InvalidBucketConfiguration> {
         let normalized = match self {
             Self::ObjectLock => convert(document, lock::normalize),
@@ -113,11 +113,11 @@ pub async fn create(
         )
         .into());
     }
-    // If the bucket already exists, these settings are not applied, so such a request cannot be treated as a retry.
+    // Only a request without settings can succeed on an existing bucket (see below), because its settings would not be applied.
     let plain = lock.is_none() && acl.is_none() && ownership.is_none() && tags.is_empty();
     let mut outcome = Outcome::Rejected(Rejection::AuthorizationChanged);
     for _ in 0..DECISIONS_MAX {
-        // The caller may have lost its key or its permission while the body arrived.
+        // Authorize again, because the caller may have lost its key or its permission while the body arrived.
         let guard = access.authorize_create(&context.client.read().await?, name.as_str())?;
         let operation = Operation::CreateBucket { name: name.clone(), owner: owner.clone(), lock, acl: acl.clone() };
         outcome = last_or_first_rejection(context.client.propose(vec![guard.protect(operation)]).await?);

@@ -40,7 +40,8 @@ const ACCOUNT: &str = "x-amz-account-id";
 /// Enough for 50 tags with any escaping.
 const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
 
-/// Whether a request is for S3 Control. The host is ignored, because its account id label looks like a bucket name.
+/// Whether a request is for S3 Control. `Host` is ignored: clients prefix it with the account id, which would pass for a bucket
+/// name.
 pub fn is_match(uri: &Uri, headers: &HeaderMap) -> bool {
     uri.path().starts_with(TAGS) && headers.contains_key(ACCOUNT)
 }
@@ -79,7 +80,8 @@ async fn handle(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3Re
         }
         Method::POST => {
             let added = read_tags(body, &headers).await?;
-            // The first read authorized receiving the body. The bucket may have changed while it arrived.
+            // Read the tags again, because they may have changed while the body arrived. The first read only authorized the
+            // caller.
             tags = bucket.get().await?;
             for tag in added {
                 tags.retain(|existing| existing.key != tag.key);

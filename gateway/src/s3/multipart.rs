@@ -56,7 +56,7 @@ fn upload_id(sent: &str) -> Result<UploadId, GatewayError> {
     sent.parse().map(UploadId).map_err(|_| no_such_upload())
 }
 
-/// The upload that was authorized, which may not exist.
+/// Identifies the upload that the authorized request names. Does not check that the upload exists.
 fn upload_ref(decision: &Decision) -> Result<UploadRef, GatewayError> {
     let target = decision.target();
     Ok(UploadRef { bucket: target.bucket, key: target.key()?, upload: upload_id(target.upload_id())? })

@@ -62,7 +62,7 @@ pub async fn post(
         }
         None => (None, 0..=PUT_BYTES_MAX),
     };
-    // At least the closing delimiter follows the file.
+    // The file is at most the declared length, less the fields before it and the closing delimiter after it.
     let bytes_max = declared.saturating_sub((form.consumed + boundary.len() + form::END_BYTES) as u64);
     if bytes_max < *range.start() {
         return Err(BodyError::TooSmall.into());
@@ -124,10 +124,12 @@ async fn read_fields(body: &mut Body, boundary: &str) -> S3Result<(Form, Bytes)>
         let frame = body.frame().await.transpose().map_err(|error| BodyError::classify(&*error))?;
         ended = frame.is_none();
         let mut data = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
-        // A frame may exceed the limit on fields, because the file may begin in it.
+        // Buffer no more than the limit on fields. The rest of the frame is not an error, because it may be the start of the
+        // file.
         let kept = data.split_to(data.len().min(HEAD_BYTES_MAX - buffer.len()));
         buffer.extend_from_slice(&kept);
-        // Each attempt parses from the start. Waiting until the input has doubled keeps the total linear for any size of frames.
+        // `form::read` always parses from the start. Call it again only when the buffer has doubled, so that many small frames
+        // cannot make the total work quadratic.
         if !ended && buffer.len() < HEAD_BYTES_MAX.min(2 * parsed_bytes) {
             continue;
         }
@@ -194,7 +196,7 @@ fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
         };
         let header = HeaderName::try_from(header)
             .map_err(|_| s3_error!(InvalidArgument, "{name} is not a valid header name."))?;
-        // Encode user metadata: unlike a header, a form field is not in RFC 2047 encoding, and may contain control characters.
+        // s3s decodes metadata headers as RFC 2047. A form field is plain text and may contain control characters, so encode it.
         let is_metadata = name.starts_with("x-amz-meta-");
         let value = if is_metadata { literal_metadata(value.as_bytes()) } else { header_value(name, value)? };
         headers.insert(header, value);
@@ -211,7 +213,8 @@ fn header_value(name: &str, value: &str) -> S3Result<HeaderValue> {
 fn tagging(document: &str) -> S3Result<String> {
     check_xml(document.as_bytes()).map_err(|_| s3_error!(MalformedXML))?;
     let malformed = |_| s3_error!(MalformedXML);
-    // AWS accepts a document without a `TagSet`. Accept one only if its root is empty, so that no tag is dropped.
+    // AWS accepts a document without a `TagSet`. Accept that only if the root element is empty, so that misplaced tags are not
+    // silently dropped.
     let mut xml = Deserializer::new(document.as_bytes());
     let empty = xml.element(|root, _| root.for_each_element(|_, _| Err(DeError::UnexpectedStart)));
     if empty.is_ok() && xml.expect_eof().is_ok() {

@@ -50,8 +50,8 @@ impl CorsRequest {
         Some(Self { bucket, origin, method, headers: Vec::new() })
     }
 
-    /// The first matching rule, and the value for `Access-Control-Allow-Origin`. Every requested header is compared
-    /// with every pattern, so that work has a step budget; once it is exhausted, no header is allowed.
+    /// The first matching rule, and the value for `Access-Control-Allow-Origin`. Comparing every requested header with every
+    /// pattern can be expensive, so the work is limited. Once the limit is reached, no further header matches.
     pub fn allowed_by<'r>(&self, rules: &'r [CorsRule]) -> Option<(&'r CorsRule, &str)> {
         let mut steps = StepBudget::new(transfer::charge);
         rules.iter().find_map(|rule| {
@@ -129,7 +129,8 @@ pub async fn preflight(
     if !headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD) {
         return Err(bad("Invalid Access-Control-Request-Method: null"));
     }
-    // Parse the header names only after the last `await`, because the list can take much more memory than its text.
+    // Split the header names only after the last `await`. The list can take much more memory than its text, and must not be held
+    // while the request waits.
     let named = headers.get(ACCESS_CONTROL_REQUEST_HEADERS).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let names = named.split(',').map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty());
     let request = CorsRequest { headers: names.collect(), ..request };

@@ -66,7 +66,8 @@ fn key_of(path: &str) -> Option<String> {
     url_encoding::decode(&key).map(std::borrow::Cow::into_owned)
 }
 
-/// The first rule that matches a key. `failed` is the error status if the object has already been requested.
+/// The first routing rule that matches a key. `failed` is the status with which fetching the object failed, or `None` before it
+/// is fetched.
 pub fn find_rule<'w>(rules: &'w [RoutingRule], key: &str, failed: Option<StatusCode>) -> Option<&'w RoutingRule> {
     rules.iter().find(|rule| {
         rule.error_status == failed.map(|status| status.as_u16())
@@ -106,7 +107,8 @@ impl WebsiteRequest<'_> {
                 None => response,
             };
         }
-        // Without permission to list the bucket, a missing key yields 403.
+        // The key may be a folder without its trailing slash. Check on 403 too, which is the status of a missing key if listing
+        // is not allowed.
         if matches!(status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) && !folder {
             let below = self.object(&format!("{key}/{index}"), &Method::HEAD, &[]).await;
             if below.status().is_success() {
@@ -153,7 +155,8 @@ impl WebsiteRequest<'_> {
         if let Some(peer) = self.head.extensions.get::<Peer>() {
             request.extensions_mut().insert(*peer);
         }
-        // The monitor counts the client's request once against the bucket's rate limit, and paces the response.
+        // Share the client's monitor, so that all subrequests count as one against the bucket's rate limit, and the response is
+        // paced.
         if let Some(monitor) = self.head.extensions.get::<Arc<BodyMonitor>>() {
             request.extensions_mut().insert(Arc::clone(monitor));
         }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::error::{Error, Result};
 use crate::names::Namespace;
 
-/// The limit of the server.
+/// The most members that the gateway accepts in one atomic commit.
 pub const MEMBERS_MAX: usize = 100;
 
 /// The condition on a key.
@@ -46,7 +46,8 @@ impl Batch {
         Self(BTreeMap::from([(key, (expected, action))]))
     }
 
-    /// Requires that a namespace exists, and makes a concurrent drop of it fail. Two such commits do not conflict.
+    /// Adds a write of the namespace's guard object. It fails if the namespace does not exist, and makes a concurrent drop of the
+    /// namespace fail. Two commits that both add to the namespace do not conflict.
     pub fn add_to_namespace(&mut self, namespace: &Namespace) {
         self.0.entry(namespace.guard_key()).or_insert((Expected::Present, Action::Put(String::new())));
     }

@@ -32,7 +32,7 @@ const BACKOFF_STEP_MILLIS: u64 = 20;
 /// The longest warehouse name. It exceeds the limit for bucket names, because a warehouse can be an alias.
 const WAREHOUSE_BYTES_MAX: usize = 160;
 
-/// One warehouse, as one user sees it. It caches nothing.
+/// The catalog of one warehouse, accessed with one user's permissions. It caches nothing.
 #[derive(Clone, Copy)]
 pub struct Catalog<'a> {
     pub(crate) store: Store<'a>,
@@ -100,7 +100,8 @@ impl<'a> Catalog<'a> {
     async fn load_found(&self, kind: Kind, found: &Found, request_bytes: u64) -> Result<Loaded> {
         let loaded = self.read_metadata(kind, &found.entry, request_bytes).await;
         if matches!(loaded, Err(Error::Damaged { .. })) {
-            // A later commit or a purge may have deleted the file, so report damage only if the entry is unchanged.
+            // The metadata file may be missing only because a concurrent commit or purge deleted it. Report damage only if the
+            // catalog entry is unchanged.
             self.store.require_unchanged(&found.key, &found.expected).await?;
         }
         loaded
@@ -127,7 +128,8 @@ impl<'a> Catalog<'a> {
         self.store.transport.reserve(metadata::memory_for(document_bytes)).await
     }
 
-    /// Runs work on documents outside the workers of the runtime, on a bounded number of threads.
+    /// Runs CPU-heavy work, such as parsing JSON, without blocking the runtime's other tasks. The number of such threads is
+    /// bounded.
     pub(crate) async fn compute<T>(&self, work: impl FnOnce() -> T) -> T {
         let _thread = self.store.transport.reserve_thread().await;
         run_long(work)

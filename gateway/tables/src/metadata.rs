@@ -48,8 +48,8 @@ const ELEMENTS_MAX: usize = 100_000;
 
 /// An upper bound on the memory for parsing, changing and serializing a file and a request of this total length.
 ///
-/// The text exists four times: as the input, as elements, and twice as the output. The indexes and the trees of single elements
-/// can be much larger than their text, but the limits on elements and on the values in one element bound them.
+/// The JSON text is in memory four times: as the input, as elements, and twice as the output. The indexes and the parsed tree of
+/// an element can be much larger than their text, but the limits on the number of elements and of values in each bound them.
 pub fn memory_for(bytes: u64) -> u64 {
     let structures = bytes.saturating_mul(64).min(48 << 20);
     bytes.saturating_mul(4).saturating_add(structures + (64 << 10))

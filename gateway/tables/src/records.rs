@@ -23,7 +23,7 @@ pub struct NamespaceRecord {
     pub properties: Properties,
 }
 
-/// A table or a view.
+/// The catalog entry of a table or a view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub directory: Directory,

@@ -23,15 +23,14 @@ pub const BODY_BYTES_MAX: u64 = MIB;
 /// The memory that a request takes for each byte of its body, besides what the catalog reserves.
 pub const MEMORY_PER_BODY_BYTE: u64 = 4;
 
-/// The limit of documents that hold only names and properties. Parsing can multiply their size.
+/// The size limit for request bodies that hold only names and properties. It is low because parsing can multiply their size.
 const SHORT_DOCUMENT_BYTES_MAX: u64 = 32 * KIB;
 
-/// A client declines a vended key by sending this header without `vended-credentials`. A missing header does not decline, because
-/// some clients that need a key omit it.
+/// The header with which a client asks for a vended key. The client gets no key only if it sends the header without
+/// `vended-credentials`. Without the header it gets one, because some clients that need a key do not ask.
 pub const DELEGATION_HEADER: &str = "X-Iceberg-Access-Delegation";
 const VENDED_CREDENTIALS: &str = "vended-credentials";
 
-/// An authenticated request.
 pub struct Call<'a> {
     pub route: &'a Route,
     pub body: &'a [u8],
@@ -103,7 +102,7 @@ struct UpdateNamespace {
     removals: Option<Vec<String>>,
 }
 
-/// The other fields are read by [`crate::metadata`].
+/// The fields of a create request that are needed here. The others are read by [`crate::metadata`].
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Create {

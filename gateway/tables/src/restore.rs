@@ -23,7 +23,7 @@ use crate::records::OwnerRecord;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Effect {
-    /// The item existed at the restore point, and does not exist now.
+    /// The table, view or namespace existed at the restore point, and does not exist now.
     Recreate,
     /// It has changed, or is damaged.
     Revert,
@@ -66,7 +66,8 @@ pub struct Plan {
     /// The directories to which files are copied.
     #[serde(skip)]
     directories: Vec<Directory>,
-    /// The `directories` that no entry protects from a purge, each with the state of its owner record.
+    /// The `directories` that no catalog entry owns now, so that a purge could empty them, each with the state of its owner
+    /// record.
     #[serde(skip)]
     unowned: Vec<(Directory, Expected)>,
     #[serde(skip)]
@@ -91,8 +92,8 @@ pub struct Restore<'a> {
 
 impl Restore<'_> {
     /// Executes the plan. `progress` receives the number of files that were just copied. Fails with [`Error::Stale`] if an
-    /// affected table has changed since it was planned. Errors that concern only one file or namespace are returned in `Ok`: any
-    /// writer can cause them, so they must not stop the restore.
+    /// affected table has changed since it was planned. Errors that concern only one file or namespace are returned in `Ok`,
+    /// because otherwise any client with write access could block the restore.
     pub async fn execute(&self, plan: &Plan, progress: &(dyn Fn(u64) + Sync)) -> Result<Vec<Error>> {
         let mut own_changes = BTreeMap::new();
         for (directory, owner) in &plan.unowned {
@@ -103,7 +104,8 @@ impl Restore<'_> {
         for batch in &plan.commits {
             self.commit(batch.clone(), &mut own_changes).await?;
         }
-        // Copy again: until the entries were replaced, engines may have deleted the copies as expired or orphaned.
+        // Copy again. Until the entries were replaced, query engines may have deleted the first copies as expired or orphaned
+        // files.
         uncopied.extend(self.copy_files(&plan.directories, Lost::Missing, progress).await?);
         let mut failures = Vec::from_iter(uncopied.into_values());
         for PlannedNamespace { namespace, effect } in plan.namespaces.iter().rev() {
@@ -122,7 +124,8 @@ impl Restore<'_> {
     /// found.
     async fn commit(&self, mut batch: Batch, own_changes: &mut BTreeMap<String, Expected>) -> Result<()> {
         for (key, (expected, action)) in &mut batch.0 {
-            // Guards (empty objects) keep their condition, because other writers may rewrite them at any time.
+            // The guard of a namespace (an empty object) keeps its planned condition, because other writers may change its
+            // revision at any time.
             if let Some(changed) = own_changes.get(key).filter(|_| *action != Action::Put(String::new())) {
                 *expected = changed.clone();
             }

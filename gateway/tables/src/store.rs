@@ -14,7 +14,7 @@ use crate::batch::{Batch, Expected};
 use crate::error::{Error, Result};
 use crate::transport::{S3Request, Transport, TransportError};
 
-/// An error document repeats the key.
+/// The size limit for an S3 error document. It allows for a document that quotes the longest key.
 const ERROR_BYTES_MAX: u64 = 16 * KIB;
 
 /// Upper bound on one entry of a listing: a percent-encoded key of 1,024 bytes and its attributes.
@@ -32,7 +32,7 @@ pub struct Store<'a> {
 /// What was read from a key.
 #[derive(Debug, Clone)]
 pub struct Stored<T> {
-    /// Holds while the key is unchanged.
+    /// The commit condition that the key is unchanged since this read.
     pub expected: Expected,
     /// `None` if there is no object. The error is [`Error::Damaged`].
     pub content: Option<Result<T>>,
@@ -96,7 +96,7 @@ impl Store<'_> {
         self.transport.send(request).await.map_err(|error| Error::Unavailable(error.to_string()))
     }
 
-    /// Maps an error response to an [`Error`]. A failed request may have taken effect only if that is [`Error::Unavailable`].
+    /// Maps an error response to an [`Error`]. Only [`Error::Unavailable`] means that the request may have taken effect.
     fn check(&self, key: &str, response: Response<Bytes>) -> Result<Response<Bytes>> {
         let status = response.status();
         if status.is_success() {
@@ -115,7 +115,7 @@ impl Store<'_> {
             }
             (412, _) => Error::Stale,
             (400..500, _) => Error::Invalid(message),
-            // A rate limit, which is applied before a request is executed.
+            // A 503 with `Retry-After` comes from a rate limit, so the request was not executed.
             (503, Some("SlowDown") | None) if header(&response, "retry-after").is_some() => Error::Throttled(message),
             _ => Error::Unavailable(message),
         })

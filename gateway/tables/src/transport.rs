@@ -1,4 +1,5 @@
-//! How the catalog reaches S3. The gateway, the `cairn` command and the console each send its requests as their user.
+//! The interface through which the catalog sends S3 requests. The gateway, the `cairn` command and the console each implement it,
+//! and sign the requests as their user.
 
 use bytes::Bytes;
 use cairn_core::share::FairPermit;
@@ -45,8 +46,8 @@ impl Memory {
 }
 
 pub trait Transport: Sync {
-    /// Returns the response, whatever its status. It must not repeat a POST: the refusal of the repetition would hide that the
-    /// first attempt took effect.
+    /// Returns the response, whatever its status. An implementation must not retry a POST, which is a commit: if the first
+    /// attempt took effect, the retry would be refused, and the commit would seem to have failed.
     fn send(&self, request: S3Request) -> BoxFuture<'_, Result<Response<Bytes>, TransportError>>;
 
     /// Reserves memory for documents. Waiting here cannot deadlock, because the catalog never holds two reservations.

@@ -14,7 +14,8 @@ use crate::support::client::as_user;
 
 const ALIAS: &str = "/bucket--old-s3alias";
 
-/// In the snapshot `old`, the keys `gone` and `k` contain `first`. Now only `k` and `new` exist. Also returns the snapshot's index.
+/// Starts a server and takes the snapshot `old`, in which the keys `gone` and `k` contain `first`. Then deletes `gone`,
+/// overwrites `k` and adds `new`. Returns the server and the snapshot's index.
 async fn changed_bucket() -> (Server, u64) {
     let server = Server::start().await.with_bucket().await;
     server.http.put("/bucket/gone", "first").await.ok();
@@ -186,7 +187,7 @@ async fn copy_from_a_long_alias_restores_a_large_object() {
     http.request("PUT", &live).header("x-amz-copy-source", &past).send().await.ok();
     assert!(http.get(&live).await.ok().body == data);
 
-    // The first range needs a manifest, and the second does not.
+    // Copy the old version in two parts. The first has so many extents that it needs a manifest; the second does not.
     let upload = http.request("POST", &format!("{live}?uploads=")).send().await.ok().xml("UploadId").unwrap();
     let mut parts = String::new();
     for (number, range) in [(1, "bytes=0-10485000"), (2, "bytes=10485001-10485759")] {

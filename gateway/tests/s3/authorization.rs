@@ -351,7 +351,7 @@ async fn bucket_owner_enforced_disables_acls() {
     as_anonymous(http, "GET", "/bucket/k").await.assert_error(403, "AccessDenied");
     let rejected = http.request("PUT", "/bucket/k?acl=").header("x-amz-acl", "public-read").send().await;
     rejected.assert_error(400, "AccessControlListNotSupported");
-    // A new object may only specify the default ACL, and no ACL can be changed.
+    // With ACLs disabled, a new object may only give full control to the bucket owner, and no ACL can be changed.
     let owner = http.get("/").await.ok().xml("ID").unwrap();
     for (name, value, accepted) in [
         ("x-amz-acl", "bucket-owner-full-control", true),

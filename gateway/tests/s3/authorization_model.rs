@@ -42,7 +42,8 @@ fn after(world: &World, change: &Request) -> World {
     world
 }
 
-/// The part of a request that must still be allowed when it commits. The source of a copy is read earlier.
+/// Returns `request` without its copy source. The source is authorized earlier, when it is read; the rest of the request must
+/// still be allowed when it commits.
 fn without_source(world: &World, request: &Request) -> Request {
     let members = request.members.iter().map(|member| without_source(world, member)).collect();
     Request { source: None, tags: Some(world.written_tags(request)), members, ..request.clone() }
@@ -62,7 +63,8 @@ impl Run {
 
     /// Finds a change that may affect `request`, and after which the state satisfies `property`.
     fn find_change(&self, request: &Request, property: impl Fn(&World) -> bool) -> Option<Request> {
-        // Skip a change to the same part of an identity as `request`: their order could not be determined afterwards.
+        // Skip a change that sets the same attribute of an identity as `request`: if the two raced, the test could not tell which
+        // came last.
         let subject =
             |it: &Request| reference::action(it).starts_with("iam:").then(|| it.operation.replace("Delete", "Update"));
         let changes = (0..24).filter_map(|_| self.generator.change(&self.world, request));
@@ -104,8 +106,8 @@ impl Run {
         for operation in round() {
             let Some(request) = self.random_request(operation, true, self.generator.one_in(2).into()) else { continue };
             let Some(reversal) = self.reversal(&request) else { continue };
-            // With the decoy before the reversal, the request is denied before, between and after the two changes. Only a server
-            // that mixes those states would allow it.
+            // If the request is denied now, look for a decoy: an earlier change that keeps it denied even after the reversal.
+            // Only a server that mixes the states before and after these changes would then allow the request.
             let is_denied = |world: &World| world.allows(&request) == Truth::No;
             let decoy = is_denied(&self.world)
                 .then(|| self.find_change(&request, |it| is_denied(it) && is_denied(&after(it, &reversal))));
@@ -140,7 +142,8 @@ impl Run {
             }
             states
         };
-        // The oldest state that may decide the request. A write must still be authorized when its body ends.
+        // `oldest` is the index of the oldest state by which the server may authorize the request. It advances when the body
+        // ends, because a write must still be authorized then.
         let oldest = Arc::new(AtomicUsize::new(0));
         let (body_waits_for, at_end_of_body) = (random.below(changes.len() + 1), Arc::clone(&oldest));
         let pause = async move {
@@ -246,7 +249,7 @@ fn decisions_equal_those_of_the_reference() {
     for operation in round().chain([run::FEDERATED]) {
         let [served, denied, refused, undecided] = findings.counts[operation];
         let total = served + denied + refused;
-        // GetSessionToken is denied only to an unusable key, so no minimum of denials applies.
+        // GetSessionToken is denied only if the caller's key is unusable, so do not require a minimum number of denials for it.
         let denials_min = if operation == "GetSessionToken" { 0 } else { total / 8 };
         let is_balanced = served + refused >= total / 8 && refused <= total * 2 / 3 && denied >= denials_min;
         assert!(total >= 12 && is_balanced && undecided <= total / 4, "{operation} is not tested enough");

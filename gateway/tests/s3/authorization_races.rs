@@ -123,7 +123,8 @@ AbortMultipartUpload | DELETE | /{b}/k?uploadId={u} | |
 CompleteMultipartUpload | POST | /{b}/k?uploadId={u} | | <CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>d41d8cd98f00b204e9800998ecf8427e</ETag></Part></CompleteMultipartUpload>
 "#;
 
-/// Operations that use a write method but change nothing in the test's bucket, so they may take effect before the change.
+/// Operations that use a write method but change nothing in the test's bucket. They may succeed even if a concurrent change
+/// revokes their authorization.
 const NO_EFFECT: &[&str] = &[
     "DeleteBucketLifecycle",
     "DeleteBucketWebsite",
@@ -147,7 +148,8 @@ pub struct Case {
 }
 
 impl Case {
-    /// A bucket policy cannot grant another account `cairn:` actions, or access to the policy itself.
+    /// Whether the user must own the bucket for this case. A bucket policy cannot grant another account `cairn:` actions, or
+    /// access to the policy itself.
     fn needs_own_bucket(self) -> bool {
         self.target.contains("?cairn-") || self.operation.ends_with("BucketPolicy")
     }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::support::client::{HttpClient, TestResponse};
 use crate::support::{ACCESS_KEY, Server};
 
-/// One account's share of eight places.
+/// How many requests of one account may wait for changes at once, with the configuration below.
 const WAITING_MAX: usize = 6;
 
 async fn server() -> Server {
@@ -30,8 +30,8 @@ fn keys(page: &Value) -> Vec<&str> {
     page["changes"].as_array().unwrap().iter().map(|change| change["key"].as_str().unwrap()).collect()
 }
 
-/// Runs `meanwhile` while a request waits, and returns that request's response. Sends one request more than the limit, because
-/// its refusal proves that the others are waiting.
+/// Runs `meanwhile` while a request waits for changes, and returns that request's response. To be sure that requests are waiting,
+/// it sends `WAITING_MAX + 1` of them and waits until one is refused.
 async fn wait_during(http: &HttpClient, query: &str, meanwhile: impl Future<Output = ()>) -> TestResponse {
     let query = format!("after=now&wait=20&{query}");
     let (refused, _, waiting) = future::select_all((0..=WAITING_MAX).map(|_| Box::pin(get(http, &query)))).await;

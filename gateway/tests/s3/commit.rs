@@ -35,7 +35,7 @@ pub async fn deny(http: &HttpClient, action: &str, condition: Value) {
     http.put("/bucket?policy=", json!({ "Statement": statement }).to_string()).await.ok();
 }
 
-/// A server whose bucket belongs to the other account, to which policies apply.
+/// A server whose bucket belongs to the other account. Policies apply to that account, unlike the cluster's root.
 pub async fn server_with_users_bucket() -> Server {
     let server = server().await;
     server.http.delete("/bucket").await.ok();

@@ -347,7 +347,8 @@ async fn copy_gets_redundancy_of_destination_bucket() {
         copy(http, &in_other, &format!("{in_other}/copy")).send().await.ok();
         assert_eq!(stripes(), (safe, thin_ones), "{name}");
 
-        // A self-copy rewrites an object that predates the bucket's profile, but only once.
+        // Copying an object onto itself rewrites it if it was stored before the bucket got its profile. A second copy writes
+        // nothing.
         let early = format!("{in_bucket}/early");
         let renewed = || copy(http, &early, &early).header("x-amz-metadata-directive", "REPLACE").send();
         renewed().await.ok();

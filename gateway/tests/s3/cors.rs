@@ -119,7 +119,8 @@ async fn default_origins_apply_only_to_buckets_without_rules() {
     assert_eq!(header_value(&denied, "access-control-allow-origin").as_deref(), Some("*"));
     denied.assert_error(403, "AccessDenied");
 
-    // Release 0.1.0 allowed this name.
+    // Create a bucket named `minio` by undeleting another under that name. CreateBucket refuses the name, but release 0.1.0
+    // allowed it.
     http.put("/old", "").await.ok();
     server.enable_history("old").await;
     server.snapshot("old", "kept").await;

@@ -29,7 +29,7 @@ async fn found_on_drives(server: &Server, digests: &[Vec<u8>]) -> usize {
     digests.iter().filter(|digest| is_stored(digest) || is_stored(hex::encode(digest).as_bytes())).count()
 }
 
-/// Asserts that every operation that shows an ETag shows this one, and that reads compare with it.
+/// Asserts that every operation reports `etag` for the object, and that conditional reads are evaluated against it.
 async fn assert_etag(server: &Server, key: &str, sse: SseHeaders, etag: &str) {
     let (http, target) = (&server.http, format!("/bucket/{key}"));
     let read = |method| with_sse(http.request(method, &target), read_headers(sse));
@@ -192,7 +192,8 @@ async fn conditional_put_that_races_with_an_identical_rewrite_can_be_retried() {
     let etag = quoted(&md5(b"same"), "");
     for (concurrent, status) in [("same", 409), ("different", 412)] {
         put().body("same").send().await.ok();
-        // The body is first polled after the condition has been translated into a stored ETag.
+        // Pause the PUT at its first read of the body. By then the gateway has translated `If-Match` into the encrypted ETag that
+        // is stored, which the concurrent rewrite then changes.
         let (polled, is_polled) = tokio::sync::oneshot::channel();
         let (release, is_released) = tokio::sync::oneshot::channel();
         let body = futures::stream::once(async move {

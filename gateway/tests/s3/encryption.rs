@@ -68,7 +68,7 @@ pub fn assert_sse_headers(response: &TestResponse, sse: SseHeaders) {
 async fn encrypted_objects_and_ranges_round_trip() {
     let server = server().await;
     let http = &server.http;
-    // Empty, inline, one stripe, a few extents, and a manifest.
+    // The sizes give an empty object, an inline one, one with one stripe, one with a few extents, and one with a manifest.
     for size in [0, 100, 100 * KIB, 5 * MIB + 7, 12 * MIB + 1] {
         let body = seeded_bytes(size, size as usize);
         for sse in [SSE_S3, SSE_KMS, SSE_C] {

@@ -279,7 +279,7 @@ async fn enable_logging(http: &HttpClient, format: &str) {
     .await;
 }
 
-/// Terraform compares what it reads with what it has written.
+/// Terraform reads each setting back, and reports a difference if it is not what Terraform wrote.
 #[tokio::test]
 async fn settings_without_an_effect_are_read_back_as_they_were_sent() {
     let server = Server::start().await.with_bucket().await;

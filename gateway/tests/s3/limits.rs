@@ -54,8 +54,8 @@ async fn start(config: GatewayConfig) -> Server {
     server
 }
 
-/// Creates the user's bucket `costly`. Its policy allows reads with the returned `Referer`, which a backtracking matcher needs
-/// about 50 million steps to establish.
+/// Creates the user's bucket `costly`, and returns a `Referer` that its policy allows. A backtracking matcher needs about 50
+/// million steps to match that value against the policy's pattern.
 async fn costly_policy(server: &Server) -> String {
     let user = user(server);
     user.put("/costly", "").await.ok();
@@ -107,7 +107,7 @@ async fn well_behaved(http: &HttpClient, bucket: &str) {
     let created = within("an upload is created", http.request("POST", &format!("{target}?uploads")).send()).await.ok();
     let upload = format!("{target}?uploadId={}", created.xml("UploadId").unwrap());
     let parts = [seeded_bytes(4, 5 << 20), seeded_bytes(5, 1000)];
-    // Padded, so that the document is too long to be received without a reservation.
+    // Pad the document, so that the gateway has to reserve memory to receive it.
     let mut document = format!("<CompleteMultipartUpload>{}", " ".repeat(100_000));
     for (number, part) in (1..).zip(&parts) {
         let put =

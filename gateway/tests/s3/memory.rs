@@ -49,7 +49,7 @@ async fn concurrent_uploads_wait_and_write_stripes_of_at_least_8_mib() {
     let mib_each = if std::env::var_os("CAIRN_LONG").is_some() { 24 } else { 8 };
     // The long timeout also keeps senders on a busy machine from counting as slow.
     let memory_timeout = Duration::from_secs(3600);
-    // The memory for uploads at the smallest `--memory`.
+    // 85 MiB is what a node with the smallest `--memory` has for uploads.
     let config = GatewayConfig { memory_timeout, memory_bytes_max: 85 * MIB, ..GatewayConfig::default() };
     let server = Server::with_config(6, config).await;
     let (server, body) = (server.with_bucket().await, seeded_bytes(1, mib_each << 20));
@@ -62,7 +62,7 @@ async fn concurrent_uploads_wait_and_write_stripes_of_at_least_8_mib() {
     assert!((UPLOADS..=UPLOADS * mib_each / 8).contains(&stripes), "{stripes} stripes");
 }
 
-/// The drives block all writes. Two of three extents are received, and the third takes no memory.
+/// While the drives block all writes, the gateway receives two of the object's three extents, and takes no memory for the third.
 #[tokio::test(flavor = "multi_thread")]
 async fn next_extent_is_received_while_previous_is_written() {
     const DRIVES: u64 = 6;
@@ -105,7 +105,8 @@ async fn read_ahead_is_charged_to_reader() {
     let content = row.object().unwrap().1.clone();
     let place = query::locate(&view, &content, 0..1, 1).unwrap().remove(0).place;
     let LocatedPlace::Stripe { row, .. } = place else { panic!("the object is too large to be inline") };
-    // The failure is still undetected. The background task finds it at the second chunk.
+    // Fail the drives of the second and third chunks. The read begins without knowing that, and finds out when it reaches the
+    // second chunk.
     server.set_drive_fault([1, 2].map(|position: usize| row.positions[position].drive.0), DriveFault::Unavailable);
 
     let (budget, pool) = (MemoryBudget::new(TOTAL, Duration::from_secs(60)), CodingPool::inline());

@@ -401,7 +401,7 @@ async fn interrupted_upload_leaves_nothing() {
     connection.write_all(&body[..(70 * MIB) as usize]).await.unwrap();
     drop(connection);
     server.http.get("/bucket/k").await.assert_error(404, "NoSuchKey");
-    // A page had been committed, so the manifest must be abandoned.
+    // The first page of the object's manifest was committed before the disconnect. Wait until the manifest is queued for removal.
     let abandoned = async {
         while count(&server, Table::Retirement) == 0 {
             tokio::task::yield_now().await;

@@ -242,7 +242,8 @@ async fn write_refuses_what_it_would_have_to_ignore_and_names_it() {
     assert_eq!(http.get("/bucket/k").await.ok().body, "content");
 }
 
-/// s3s would read the body of a POST form into memory before the request is authorized.
+/// If the parameter counted as a header, s3s would take the request for a POST form, and read its body into memory before the
+/// request is authorized.
 #[tokio::test]
 async fn content_type_in_the_query_does_not_make_a_form() {
     let server = Server::start().await.with_bucket().await;

@@ -174,7 +174,7 @@ async fn slow_and_stalled_clients_lose_their_read_ahead() {
                 sleep(Duration::from_millis(100)).await;
             }
         }
-        // Data that waits for a stalled client keeps the whole buffer of the drive read that fetched it.
+        // For a stalled client, more memory stays reserved: its unsent data keeps the whole buffer of a drive read alive.
         let kept = if is_stalled { 4 * MIB } else { 512 * KIB };
         assert!(fixture.budget.reserved() <= BASE_BYTES + kept, "stalled: {is_stalled}");
         download.finish().await;

@@ -78,7 +78,8 @@ async fn conditions_accept_etag_lists_and_all_date_formats() {
             assert_eq!(got.headers.contains_key("etag"), status != 412, "{method} {name}: {value}");
         }
     }
-    // Normalizing an ETag list preserves the range, the version and the other conditions.
+    // The gateway rewrites a request whose condition lists several ETags. The range, the version and the other conditions must
+    // survive that.
     let several = [("if-match", &*listed), ("range", "bytes=1-2"), ("if-none-match", "\"z\"")];
     let got = send(&server, "GET", "/bucket/k?versionId=null&response-cache-control=no-store", &several).await.ok();
     assert_eq!((got.status.as_u16(), &got.body[..]), (206, &b"23"[..]));
@@ -191,7 +192,7 @@ async fn response_headers_can_be_overridden() {
     }
 }
 
-/// An ignored query parameter forces a read off the fast path.
+/// To get the response of s3s for comparison, the test adds a meaningless query parameter, which the fast path does not accept.
 #[tokio::test]
 async fn fast_path_and_s3s_responses_are_identical() {
     let server = bucket().await;

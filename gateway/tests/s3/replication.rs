@@ -59,7 +59,7 @@ async fn configuration_is_validated_and_selects_the_pending_objects() {
         receive(method, "/bucket/in/other").await.assert_error(409, "OperationAborted");
     }
     receive("PUT", "/bucket/new").await.ok();
-    // The source's backlog does not replace what a client has written later.
+    // A replica that arrives late does not replace an object that a client wrote after the replica's stamp.
     receive("PUT", "/bucket/out").await.assert_error(409, "ReplicaSuperseded");
 
     assert_eq!(http.delete("/bucket?replication=").await.status, 204);

@@ -11,7 +11,7 @@ use crate::support::Server;
 #[tokio::test]
 async fn small_get_takes_at_most_two_locks_that_all_requests_share() {
     let server = Server::start().await.with_bucket().await;
-    // The objects begin on different drives.
+    // Use many objects, so that the reads go to different drives and no drive's lock is taken by all of them.
     let paths: Vec<String> = (0..16).map(|number| format!("/bucket/{number}")).collect();
     for path in &paths {
         server.http.put(path, seeded_bytes(1, 100_000)).await.ok();

@@ -60,7 +60,7 @@ async fn upload_of_an_s3_client_is_no_admin_request() {
             server.http.request("PUT", path).header(name, value).send().await.assert_error(403, "AccessDenied");
         }
     }
-    // Both spellings have the same signature.
+    // Percent-encoding a letter of the path does not change the signature, so the encoded path must be refused as well.
     let http = without_region(&server);
     let (request, _) = http.request("PUT", MINIO).header("user-agent", MC).signed();
     let request = request.uri(format!("http://{}{}", http.host, MINIO.replace("/admin", "/%61dmin")));

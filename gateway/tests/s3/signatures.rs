@@ -109,7 +109,6 @@ async fn sigv2_presigned_url_is_verified() {
     send_presigned_v2(&server, "PUT", "/bucket/new", soon, meta, "&x-amz-meta-colour=red")
         .await
         .assert_error(403, "SignatureDoesNotMatch");
-    // CreateBucket works with a presigned URL.
     send_presigned_v2(&server, "PUT", "/second", soon, "/second", "").await.ok();
     // With a virtual host, the bucket is prepended to the signed path.
     let host = format!("bucket.localhost:{}", server.address.port());
@@ -298,7 +297,7 @@ async fn rejection_precedes_100_continue() {
     let anonymous = format!("host: {}\r\n{expect}", server.http.host);
     let reply = raw(&server, head("PUT", "/bucket/k2", &http::HeaderMap::new(), &anonymous).as_bytes()).await;
     assert!(reply.starts_with("HTTP/1.1 403") && reply.contains("<Code>AccessDenied</Code>"), "{reply}");
-    // Unimplemented features are rejected at the same point.
+    // A request for an unimplemented feature is also rejected before its body is sent.
     let rejected =
         server.http.request("PUT", "/bucket/k2").header("x-amz-acl", "aws-exec-read").payload_hash("UNSIGNED-PAYLOAD");
     let rejected = rejected.signed().0.body(()).unwrap();

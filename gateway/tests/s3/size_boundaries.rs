@@ -14,7 +14,8 @@ const EXTENT: u64 = MIB;
 /// blocks, a read step, the batching limit, two extents, and the most extents without a manifest.
 const BOUNDARIES: &[u64] = &[0, 64, 4 * KIB, 16 * KIB, 64 * KIB, 256 * KIB, 512 * KIB, MIB, 2 * EXTENT, 8 * EXTENT];
 
-/// The table of contents is part of a stripe, which shifts its boundaries by a few hundred bytes.
+/// A size near one of the `BOUNDARIES`. It varies by up to 300 bytes, because a stripe also holds a table of contents, which
+/// shifts the exact boundary.
 fn near_a_boundary() -> impl Strategy<Value = u64> {
     (select(BOUNDARIES), prop_oneof![-1..=1i64, -300..=300i64]).prop_map(|(at, off)| at.saturating_add_signed(off))
 }

@@ -40,7 +40,7 @@ fn parse(response: TestResponse) -> Value {
     serde_json::from_slice(&response.ok().body).unwrap()
 }
 
-/// Also checks the status code in the body, because some clients read it from there.
+/// Asserts the status and the message of an error. The body must repeat the status, because some clients read it from there.
 #[track_caller]
 fn assert_refused(response: &TestResponse, status: u16, message: &str) {
     let document: Value = serde_json::from_slice(&response.body).unwrap_or_default();

@@ -30,8 +30,8 @@ impl Class {
         self as usize - 1
     }
 
-    /// The most connections that a process opens to one peer. Each carries one call at a time. Raft needs one lane per
-    /// peer and a few additional calls; 32 concurrent chunks saturate the link between two machines.
+    /// The most connections of this class that a process opens to one peer. Each carries one call at a time. Raft needs one for
+    /// replication and a few for other calls. 32 concurrent chunks saturate the link between two machines.
     pub const fn calls_max(self) -> usize {
         match self {
             Self::Raft => 8,

@@ -116,7 +116,6 @@ impl HandshakeRejection {
     }
 }
 
-/// How one side identifies itself.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Local {
     pub node: NodeId,
@@ -166,7 +165,8 @@ struct Fields {
 }
 
 impl Fields {
-    /// Encodes the message with a MAC over `before` (the hello, in a response) and the fields.
+    /// Encodes the message, with a MAC over `before` and the fields. `before` is empty for a hello, and is the hello for its
+    /// response.
     fn encode(&self, key: &HandshakeKey, before: &[u8]) -> [u8; HANDSHAKE_BYTES] {
         let mut bytes = [0; HANDSHAKE_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
@@ -182,7 +182,8 @@ impl Fields {
         bytes
     }
 
-    /// Checks only the magic and the MAC. Later versions keep these fields but may use the reserved bytes.
+    /// Decodes a message, checking only its magic number and MAC. The reserved bytes are not checked, because later versions may
+    /// use them.
     fn decode(key: &HandshakeKey, before: &[u8], bytes: &[u8; HANDSHAKE_BYTES]) -> Result<Self, HandshakeError> {
         if bytes[..8] != MAGIC {
             return Err(HandshakeError::Unauthenticated("not a Cairn handshake message"));
@@ -381,7 +382,7 @@ impl Responder {
             return Self::on_hello(key, local, nonce, bytes, full);
         }
         let Some(old) = keys.retired.iter().find(|key| matches_key(key)) else {
-            // No key matches, so any key produces the same error.
+            // No key matches. Validate against an arbitrary key, only to produce the usual authentication error.
             return Self::on_hello(&keys.accepted[0], local, nonce, bytes, full);
         };
         let hello = Fields::decode(old, &[], bytes)?;
@@ -392,7 +393,8 @@ impl Responder {
             sender: local.node,
             receiver: hello.sender,
             nonce,
-            // Send no generation: a message under a retired key is not trusted, so it cannot fence a node.
+            // Send no generation. A retired key may have leaked, so a message under it must not tell a node that it has been
+            // superseded.
             generation: None,
         };
         let error = HandshakeError::Rejected { from: local.node, rejection: HandshakeRejection::RetiredSecret };

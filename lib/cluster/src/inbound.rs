@@ -94,7 +94,8 @@ impl Inbound {
                 Payload::Authenticated(body)
             }
             PayloadKind::Unverified => {
-                // Verify first, so that an unauthenticated sender cannot make this node buffer the body.
+                // The MAC covers only the preamble and the head. Verify it first, so that an unauthenticated sender cannot make
+                // this node buffer the body.
                 MessageMac::verify(mac.message(&[preamble_bytes, &head]), tag)?;
                 let parts = reader.parts(body_bytes).await?;
                 reader.expect_end().await?;
@@ -109,7 +110,6 @@ impl Inbound {
     }
 }
 
-/// Reads chosen lengths from a hyper body.
 struct BodyReader {
     body: Incoming,
     buffered: Bytes,

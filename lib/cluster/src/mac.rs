@@ -84,7 +84,7 @@ impl MessageMac {
         this
     }
 
-    /// The tag of a message. The first part must determine the lengths of the others.
+    /// The tag of a message. Parts are hashed without separators, so the first part must contain the lengths of the others.
     pub(crate) fn message(&self, parts: &[&[u8]]) -> [u8; TAG_BYTES] {
         self.key.tag(Domain::Message, self.number, 0, parts)
     }

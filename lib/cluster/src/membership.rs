@@ -208,17 +208,17 @@ impl Member {
 pub struct Members(pub BTreeMap<NodeId, Member>);
 
 impl Members {
-    /// An unknown node is suspect.
+    /// The liveness of a node. An unknown node counts as suspect.
     pub fn liveness(&self, node: NodeId) -> Liveness {
         self.0.get(&node).map_or(Liveness::Suspect, |member| member.liveness)
     }
 
-    /// An unknown node is not.
+    /// `false` for an unknown node.
     pub fn is_storage_only(&self, node: NodeId) -> bool {
         self.0.get(&node).is_some_and(Member::is_storage_only)
     }
 
-    /// An unknown node is not.
+    /// `false` for an unknown node.
     pub fn is_loading(&self, node: NodeId) -> bool {
         self.0.get(&node).is_some_and(Member::is_loading)
     }

@@ -18,7 +18,8 @@ pub(crate) const PREAMBLE_BYTES: usize = 16;
 /// The length of the preamble and the tag.
 pub(crate) const HEADER_BYTES: usize = PREAMBLE_BYTES + TAG_BYTES;
 
-/// Large enough for the header of the largest chunk with the smallest block size, and its prefix.
+/// The size limit of a message's head. The longest head is the header of the largest chunk with the smallest block size, plus a
+/// few bytes of arguments.
 pub const HEAD_BYTES_MAX: usize = MIB as usize;
 
 /// The largest body covered by a single MAC. Larger bodies must be streamed.

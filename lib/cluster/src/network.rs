@@ -21,7 +21,7 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
 
-/// The virtual call per read or write is negligible compared with the system call.
+/// A stream of any network. The cost of a virtual call per read or write is negligible compared with the system call.
 pub type BoxStream = Box<dyn ByteStream>;
 
 /// Whether inter-node traffic is encrypted.

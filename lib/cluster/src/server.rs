@@ -37,7 +37,8 @@ use slots::Slots;
 
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Clients discard a connection after half of this time, so that a request never races with the server closing it.
+/// The server closes a connection that is idle for this long. Clients stop using it after half of this time, so that a request
+/// never races with the close.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The timeout for reading a request, including the wait for memory.
@@ -46,8 +47,8 @@ const REQUEST_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Caps the timeout requested by the caller.
 const HANDLER_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
-/// The most handshakes in progress. One more displaces the oldest handshake of the source address that has the most, so
-/// unauthenticated peers cannot keep a node from connecting.
+/// The most handshakes in progress. At the limit, a new connection aborts the oldest handshake of the source address that has the
+/// most handshakes. A flood of unauthenticated connections therefore cannot keep a real node from connecting.
 const HANDSHAKES_MAX: usize = 256;
 
 /// The delay after `accept` fails, for example because no file descriptors are left.
@@ -72,10 +73,10 @@ pub struct ListenerOptions {
 }
 
 impl ListenerOptions {
-    /// More than the largest message, which could otherwise never be received.
+    /// The smallest allowed `memory_bytes`. It exceeds the largest message, which could otherwise never be received.
     pub const MEMORY_BYTES_MIN: usize = 32 << 20;
 
-    /// Ten of the largest messages, or hundreds of typical chunks.
+    /// The usual `memory_bytes`: enough for ten of the largest messages, or hundreds of typical chunks.
     pub const MEMORY_BYTES: usize = 256 << 20;
 }
 
@@ -380,8 +381,8 @@ impl Connection {
         };
         check_lengths(&reply.head, &reply.body)?;
         self.write_gate.begin_response();
-        // If the service did not consume a request stream, more of it may arrive, and that must not close the write
-        // gate. Clients never reuse such a connection.
+        // Normally, input after the end of a response closes the write gate. The unread rest of a streamed request is such input,
+        // so leave the gate open after one. Clients never reuse such a connection.
         let write_gate = (!streams).then(|| self.write_gate.clone());
         let envelope = Envelope { status, ..Envelope::default() };
         Ok(hyper::Response::new(Outbound::new(envelope, response_mac, reply.head, reply.body, write_gate)))

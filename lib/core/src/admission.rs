@@ -1,8 +1,9 @@
 //! Fair admission to a bounded number of slots, such as the connections of a listener.
 //!
-//! While slots are free, any client may take any number of them. When all are taken, a newcomer displaces an occupant. A newcomer
-//! has not been authenticated, so its [`Share`] is the anonymous one at its source. Work in progress is taken only from the largest
-//! user or role of the largest account. With that restriction, the victim is:
+//! While slots are free, any client may take any number of them. When all are taken, a newcomer evicts an occupant. A newcomer is
+//! not yet authenticated, so it belongs to the anonymous [`Share`] of its source address. Unless it has been idle for a while, an
+//! occupant can be evicted only if its account holds the most slots, and its user or role the most in that account. With that
+//! restriction, the victim is:
 //!
 //! 1. one that has been idle for a while, or a slow one of the newcomer's own share or of a share that holds more slots; among
 //!    these, the one with the greatest product of that duration and the slots that its share holds;
@@ -45,7 +46,7 @@ pub enum Activity {
     Busy,
     /// The occupant has had no work for this long.
     Idle(Duration),
-    /// Its peer is this far behind.
+    /// The occupant is waiting for a slow peer, whose transfer has fallen behind by this much time.
     Slow(Duration),
 }
 
@@ -96,7 +97,8 @@ impl<T: Occupant> Table<T> {
     fn victim(&self, incoming: Source) -> Option<(Source, u64)> {
         let newcomer = Share::ANONYMOUS.at(Some(incoming));
         let mut holdings = Holdings::default();
-        // Group the occupants by share to save lookups: a full table runs this search for every new arrival.
+        // Group the occupants by share, so that each share is ranked only once. While the table is full, this runs for every
+        // arrival.
         let mut groups = Vec::new();
         for (&source, occupants) in &self.sources {
             let mut by_share: BTreeMap<Share, Vec<(u64, &T)>> = BTreeMap::new();
@@ -166,7 +168,8 @@ impl<T> Drop for Slot<T> {
     }
 }
 
-/// A task that should be brief, such as a handshake. It always counts as slow, because only slow tasks fill the table.
+/// An abortable task that should be brief, such as a handshake. It always counts as slow: if such tasks fill the table, they are
+/// not finishing as fast as they should.
 impl Occupant for AbortHandle {
     fn activity(&self) -> Activity {
         Activity::Slow(Duration::ZERO)
@@ -178,8 +181,8 @@ impl Occupant for AbortHandle {
 }
 
 impl Slots<AbortHandle> {
-    /// Takes a slot at once, evicting the oldest task of the largest source if necessary, and holds it while `work` runs. The
-    /// future yields `None` if this task is evicted in turn.
+    /// Takes a slot at once, and holds it while `work` runs. If the table is full, evicts the oldest task of the source that has
+    /// the most. The future yields `None` if this task is itself evicted.
     pub fn run<F: Future>(&self, source: Source, work: F) -> impl Future<Output = Option<F::Output>> + use<F> {
         let (handle, registration) = AbortHandle::new_pair();
         let (slot, work) = (self.admit(source, handle), Box::pin(work));

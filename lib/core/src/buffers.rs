@@ -20,8 +20,8 @@ const LENGTH_MAX: usize = 16 * 1024 * 1024;
 /// Size of the process-wide pool when idle.
 const SHARED_BYTES: usize = 32 * 1024 * 1024;
 
-/// The pool may also retain this multiple of the bytes in use (capped at the idle size). Uploads that share a
-/// multi-buffer hash finish together, and their clients return soon afterwards.
+/// Under load, the pool retains more: this multiple of the bytes in use, counting at most the idle size as in use. Uploads that
+/// are hashed together return their buffers at once, and their clients' next uploads need them again soon.
 const BUSY_FACTOR: usize = 4;
 
 static SHARED: LazyLock<Arc<Buffers>> = LazyLock::new(|| Buffers::with_idle_capacity(SHARED_BYTES));
@@ -48,7 +48,7 @@ pub struct Buffer {
     pool: Option<Arc<Buffers>>,
 }
 
-/// Rounds a length up by at most a quarter, so that few capacities serve all requests.
+/// Rounds a length up by at most a quarter. Buffers then have only a few distinct capacities, and are more often reusable.
 fn size_class(length: usize) -> usize {
     length.next_multiple_of((length.next_power_of_two() / 8).max(1))
 }

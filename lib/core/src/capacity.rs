@@ -26,8 +26,8 @@ impl DriveHealth {
         u8::try_from((100 * used).checked_div(u128::from(self.total_bytes))?).ok()
     }
 
-    /// How full the drive is. A large filesystem that mostly holds other data, as on a laptop, is not nearly full while it has
-    /// a GiB free and more than the drive already stores.
+    /// How full the drive is. A high percentage alone is not "nearly full", because a large filesystem may mostly hold other
+    /// data, as on a laptop. The free space must also be less than a GiB, or less than the drive already stores.
     pub fn fullness(&self) -> Fullness {
         match self.used_percent() {
             Some(_) if self.available_bytes < FULL_BELOW_BYTES => Fullness::Full,

@@ -29,7 +29,8 @@ pub struct ChunkName {
     pub stripe: StripeId,
     /// Positions 0 to k-1 hold data; k to k+m-1 hold parity.
     pub position: u8,
-    /// The first attempt uses the stripe's id. Each later placement of the position uses a new id.
+    /// The write attempt. The first write of a stripe uses the stripe's id. Each time the chunk is written again, as in a
+    /// rebuild, it gets a new id.
     pub write: WriteId,
 }
 
@@ -77,7 +78,7 @@ impl fmt::Debug for ChunkName {
 /// Block checksums are BLAKE3 truncated to 128 bits.
 pub const BLOCK_HASH_BYTES: usize = 16;
 
-/// Fits the largest extent and its table of contents in a 1+m stripe.
+/// The largest chunk. It holds the largest extent and the stripe's table of contents, as is needed when k is 1.
 pub const CHUNK_BYTES_MAX: u32 = 24 * 1024 * 1024;
 
 /// The newest header version. A chunk is written with the oldest version that can describe it.
@@ -247,7 +248,7 @@ impl ChunkHeader {
         Bytes::from(bytes)
     }
 
-    /// Decodes a header and validates its fields. The journal checksums the encoded bytes.
+    /// Decodes a header and validates its fields. The header has no checksum of its own, because the journal's covers it.
     pub fn decode(bytes: &Bytes) -> Result<Self, InvalidHeader> {
         let version = *bytes.first().ok_or(InvalidHeader::Malformed("empty"))?;
         if version > CHUNK_HEADER_VERSION {
@@ -328,8 +329,9 @@ impl ChunkSlice {
         Self { header, range, offset: aligned.start, blocks, uses_cache: true }
     }
 
-    /// Makes [`Self::verify`] compute BLAKE3 for every block. The verified-block cache detects accidents but is no MAC,
-    /// so it must not vouch for blocks that crossed the network, or that will be stored under new checksums.
+    /// Makes [`Self::verify`] compute BLAKE3 for every block. The fingerprints of the verified-block cache detect accidental
+    /// corruption, but are not cryptographic. They are too weak for blocks that crossed the network, or that will be stored again
+    /// under new checksums.
     #[must_use]
     pub fn without_cache(self) -> Self {
         Self { uses_cache: false, ..self }
@@ -415,7 +417,7 @@ fn binding(name: &ChunkName, geometry: Geometry, block_bytes: u32, length: u32) 
     let mut binding = [0u8; BINDING_BYTES];
     binding[..ChunkName::BYTES].copy_from_slice(&name.to_bytes());
     binding[ChunkName::BYTES] = geometry.k() as u8;
-    // Both counts fit in one byte: there are fewer than 32 parity chunks, and at most 4 groups.
+    // The numbers of parity chunks and of local groups share one byte: the first is below 32, and the second at most 4.
     binding[ChunkName::BYTES + 1] = (geometry.parity() + 32 * geometry.local_groups()) as u8;
     binding[ChunkName::BYTES + 2..ChunkName::BYTES + 6].copy_from_slice(&block_bytes.to_be_bytes());
     binding[ChunkName::BYTES + 6..].copy_from_slice(&length.to_be_bytes());

@@ -132,7 +132,8 @@ pub struct DriveHealth {
     pub errors: u64,
 }
 
-/// The name of an empty file that marks a directory as a copy that replaced a drive while the drive was in use.
+/// The name of an empty marker file. It is created in a drive's directory if that directory turns out to be a copy that was put
+/// in place of the original while the drive was in use.
 pub const REPLACED_MARKER: &str = "replaced-while-in-use";
 
 /// The maximum number of candidates passed to [`ChunkStore::delete_with_neighbors`].
@@ -176,8 +177,8 @@ pub trait ChunkStore: Send + Sync + Debug {
     /// Returns `Ok(false)` if the chunk did not exist.
     fn delete(&self, name: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>>;
 
-    /// Deletes a chunk, and those of up to [`DELETE_CANDIDATES_MAX`] candidates that are adjacent to it and cost no
-    /// extra I/O. Returns the deleted candidates. After an error, any of them may have been deleted.
+    /// Deletes the chunk `name`. Also deletes those of the `candidates` (at most [`DELETE_CANDIDATES_MAX`]) that are stored next
+    /// to it, which costs no extra I/O. Returns the deleted candidates. After an error, any of them may have been deleted.
     fn delete_with_neighbors(
         &self,
         name: ChunkName,
@@ -247,7 +248,7 @@ impl Drives {
         self.stores.write().remove(&drive)
     }
 
-    /// Removes this store, unless another one has replaced it.
+    /// Removes `store`, unless another store has since been registered for the same drive.
     pub fn remove_if_same(&self, store: &Arc<dyn ChunkStore>) {
         let mut stores = self.stores.write();
         if stores.get(&store.drive()).is_some_and(|known| Arc::ptr_eq(known, store)) {

@@ -20,7 +20,7 @@ pub enum FaultKind {
     Unreachable = 4,
     /// The drive's directory was absent or empty at startup.
     Missing = 5,
-    /// One of its files failed verification.
+    /// One of the drive's files failed verification.
     Damaged = 6,
     /// The drive's directory is a copy that replaced the original while the drive was in use.
     OutdatedCopy = 7,

@@ -148,7 +148,9 @@ impl Geometry {
             }
         }
         held.sort_unstable_by_key(|&(_, chunks, _)| Reverse(chunks));
-        // Consider only domains whose chunks hit no group outside `groups`. In the worst case the largest fail first.
+        // Assume that chunks are lost only in the local groups in the bitmask `groups`, and in the global parity. Count the
+        // domains that can then fail, taking the largest first as the worst case. The result is the minimum over all such
+        // bitmasks.
         let survived_within = |groups: u32| {
             let repairable = self.parity() - self.local_groups() + groups.count_ones() as usize;
             let Some(mut spare) = repairable.checked_sub(missing.0) else { return Some(0) };
@@ -159,8 +161,8 @@ impl Geometry {
         sets.filter_map(survived_within).min().unwrap_or(0)
     }
 
-    /// The rank of a position in an order that alternates between the local groups. The loss of any run of up to l+g
-    /// consecutive ranks is decodable, so a failure domain should hold such a run.
+    /// The rank of a position in an order that alternates between the local groups. The loss of up to l+g chunks with consecutive
+    /// ranks is always decodable, so each failure domain should get consecutive ranks.
     pub fn spread_rank(self, position: u8) -> usize {
         match self.l {
             Some(l) if position < self.k => usize::from(position % (self.k / l) * l + position / (self.k / l)),
@@ -171,8 +173,8 @@ impl Geometry {
     /// Chooses the chunks to read in order to compute those at `wanted`, or `None` if `available` does not suffice.
     ///
     /// If each wanted chunk is the only one that its local group lacks, the result is the other members of those groups.
-    /// Otherwise it is the first k independent chunks of `available`. That list has distinct positions, none of them wanted, in
-    /// order of preference.
+    /// Otherwise it is the first k independent chunks of `available`. `available` must be in order of preference, without
+    /// duplicates, and without any wanted position.
     pub fn sources(self, wanted: &[u8], available: &[u8]) -> Option<Vec<u8>> {
         let members = |set: &[u8], group| set.iter().filter(|&&at| self.group_of(at) == Some(group)).count();
         let is_complete = |set: &[u8], group| members(set, group) * self.local_groups() == self.k();
@@ -184,7 +186,8 @@ impl Geometry {
         }
         let mut chosen = Vec::with_capacity(self.k());
         for &position in available {
-            // Skip the last member of a local group: it can be computed from the members already chosen.
+            // Skip a chunk if all other members of its local group are chosen. It can be computed from them, so it adds no
+            // information.
             if chosen.len() < self.k() && !self.group_of(position).is_some_and(|group| is_complete(&chosen, group)) {
                 chosen.push(position);
             }
@@ -205,8 +208,9 @@ impl Geometry {
     }
 
     /// Reduces k to fit the available drives. The tolerance is never reduced (invariant 9): if not even one data chunk fits,
-    /// returns `None` and the write must be rejected. Local groups shrink; if they would become too small, the result is a
-    /// Reed-Solomon code of the same tolerance, with a smaller k than the narrowest LRC, so that repair widens the stripe later.
+    /// returns `None` and the write must be rejected. An LRC first gets smaller local groups. If those would be too small, it
+    /// becomes a Reed-Solomon code of the same tolerance. Its k is then kept below that of the narrowest LRC, so that repair sees
+    /// a narrow stripe and widens it later.
     pub const fn fit(self, available_drives: usize) -> Option<Self> {
         if available_drives >= self.positions() {
             return Some(self);

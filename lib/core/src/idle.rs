@@ -15,17 +15,18 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::lock::Mutex;
 
-/// For this long after a wake-up, polls are not delayed, so that a loop that was busy does not miss the wake-up.
+/// Polls are not delayed for this long after a wake-up. A loop that was busy during the wake-up thus still reacts to it.
 const WAKE_DURATION: Duration = Duration::from_secs(1);
 
 /// The longest that a polling loop is delayed while the server has no work.
 const TICK_SECONDS: u64 = 10;
 
-/// The time without activity after which the server is idle. It covers the backup of a change, and the session renewals that
-/// follow.
+/// The time without activity after which the server is idle. It is long enough to back up the last change, and for the session
+/// renewals that follow.
 const IDLE_AFTER: Duration = Duration::from_secs(30);
 
-/// Longer than [`TICK_SECONDS`], so that each polling loop runs once after a log entry, while the disks still spin.
+/// An idle server is dormant after this long without a log entry. This exceeds [`TICK_SECONDS`], so that each polling loop runs
+/// once after an entry, while the disks still spin.
 const DORMANT_AFTER: Duration = Duration::from_secs(15);
 
 /// Clones share state. The default is for a cluster node: it is never idle and delays nothing.
@@ -62,7 +63,7 @@ impl IdleTracker {
         self.wake_and(|_| {});
     }
 
-    /// Records that a log entry was applied.
+    /// Records that a log entry was applied. `is_change` is whether it changed the metadata, which counts as activity.
     pub fn record_entry(&self, is_change: bool) {
         self.wake_and(|last| {
             last.entry = last.wake;
@@ -107,7 +108,8 @@ impl IdleTracker {
         self.is_idle() && self.since_last_entry() >= DORMANT_AFTER
     }
 
-    /// Pauses a polling loop for `interval`. While polls are delayed, the pause extends to the next tick or wake-up.
+    /// Pauses a polling loop for `interval`. While polls are delayed, the pause lasts until the next multiple of `TICK_SECONDS`,
+    /// at which all loops run together, or until a wake-up.
     pub async fn sleep(&self, interval: Duration) {
         let Some(shared) = &self.0 else { return tokio::time::sleep(interval).await };
         let due = Instant::now() + interval;

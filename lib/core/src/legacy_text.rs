@@ -1,4 +1,5 @@
-//! The messages whose wording release 0.2.0 parses in place of typed fields. No other module parses Cairn's own messages.
+//! Messages that release 0.2.0 parses because it lacks typed fields for the same facts. No other module parses Cairn's own
+//! messages.
 //!
 //! Each of these texts now has a typed field beside it, and is parsed only if the field is absent. The texts are still written
 //! for nodes of 0.2.0, and into rows of state machine version 11, so the phrases here are part of those formats. No error type
@@ -21,8 +22,8 @@ pub const CONFLICT: &str = "; resolve it by hand";
 /// The reason that a recovery survey gives for a node that has a log but withholds it.
 pub const WITHHELD_LOG: &str = "it has no usable log";
 
-/// Parses the reason why a drive refuses writes. The text may quote a path, so unlike in release 0.2.0, a phrase counts only at
-/// the position where 0.2.0 writes it. The phrase for damage has no fixed position, and matches anywhere.
+/// Derives the kind of a fault from its text. The text may quote a path that contains one of the phrases, so a phrase counts only
+/// at the position where release 0.2.0 writes it. Only the phrase for damage has no fixed position, and matches anywhere.
 pub fn read_drive_fault(text: &str) -> Fault {
     let innermost_cause = text.rsplit(": ").next().filter(|cause| !cause.contains(['/', '`'])).unwrap_or_default();
     let is_journal_full = text.contains(JOURNAL_FULL) && innermost_cause.ends_with(" are required");
@@ -57,8 +58,8 @@ pub fn write_drive_problem(Fault { kind, message }: &Fault) -> String {
     }
 }
 
-/// Like [`write_drive_problem`], for a field that only 0.2.0 reads. A quoted phrase that 0.2.0 would misread as "full" or
-/// "detached" is disguised with no-break spaces.
+/// Like [`write_drive_problem`], for a field that only 0.2.0 reads. If the text happens to contain a phrase that 0.2.0 would
+/// misread as "full" or "detached", as in a path, the spaces of that phrase are replaced with no-break spaces.
 pub fn write_drive_fault(fault: &Fault) -> String {
     let no_space = NO_SPACE.into_iter().chain([JOURNAL_FULL]).filter(|_| !fault.is_full());
     let misleading = no_space.chain((fault.kind != FaultKind::Detached).then_some(DETACHED));
@@ -96,7 +97,8 @@ fn begin_with(phrase: &str, applies: bool, text: String) -> String {
     }
 }
 
-/// Reads the action and the resource from the reason of a denied request. An object key may contain any of the separators.
+/// Reads the action and the resource from the reason of a denied request. The resource is everything between the first " on " and
+/// the last " because ", since an object key may itself contain these words.
 pub fn read_denial(reason: &str) -> Option<(&str, &str)> {
     let (action, rest) = reason.split_once(" is not authorized to perform ")?.1.split_once(" on ")?;
     Some((action, rest.rsplit_once(" because ")?.0))
@@ -141,7 +143,7 @@ mod tests {
         for kind in [Full, Hung, Detached, Unreachable, Missing, Damaged, OutdatedCopy, Failed] {
             for path in PATHS {
                 let text = write_drive_fault(&Fault::new(kind, format!("new words about {path}")));
-                // These are the tests of 0.2.0.
+                // These are the phrases by which release 0.2.0 recognizes the kinds.
                 let no_space = ["disk full", "reserve are full", "no storage space", "No space left", "quota exceeded"];
                 assert_eq!(no_space.iter().any(|phrase| text.contains(phrase)), kind == Full, "{text}");
                 assert_eq!(

@@ -3,8 +3,8 @@
 //! A request or a background task that panics does not stop the process (see [`crate::task`]), so it must not make a lock
 //! unusable for all others. Code that holds a guard keeps the data valid wherever it can panic.
 //!
-//! A lock that every request takes limits a machine with many cores, even if it is only taken for reading. Such data belongs in a
-//! [`ShardedRwLock`] or in [`Shards`]. A test finds these locks with [`trace`].
+//! A lock that every request takes limits the throughput on many cores, even if it is only taken for reading. Such data belongs
+//! in a [`ShardedRwLock`] or in [`Shards`]. A test finds these locks with [`trace`].
 
 use std::cell::RefCell;
 use std::panic::Location;
@@ -17,7 +17,7 @@ use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard, ShardedLockWriteG
 
 const SHARDS: usize = 16;
 
-/// Lets a process that never traces, which is any but a test, skip the access to `TRACE`.
+/// Whether [`trace`] was ever called. Only tests call it, so other processes never pay for an access to `TRACE`.
 static WAS_TRACED: AtomicBool = AtomicBool::new(false);
 
 thread_local! {

@@ -17,7 +17,7 @@ tokio::task_local! {
     static CURRENT: RequestScope;
 }
 
-/// The default is the scope of the server's own work.
+/// The context of the current request. The default value is the scope of the server's own background work.
 #[derive(Debug, Default)]
 pub struct RequestScope {
     pub id: Option<RequestId>,
@@ -25,7 +25,7 @@ pub struct RequestScope {
     pub traces: Traces,
     /// The `Transfer` of `cairn-objects`: the client that is charged, the request's memory and its timeouts.
     pub transfer: Attachment,
-    /// What the gateway notes for the record of the request.
+    /// The notes that the gateway collects for the request's record in traces and access logs.
     pub notes: Attachment,
 }
 

@@ -25,11 +25,12 @@ use std::collections::BTreeMap;
 use crate::geometry::{Geometry, POSITIONS_MAX};
 use crate::ids::{DriveId, NodeId, StripeId};
 
-/// Points for a drive of average weight. A drive's share deviates by about 1/sqrt(points): 3 %, for 12 KiB of memory
-/// per drive.
+/// The number of ring points of a drive of average weight. A drive's share of the data deviates from its weight by about
+/// 1/sqrt(points), which is 3%. The points take 12 KiB of memory per drive.
 const POINTS_PER_DRIVE: u64 = 1024;
 
-/// Limits the fast path's walk: far more points than a healthy placement needs, and far fewer than the ring has.
+/// The fast path of `place` visits at most this many ring points per position. That is far more than it needs if all drives are
+/// usable, and far fewer than the ring has.
 const STEPS_PER_POSITION: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,8 +135,8 @@ impl Ring {
         positions: usize,
         usable: &dyn Fn(DriveId) -> bool,
     ) -> Result<Vec<DriveId>, TooFewDrives> {
-        // Fast path: a subset of drives cannot spread more widely than all of them. If a placement satisfies the limits
-        // for all drives, it is optimal, and only the drives on the walk need to be checked.
+        // Fast path: try the limits per zone and node that were computed for all drives. The usable drives cannot allow tighter
+        // limits, so a placement within these is optimal. This calls `usable` only for the drives that the walk visits.
         if let Some(bounds) = self.bounds.get(positions) {
             let walk = self.walk(stripe).take(positions * STEPS_PER_POSITION);
             if let Some(placed) = self.select(walk, positions, *bounds, |owner| usable(self.drives[owner].id)) {
@@ -195,7 +196,8 @@ impl Ring {
         }
         let members: Vec<&Member> =
             drives.iter().map(|&drive| self.member(drive).expect("the ring chose it")).collect();
-        // Group the drives by zone and node in ring-walk order, so that no zone or node always gets the parity.
+        // Group the drives by zone and node. Order the groups as the ring walk found them, which varies by stripe, so that no
+        // zone or node always gets the parity.
         let mut sorted = members.clone();
         sorted.sort_by_cached_key(|drive| {
             let zone = members.iter().position(|other| other.zone == drive.zone);
@@ -215,8 +217,8 @@ impl Ring {
         usable: &dyn Fn(DriveId) -> bool,
     ) -> Option<DriveId> {
         let cost = |held: &[u8]| {
-            // On a tie, prefer the domain with the fewest chunks of this local group. That leaves the other domains for the
-            // groups that they lack.
+            // On a tie, prefer the zone or node that holds the fewest chunks of this position's local group, so that each group
+            // stays spread out.
             let of_group = held.iter().filter(|&&other| geometry.group_of(other) == geometry.group_of(position));
             (-geometry.margin(held.iter().copied().chain([position])), held.len(), of_group.count())
         };
@@ -233,8 +235,8 @@ impl Ring {
         self.walk(stripe).find(|&owner| costs[owner] == Some(least)).map(|owner| self.drives[owner].id)
     }
 
-    /// By how many chunks the loss of one domain would exceed what the stripe can decode, summed over the zones and over
-    /// the nodes. `drives` is ordered by position.
+    /// Measures how badly a stripe is spread. For each zone, counts the chunks by which its loss would exceed what the stripe can
+    /// decode, and likewise for each node. Returns the sums for zones and for nodes. `drives` is ordered by position.
     pub fn exposure(&self, geometry: Geometry, drives: &[DriveId]) -> [u32; 2] {
         let excess = |held: Vec<u8>| geometry.margin(held).min(0).unsigned_abs();
         self.by_domain((0..).zip(drives.iter().copied())).map(|domains| domains.into_values().map(excess).sum())

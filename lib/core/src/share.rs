@@ -48,7 +48,6 @@ impl Share {
         Self::new(account, account)
     }
 
-    /// The same user or role at another source address.
     #[must_use]
     pub fn at(self, source: Option<Source>) -> Self {
         Self { source, ..self }

@@ -74,7 +74,7 @@ pub struct Spans {
 #[derive(Debug)]
 pub struct SpanLog {
     created: Instant,
-    /// `None` once they are taken.
+    /// `None` after [`Self::take`].
     spans: Mutex<Option<Spans>>,
 }
 

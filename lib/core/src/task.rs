@@ -1,7 +1,7 @@
 //! Supervision of long-lived tasks (ADR 0102). A task that panics is either restarted and reported, or ends the process.
 //!
-//! A task can be restarted if it derives its state from the rows or the drives. One that owns a queue, or state that others
-//! depend on, is essential. Like the panic hook, the record of panics belongs to the process.
+//! A task can be restarted if it derives its state from the rows or the drives. A task that owns a queue, or state that others
+//! depend on, cannot: it is *essential*. Panics are recorded for the whole process, not for each node.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -36,10 +36,10 @@ static EXITS_ON_PANIC: AtomicBool = AtomicBool::new(false);
 pub struct TaskPanic {
     #[n(0)]
     pub task: String,
-    /// Its panics since the process started.
+    /// How often the task has panicked since the process started.
     #[n(1)]
     pub count: u64,
-    /// The message of the last one.
+    /// The message of the last panic.
     #[n(2)]
     pub message: String,
 }
@@ -119,8 +119,8 @@ pub fn essential<F: Future>(name: &'static str, task: F) -> impl Future<Output =
     })
 }
 
-/// Runs a computation that a client can make long, while another thread takes over the tasks of this worker. Otherwise one request
-/// for each core would stop the node, including Raft. The caller bounds how many run at once.
+/// Runs a computation that a client can make long, and meanwhile moves the other tasks of this tokio worker to another thread.
+/// Otherwise one such request per core would stall the node, including Raft. The caller bounds how many run at once.
 pub fn run_long<T>(work: impl FnOnce() -> T) -> T {
     let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
     if has_workers { tokio::task::block_in_place(work) } else { work() }

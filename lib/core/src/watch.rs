@@ -108,7 +108,6 @@ impl<T> Sender<T> {
         self.0.receivers.load(Ordering::Acquire) > 0
     }
 
-    /// Replaces the value and notifies receivers.
     pub fn replace(&self, current: T) {
         self.send_if_modified(|value| {
             *value = current;

@@ -78,8 +78,8 @@ impl CodingPool {
         };
         let job = match slots.clone().try_acquire_owned() {
             Ok(slot) => spawn_job(slot, work).await,
-            // Wait in a separate task. A caller such as a hedged read may stop polling this future, and would otherwise
-            // hold the slot without using it.
+            // No slot is free, so wait for one in a separate task. A caller such as a hedged read may stop polling this future,
+            // which would then be granted a slot and never use it.
             Err(_) => {
                 let waiting = tokio::spawn(async move {
                     let slot = slots.acquire_owned().await.expect("the semaphore is never closed");

@@ -23,12 +23,12 @@ use crate::toc::{Origin, TRAILER_BYTES, TocEntry, TocWriter};
 /// boundaries than the copy costs.
 const SLICE_BYTES_MIN: usize = 16 * 1024;
 
-/// A shared stripe is padded to whole blocks per chunk if that adds at most 1/16 to its length. Block-sized extents
-/// then stay block-aligned, and reading one verifies no extra block.
+/// A stripe with several extents is padded so that each chunk is a whole number of blocks, if that adds at most 1/16 to its
+/// length. Block-sized extents then stay block-aligned, and reading one verifies no extra block.
 const PADDING_DIVISOR: u64 = 16;
 
-/// Stripes up to this size are built inline, in at most half a millisecond. On busy cores a round trip to another
-/// thread takes as long, and a whole batch of small objects waits for it.
+/// Stripes up to this size are built on the calling thread, in at most half a millisecond. On busy cores, handing the work to
+/// another thread takes just as long, and would delay a whole batch of small objects.
 const INLINE_BUILD_BYTES_MAX: usize = 512 * 1024;
 
 #[derive(Debug, Clone)]
@@ -83,7 +83,7 @@ pub struct EncodedStripe {
 }
 
 impl StripeBuilder {
-    /// `block_bytes` is one of the sizes in [`cairn_core::stripe`]. `written` is informational.
+    /// `block_bytes` is one of the sizes in [`cairn_core::stripe`]. `written` is only recorded in the chunk headers.
     pub fn new(id: StripeId, geometry: Geometry, block_bytes: u32, written: WallTime) -> Self {
         let (extents, parts, toc) = (Vec::new(), Vec::new(), TocWriter::default());
         Self { id, geometry, block_bytes, written, extents, parts, used: 0, toc }
@@ -165,7 +165,7 @@ impl StripeBuilder {
 }
 
 impl EncodedStripe {
-    /// Returns a chunk under another write id. Every block checksum covers the name (invariant 5), so the data is
+    /// Returns a copy of a chunk with another write id. Every block checksum covers the write id (invariant 5), so the data is
     /// hashed again.
     pub fn chunk_for_attempt(&self, position: u8, write: WriteId) -> ChunkRecord {
         let chunk = &self.chunks[position as usize];

@@ -32,7 +32,7 @@ use hedge_policy::HedgePolicy;
 use read_state::{ReadState, ReportedFaults};
 use unavailable::UnavailableDrives;
 
-/// The length of the first read of a table of contents, which is enough for most.
+/// How much of a stripe's end is read first, before the length of its table of contents is known. Most tables fit.
 const TOC_GUESS_BYTES: u64 = 4 * 1024;
 
 /// Up to this size, data is verified and decoded inline while it is in the CPU cache. That takes 0.1 to 0.2 ms, less
@@ -107,7 +107,7 @@ impl StripeReader {
         Self { drives, pool, faults, hedge_policy: Arc::default(), unavailable: Arc::default(), uncached: false }
     }
 
-    /// Returns a reader that neither pollutes caches nor trusts them, for repair: it verifies every block by BLAKE3.
+    /// Returns a reader for repair. It bypasses the caches, and verifies every block by BLAKE3 even if it was verified before.
     pub fn uncached(self) -> Self {
         Self { uncached: true, ..self }
     }

@@ -38,7 +38,6 @@ impl StripeWalk {
         Self { after: first.0.checked_sub(1).map(before), failed: BTreeMap::new() }
     }
 
-    /// Starts with the stripe that follows this one.
     pub fn after(stripe: StripeId) -> Self {
         Self { after: Some(stripe), failed: BTreeMap::new() }
     }
@@ -53,7 +52,8 @@ impl StripeWalk {
         let (mut stripes, mut end) = (BTreeMap::<StripeId, Vec<_>>::new(), None::<StripeId>);
         for (drive, page) in ids.into_iter().zip(pages) {
             let Ok(page) = page.map_err(|error| self.failed.insert(drive, error)) else { continue };
-            // A full page may end in the middle of a stripe, so stop before the earliest stripe that ends a full page.
+            // A drive whose page is full may have more chunks of that page's last stripe. Return only the stripes before the
+            // lowest such stripe, which are complete.
             end = end.into_iter().chain(page.get(PAGE_CHUNKS - 1).map(|last| last.name.stripe)).min();
             page.iter().for_each(|stat| stripes.entry(stat.name.stripe).or_default().push((drive, *stat)));
         }

@@ -29,13 +29,13 @@ use crate::stripe_placement::{ChunkLocation, PositionFault, StripePlacement, for
 
 pub use stragglers::Stragglers;
 
-/// A put is abandoned after this multiple of the slowest completed put, and no sooner than [`PUT_TIMEOUT_MIN`]. That
-/// can force a narrower stripe, so the limit should catch failing drives, not one that is opening a segment or has a
-/// queue.
+/// A put is abandoned once it has taken this many times as long as the slowest completed put of the same stripe, and no sooner
+/// than [`PUT_TIMEOUT_MIN`]. Abandoning a drive can force a narrower stripe, so the limit is generous: it should catch a failing
+/// drive, not a busy one.
 const PUT_TIMEOUT_FACTOR: u32 = 8;
 const PUT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
-/// The timeout for a drive that cannot be replaced. It matches the timeout of most clients.
+/// The timeout of a put whose drive cannot be replaced by another. Most S3 clients give up after the same time.
 const PUT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// The drives that a write may use.
@@ -104,7 +104,7 @@ pub struct StripeWriter {
 /// A put in progress. It may outlive its write.
 type PutFuture = BoxFuture<'static, (Put, Result<(), ChunkError>)>;
 
-/// The target of one position.
+/// The drive and write id to which one chunk of the stripe is written.
 #[derive(Clone, Copy)]
 struct Put {
     position: u8,
@@ -188,7 +188,8 @@ impl StripeWriter {
                     Err(error) => state.on_failed(put, error),
                 }
             }
-            // Even if too few drives remain, wait for the other puts, so that the retry knows all failing drives.
+            // Even if the write has already failed for lack of drives, wait for the other puts, so that the caller's retry can
+            // avoid every drive that fails.
             match timeout_at(started + check_after, puts.next()).await {
                 Ok(None) => return state.finish(),
                 Ok(Some((put, result))) => state.on_result(put, result),
@@ -296,8 +297,8 @@ impl<'a> WriteState<'a> {
         }
     }
 
-    /// The timeout for the puts in flight. It is the maximum if most drives are slow, or if abandoning the slow ones
-    /// would fail the write.
+    /// The timeout for the puts in flight. It is [`PUT_TIMEOUT_MAX`] while more than m puts are unfinished, or if no geometry
+    /// would fit the drives that remain without the slow ones.
     fn put_timeout(&self) -> Duration {
         let (geometry, pending) = (self.encoded.shape.geometry, self.writer.stragglers.pending());
         let Some(slowest) = self.slowest.filter(|_| self.in_flight.len() <= geometry.parity()) else {

@@ -6,9 +6,9 @@
 //! data bytes   | extents ... | zeros | entries | trailer (64 bytes) |
 //! ```
 //!
-//! Repair reads it to rewrite a stripe. After a disaster it locates backup files and moved extents, and lets objects be salvaged as
-//! files. It cannot replace the metadata: it has no attributes or keys, and does not say whether a write was committed. The
-//! layout is in `docs/formats/stripe.md`.
+//! Repair reads it to rewrite a stripe. After a disaster it locates backup files and moved extents, and lets objects be salvaged
+//! as files. It cannot replace the metadata: it has no object attributes or encryption keys, and does not say whether a write was
+//! committed. The layout is in `docs/formats/stripe.md`.
 
 use std::ops::Range;
 
@@ -194,7 +194,6 @@ pub fn read_toc(stripe: StripeId, tail: &[u8]) -> Result<Vec<TocEntry>, InvalidT
     if trailer[24..40] != stripe.0.to_bytes() {
         return Err(InvalidToc::Malformed("wrong stripe id"));
     }
-    // The checksum matches, but the entries are validated anyway.
     let mut decoder = minicbor::Decoder::new(entries);
     let mut read: Vec<TocEntry> = Vec::with_capacity(count);
     let mut used: Range<u64> = 0..0;

@@ -25,7 +25,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// unreadable.
 const HEADERS_MAX: usize = 2048;
 
-/// Matches the largest window of replication, so that replication need not reconnect after each pause.
+/// Replication sends up to this many concurrent requests to one server. The pool keeps them all open between its bursts.
 const IDLE_CONNECTIONS_PER_HOST_MAX: usize = 256;
 
 /// An exchange ended without a complete response. The request may still have taken effect.
@@ -80,7 +80,8 @@ impl HttpClient {
         let exchange = async {
             let response = self.client.request(request.map(Full::new)).await.map_err(|error| transport(&error))?;
             let (head, mut body) = response.into_parts();
-            // Copy each frame immediately, because even a tiny frame keeps a whole read buffer alive.
+            // Copy the data out of each frame instead of collecting the frames, because even a tiny frame keeps a whole read
+            // buffer alive.
             let mut bytes = Vec::new();
             while let Some(frame) = body.frame().await {
                 let Ok(data) = frame.map_err(|error| transport(&error))?.into_data() else { continue };
@@ -96,7 +97,7 @@ impl HttpClient {
     }
 }
 
-/// The innermost error is the most specific: `connection refused` instead of `client error`.
+/// Reports only the innermost cause of `error`, which is the most specific: `connection refused` instead of `client error`.
 fn transport(mut error: &dyn std::error::Error) -> HttpError {
     while let Some(source) = error.source() {
         error = source;

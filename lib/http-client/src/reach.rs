@@ -1,6 +1,7 @@
 //! The policy for outgoing connections: a node connects to a private address only if an administrator has named it (ADR 0107).
 //!
-//! The addresses are filtered where the connection is made, so a name cannot resolve differently after a check.
+//! The addresses are filtered at the moment of connecting. An earlier check could be evaded by a DNS name that later resolves to
+//! a private address.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -43,7 +44,8 @@ impl tower::Service<Name> for Reach {
 }
 
 impl Reach {
-    /// The reach for a URL taken from a response. Only a server at a private address may refer to private addresses.
+    /// The addresses that a URL taken from `response` may reach: private ones only if the response itself came from a private
+    /// address.
     pub fn referred_by<B>(response: &Response<B>) -> Self {
         Self::referred_from(response.extensions().get::<HttpInfo>().map(|connection| connection.remote_addr().ip()))
     }
@@ -52,7 +54,8 @@ impl Reach {
         if server.is_none_or(is_public) { Self::Public } else { Self::Any }
     }
 
-    /// Checks a host that is an IP address, which the connector does not pass to the resolver.
+    /// Checks a host that is a literal IP address, because the connector does not pass those to the resolver, which checks all
+    /// other hosts.
     pub(crate) fn allows_host(self, host: &str) -> bool {
         match host.trim_matches(['[', ']']).parse() {
             Ok(address) => self.allows(address),

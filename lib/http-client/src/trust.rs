@@ -31,7 +31,7 @@ pub enum Trust {
     Insecure,
 }
 
-/// Certificates cannot be used.
+/// Certificates could not be read, parsed or used as roots. `origin` names their file or source.
 #[derive(Debug, thiserror::Error)]
 #[error("{origin}: {reason}")]
 pub struct TrustError {
@@ -58,7 +58,6 @@ impl Trust {
         builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth()
     }
 
-    /// Loads the certificates and builds the TLS configuration.
     pub fn config(&self) -> Result<ClientConfig, TrustError> {
         match self {
             Self::System => {
@@ -112,8 +111,9 @@ fn pinned(certificate: Option<CertificateDer<'static>>) -> ClientConfig {
     builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
 }
 
-/// Also accepts a server that presents one of the trusted certificates itself, as OpenSSL does. `openssl req -x509` marks a
-/// self-signed certificate as an authority, which the standard verifier refuses in a server.
+/// Verifies like the standard verifier, but also accepts a server that presents one of the trusted CA certificates as its own, as
+/// OpenSSL does. `openssl req -x509` marks a self-signed certificate as a CA, and the standard verifier refuses a CA certificate
+/// from a server.
 #[derive(Debug)]
 struct AuthorityVerifier {
     standard: Arc<WebPkiServerVerifier>,
@@ -130,7 +130,8 @@ impl ServerCertVerifier for AuthorityVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self.standard.verify_server_cert(end_entity, intermediates, name, ocsp_response, now) {
-            // The standard verifier has checked the dates before it raises this error, but not the name, so check that here.
+            // When the standard verifier raises this error, it has checked the validity period but not yet the server name, so
+            // the name is checked here.
             Err(Error::InvalidCertificate(CertificateError::Other(reason)))
                 if matches!(reason.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
             {

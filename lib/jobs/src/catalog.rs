@@ -8,8 +8,8 @@ pub struct JobSpec {
     /// Why `cairn jobs pause` refuses this job. Required for a job that does not implement [`Job`](crate::Job).
     pub cannot_pause: Option<&'static str>,
     pub repair_pause: RepairPause,
-    /// Whether the job waits during a recovery, so that the operator can first repeat lost changes of settings, or choose another
-    /// recovery point.
+    /// Whether the job waits until a disaster recovery is finished. The operator can then first redo the changes of settings that
+    /// were lost, or choose another recovery point.
     pub waits_for_recovery: bool,
     /// Whether data is less safe while the job is not running.
     pub protects_data: bool,
@@ -18,8 +18,8 @@ pub struct JobSpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunsOn {
     RepairLeader,
-    /// The holder of the events lease. While the lease is free, the job runs on every node, and a node that finds work takes the
-    /// lease.
+    /// The node that holds the events lease. While no node holds it, the job runs on every node, and the first to find work takes
+    /// the lease.
     EventsLeader,
     EveryNode,
     /// The node that received an administrator's request.

@@ -1,4 +1,4 @@
-//! A job's access to the runtime.
+//! The handle through which a running job reports its state, sleeps, and learns that it must stop.
 
 use std::error::Error;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -24,8 +24,9 @@ pub struct Context {
 }
 
 impl Context {
-    /// Whether a long step may continue. Also records a heartbeat, so that the step does not count as stuck. Returns false if the
-    /// gate cannot be read; the runner reports that error.
+    /// Whether a long step may continue: the node is not stopping, and the job is not paused and has not lost its lease. Also
+    /// records a heartbeat, so that the step does not count as stuck. Returns false if the metadata cannot be read; the runner
+    /// reports that error.
     pub fn may_continue(&self) -> bool {
         if let Some(heartbeat) = &mut self.instance.record().heartbeat {
             *heartbeat = Instant::now();
@@ -43,7 +44,8 @@ impl Context {
         self.sleep(started.elapsed()).await;
     }
 
-    /// Sets the reported state of a supervised loop. A [`Job`](crate::Job) need not call this, because the runner does.
+    /// Sets the reported state of a job that runs its own loop. A [`Job`](crate::Job) need not call this, because the runner
+    /// does.
     pub fn report(&self, step: &Step) {
         self.instance.record().report(step);
     }

@@ -1,4 +1,4 @@
-//! What a job implements.
+//! The [`Job`] trait, and the result and cursor of its steps.
 
 use crate::context::Context;
 
@@ -8,7 +8,7 @@ pub type JobError = Box<dyn std::error::Error + Send + Sync>;
 /// Background work in short steps. The value is dropped when the job is paused, loses its lease or panics, and created again
 /// later. Only its cursor survives.
 pub trait Job: Send + 'static {
-    /// `()` if the rows that the job changes already record its progress.
+    /// Where the next step continues. Use `()` if the rows that the job changes already record its progress.
     type Cursor: Cursor;
 
     /// Whether a shutdown cancels the current step. If not, the shutdown waits, so that the step leaves no orphan chunks.
@@ -37,7 +37,7 @@ pub enum Step {
 pub trait Cursor: Default + Send + 'static {
     const IS_STORED: bool = true;
 
-    /// Must be empty while no work is in progress, so that an idle job writes nothing.
+    /// Encodes the cursor. The result must be empty while no work is in progress, so that an idle job writes no metadata.
     fn save(&self) -> Vec<u8>;
 
     fn restore(saved: &[u8]) -> Option<Self>;

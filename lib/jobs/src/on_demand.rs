@@ -1,4 +1,5 @@
-//! Work that an administrator starts on one node, and polls. It is not restarted: the administrator receives the failure.
+//! Work that an administrator starts on one node and then polls, such as an audit. If it fails, it is not restarted, and the next
+//! poll returns the failure.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ pub trait Report: Clone + Send + Sync + 'static {
     fn fail(&mut self, reason: String);
 }
 
-/// The task ends when the last clone is dropped.
+/// A handle to the running work. Its task is aborted when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct OnDemand<R> {
     report: watch::Receiver<R>,

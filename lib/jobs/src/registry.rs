@@ -16,16 +16,18 @@ const FAILING_MAX: Duration = Duration::from_secs(15 * 60);
 const SILENT_MAX: Duration = Duration::from_secs(3600);
 const BLOCKED_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Failures that are this close belong to one series even if other steps succeed, as when one bucket of many keeps failing.
+/// Two failures less than this far apart belong to one series, even if other steps succeed between them. A job in which one
+/// bucket of many keeps failing thus becomes stuck too.
 const FAILURE_GAP_MAX: Duration = Duration::from_secs(150);
 
-/// Progress in other buckets ends a blockage only if the job has not reported being blocked for this long.
+/// A successful step resets how long the job has been blocked only if it was last blocked at least this long ago. Otherwise
+/// progress in other buckets would hide one that stays blocked.
 const BLOCKED_GAP_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// Limits the texts in a status, because the statuses of all jobs must fit in one control message.
 const TEXT_BYTES_MAX: usize = 300;
 
-/// Clones share state. A job is listed for as long as its task exists.
+/// The registry of the jobs in this process. Clones share it. A job is listed for as long as its task exists.
 #[derive(Debug, Clone, Default)]
 pub struct Jobs(Arc<Mutex<Vec<Weak<Instance>>>>);
 
@@ -74,7 +76,7 @@ impl Jobs {
     }
 }
 
-/// A job on this node, or on one of its drives.
+/// One running copy of a job. A job such as the scrub has one for each drive.
 #[derive(Debug)]
 pub(crate) struct Instance {
     pub spec: &'static JobSpec,
@@ -92,7 +94,8 @@ impl Instance {
         self.store.as_ref().map_or(Ok(Gate::Open), |store| store.gate(self.spec))
     }
 
-    /// Rereads the gate, because a job that is waiting for work does not notice a change of the gate.
+    /// The job's status, corrected by the current [`Gate`]. A job that is waiting for work has not noticed that it was paused or
+    /// has lost its lease.
     fn status(&self) -> JobStatus {
         let mut status = self.record().status();
         // An on-demand job is never stuck: a failure is not retried, and the administrator has received the error.

@@ -63,17 +63,17 @@ pub struct RepairJob {
     pub kind: RepairJobKind,
     /// Chunks processed since this daemon became the repair leader.
     pub chunks_done: u64,
-    /// Their size.
+    /// The size of the processed chunks.
     pub bytes_done: u64,
     /// Chunks remaining.
     pub chunks_left: u64,
-    /// Their size.
+    /// The size of the remaining chunks.
     pub bytes_left: u64,
     /// The progress since the job last had no work.
     pub percent_done: u8,
     /// The rate over the last minute; null if there was no progress.
     pub bytes_per_second: Option<u64>,
-    /// The remaining time at that rate.
+    /// The estimated time to finish, at the rate of the last minute.
     pub seconds_left: Option<u64>,
     /// Why the job is not progressing.
     pub blocked_by: Option<String>,
@@ -87,7 +87,7 @@ pub struct ThrottleStatus {
     pub bytes_per_second_max: Option<u64>,
     /// Whether background work limits its use of the disks while clients are active.
     pub automatic: bool,
-    /// Whether it does so now.
+    /// Whether background work is being limited for the sake of clients at this moment.
     #[serde(default)]
     pub yielding: bool,
 }

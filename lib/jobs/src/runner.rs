@@ -17,7 +17,8 @@ use crate::job::{Cursor, Job, JobError, Step};
 use crate::registry::Jobs;
 use crate::store::{Gate, JobStore};
 
-/// How often a cursor is saved, which bounds the work repeated after a crash. Shorter work saves no cursor.
+/// How often a busy job saves its cursor, which bounds the work repeated after a crash. Work that finishes sooner stores no
+/// cursor.
 pub const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The final save of a cursor has a short timeout, because the quorum may already be gone at shutdown.
@@ -69,7 +70,7 @@ impl Runner {
         });
     }
 
-    /// Lists a job, for [`Self::supervise`].
+    /// Adds a job to the registry without running it, and returns the context to pass to [`Self::supervise`].
     pub fn register(&self, spec: &'static JobSpec) -> Context {
         let instance = self.jobs.register(spec, self.store.clone());
         Context { instance, stop: self.stop.clone(), tasks: self.tasks.clone() }
@@ -86,7 +87,8 @@ impl Runner {
         self.start(cx, move || run(initial.clone()).boxed());
     }
 
-    /// Like [`Self::supervise`], for a task that only passes information to jobs. It is not listed.
+    /// Like [`Self::supervise`], for a task that only passes information to jobs. It is not in the registry, and so has no
+    /// status.
     pub fn spawn_helper<T, F>(&self, name: &'static str, initial: T, run: impl Fn(T) -> F + Send + 'static)
     where
         T: Clone + Send + 'static,
@@ -99,7 +101,7 @@ impl Runner {
         self.spawn_helper(cx.instance.spec.name, cx, move |cx| cx.watch(run()));
     }
 
-    /// Returns when all tasks have released the metadata and the drives.
+    /// Stops all jobs, and returns when their tasks have ended and released the metadata and the drives.
     pub async fn stop(self) {
         self.stop.cancel();
         self.tasks.close();

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::{JobSpec, RunsOn};
 
-/// The state of a background job. If nodes or drives differ, the state that is declared last here is reported.
+/// The state of a background job. If it differs between nodes or drives, the one that comes last in this list is reported.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "BackgroundJobState")]
@@ -51,7 +51,7 @@ pub struct JobStatus {
     pub resumed: bool,
     /// The steps that made progress.
     pub steps: u64,
-    /// Includes the panics.
+    /// The number of failures, including panics.
     pub failures: u64,
     pub panics: u64,
     pub last_error: Option<String>,

@@ -28,7 +28,7 @@ pub trait JobStore: std::fmt::Debug + Send + Sync {
     /// Whether the job may run. A slightly stale result is harmless, because the state machine validates every change.
     fn gate(&self, job: &JobSpec) -> Result<Gate, JobError>;
 
-    /// The idle tracker that paces how often a job that may not run calls [`Self::gate`] again.
+    /// Returns the tracker that lengthens the interval between checks of [`Self::gate`] while a standalone server is idle.
     fn idle(&self) -> IdleTracker {
         IdleTracker::default()
     }

@@ -117,7 +117,8 @@ async fn job_that_recovers_is_no_longer_stuck() {
 
 #[tokio::test(start_paused = true)]
 async fn job_that_recovers_just_before_the_limit_never_becomes_stuck() {
-    // These failures take almost 14 minutes.
+    // With the backoff between them, the 94 failures take almost 14 minutes, just less than the time after which a job counts as
+    // stuck.
     let (jobs, _runner) =
         start(Arc::default(), |step| Some(if step < 95 { Err("broken".into()) } else { Ok(Step::More) }));
     for minute in 1..=20 {

@@ -241,7 +241,8 @@ fn ratios(_: &mut Criterion) {
         &mut || grouped(KIB, 64, 4),
         &mut || (0..256).for_each(|_| raw.write(&kibibyte)),
     );
-    // A raw write of the size of one group of 64 records, into new blocks: the upper bound for any journal.
+    // The baseline here writes as many bytes as a group of 64 records, directly into new blocks. No journal can be faster than
+    // that.
     let group = Bytes::from(vec![42; 92 * KIB]);
     compare(
         "the same, and as many bytes written bare, one sync for each time",

@@ -1,8 +1,8 @@
 //! The filesystem interface. All persistent state goes through these two traits, so the same code runs on a real
 //! filesystem and on a simulated one with fault injection.
 //!
-//! All calls block and belong on a drive's own thread. The exception is [`File::read_exact_at_cached`], which never
-//! waits for the device and may be called from async tasks.
+//! All calls block, so they must run on a drive's own thread. The exception is [`File::read_exact_at_cached`], which never waits
+//! for the device and may be called from async tasks.
 
 use std::fmt::Debug;
 use std::io;
@@ -68,7 +68,7 @@ pub type SimulatedDelay = Pin<Box<dyn Future<Output = ()> + Send>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DelayPoint {
     BeforeCalls,
-    /// After the calls, when their cost is known, but before their results become visible.
+    /// After the calls, when the simulator knows how long they take, but before the task publishes their results.
     AfterCalls,
 }
 
@@ -94,16 +94,17 @@ pub trait FileSystem: Send + Sync + Debug + 'static {
     fn allocation(&self, _dir: &Path) -> io::Result<Allocation> {
         Ok(Allocation::InPlace)
     }
-    /// Opens a directory. The result accepts the paths at and below `path`, and resolves them in that directory, wherever it
-    /// is moved. Only a filesystem on which drives are opened must support this and the two `identity` methods.
+    /// Opens the directory `path`, and returns a filesystem for the paths at and below it. These keep resolving in the opened
+    /// directory even if it is moved. Only a filesystem that holds drives must support this and the two `identity` methods.
     fn open_dir(&self, _path: &Path) -> io::Result<Arc<dyn FileSystem>> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// What the path names now. Follows symbolic links.
+    /// The identity of the file or directory to which the path leads now. Follows symbolic links.
     fn identity(&self, _path: &Path) -> io::Result<FileIdentity> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// On a drive, checks a directory and one of its files, in rotation. Fails with `NotFound` if the drive is [`Detached`].
+    /// Checks that the paths of a drive's directory, and of a different one of its files at each call, still lead to what was
+    /// opened. Fails with `NotFound` if the drive is [`Detached`].
     fn verify(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }
@@ -115,8 +116,9 @@ pub trait FileSystem: Send + Sync + Debug + 'static {
     fn reserved_bytes(&self) -> u64 {
         0
     }
-    /// A simulation has one thread, so its calls cannot block. In [`WriterMode::Task`](crate::WriterMode::Task), a task awaits
-    /// this around the calls that would otherwise run on a drive's thread.
+    /// The latency of a simulated disk, whose calls cannot block because the simulation has one thread. In
+    /// [`WriterMode::Task`](crate::WriterMode::Task), a task awaits it before and after the calls that would otherwise run on a
+    /// drive's thread.
     fn simulated_delay(&self, _path: &Path, _point: DelayPoint) -> Option<SimulatedDelay> {
         None
     }

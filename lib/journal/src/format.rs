@@ -23,7 +23,7 @@ pub use layout::BLOCK_BYTES;
 pub(crate) use layout::{STEP_BYTES, block_start, is_small, record_offset, round_up_to_block, stored_bytes};
 pub(crate) use segment::SegmentHeader;
 
-/// The version of all structures, except record lists with shared blocks.
+/// The format version of all structures, except those that need [`VERSION_SHARED`].
 const VERSION: u8 = 1;
 
 /// The version of a group header or footer that lists a record starting inside a block. Other lists keep version 1.
@@ -59,7 +59,7 @@ pub(crate) struct SegmentKey {
     pub nonce: Nonce,
 }
 
-/// The context string separates the kinds of structures.
+/// `context` differs for each kind of structure, so that one kind never passes as another.
 fn checksum(context: &str, parts: &[&[u8]]) -> [u8; CHECKSUM_BYTES] {
     let mut hasher = blake3::Hasher::new_derive_key(context);
     for part in parts {

@@ -106,7 +106,7 @@ impl JournalHandle {
         self.check_length(&append)?;
         let permits = self.acquire_permits(append.stored_bytes()).await?;
         let (done, receiver) = oneshot::channel();
-        // The caller may have been cancelled.
+        // The send fails if the caller was cancelled.
         let done = move |result| drop(done.send(result));
         self.send(Command::append(append, permits, done));
         receiver.await.unwrap_or_else(|_| Err(Arc::new(JournalError::Closed)))
@@ -198,8 +198,8 @@ impl JournalHandle {
         self.control(|journal| journal.check()).await
     }
 
-    /// If nothing was appended since the previous call, records that the last group is complete. Until that is recorded, here or
-    /// by a later group, recovery mistakes a bad block in the group for a torn write, and discards the whole record.
+    /// If nothing was appended since the previous call, writes an empty group to record that the last group was synced. Until a
+    /// later group says so, recovery mistakes a bad block in the last group for a torn write, and discards the affected record.
     pub async fn confirm_if_idle(&self) -> SharedResult<()> {
         self.control(|journal| journal.writer.confirm_if_idle()).await
     }
@@ -243,12 +243,13 @@ impl JournalHandle {
         Ok(())
     }
 
-    /// A record larger than the queue takes all permits, so that it does not wait forever.
+    /// The number of permits for `bytes`. A record larger than the whole queue needs only all of them, so that it does not wait
+    /// forever.
     fn blocks(&self, bytes: u64) -> u32 {
         (bytes / BLOCK_BYTES).clamp(1, u64::from(self.inner.capacity_blocks)) as u32
     }
 
-    /// Acquires all permits at once, which avoids deadlock between partial holders.
+    /// Acquires the permits for `bytes` in one step. Two callers that each held a part of theirs could deadlock.
     async fn acquire_permits(&self, bytes: u64) -> Result<OwnedSemaphorePermit, JournalError> {
         let permits = self.inner.permits.clone().acquire_many_owned(self.blocks(bytes)).await;
         permits.map_err(|_| JournalError::Closed)
@@ -264,14 +265,14 @@ impl JournalHandle {
             action: Box::new(move |journal| {
                 let result = action(journal).map_err(Arc::new);
                 drop(permits);
-                // The caller may have been cancelled.
+                // The send fails if the caller was cancelled.
                 drop(done.send(result));
             }),
         });
         receiver.await.unwrap_or_else(|_| Err(Arc::new(JournalError::Closed)))
     }
 
-    /// If the writer has exited, dropping the command completes it with `Closed`.
+    /// Queues a command. If the writer has exited, the command is dropped, and its caller receives `Closed`.
     fn send(&self, command: Command) {
         drop(self.inner.commands.send(command));
     }

@@ -39,11 +39,12 @@ pub(crate) const NEW_FILE_NAME: &str = "segments.index.new";
 /// The size of the reads and writes at startup.
 const TRANSFER_BYTES: u64 = 4 * 1024 * 1024;
 
-/// How many segments are settled at once when the list of changed segments is full. Appends wait for their syncs.
+/// How many segments are [settled](IndexFile::settle) at once to make room in a full list of changed segments. Appends wait while
+/// these segments are synced.
 const SETTLE_BATCH: usize = 16;
 
-/// A file that cannot be compacted for lack of space is removed when its garbage exceeds this multiple of the threshold
-/// for compaction.
+/// If there is no space to compact the index file, it is removed once its garbage is this many times the amount that triggers a
+/// compaction.
 const GARBAGE_FACTOR_MAX: u64 = 4;
 
 #[derive(Debug)]
@@ -54,7 +55,7 @@ pub(crate) struct IndexFile {
     reserve_bytes: u64,
     /// `None` until the first summary, and after the file was discarded.
     contents: Option<Contents>,
-    /// A discarded file may still exist, or return after a crash.
+    /// Whether a discarded index file has yet to be durably removed. Until then it may exist, or reappear after a crash.
     removal_pending: bool,
     /// Summaries that are not yet written, and their size.
     queued: Vec<Frame>,
@@ -83,10 +84,11 @@ struct SegmentFrames {
 
 #[derive(Debug)]
 enum Change {
-    /// Exactly the records at these offsets were deleted. The list is smaller than the entries that the journal's owner freed in
-    /// its index.
+    /// Exactly the records at these offsets were deleted. The list needs no bound: it takes less memory than the journal's owner
+    /// freed by dropping these records from its index.
     Deletes { offsets: Vec<u32>, tick: u64 },
-    /// The changes are not known. The segment stays listed until it is removed, or is read at a later start.
+    /// The changes are not known, so they cannot be written as a frame. The segment stays in the list of changed segments until
+    /// it is removed, or a later start reads its footer.
     Unknown,
 }
 
@@ -132,8 +134,8 @@ impl IndexFile {
         }
     }
 
-    /// `removed` are the segments that the start has durably removed. A compaction that is due runs to its end, so that
-    /// frequent restarts cannot prevent it.
+    /// Ends the startup. `removed` are the segments that it has durably removed. A compaction that is due runs to its end here,
+    /// because with frequent restarts an incremental one would never finish.
     pub fn finish_start(&mut self, removed: &[u32]) {
         self.write_queued();
         self.forget(removed);
@@ -165,7 +167,7 @@ impl IndexFile {
         self.update(|contents, segments| {
             let is_new = contents.file.end == BLOCK_BYTES;
             match contents.add_summaries(&summaries) {
-                // The other summaries remain valid.
+                // The disk is full. Keep the file, because the summaries that it already has remain valid.
                 Err(error) if is_full(&error) && !is_new => {
                     tracing::warn!(dir = %segments.dir.display(), %error, "cannot extend the index file; the next start will read more segments");
                     Ok(())
@@ -210,7 +212,8 @@ impl IndexFile {
         self.compact(bytes);
     }
 
-    /// Ensures that the next start does not trust the segment's frames. After an error the segment must not be changed.
+    /// Durably lists a segment as changed, so that the next start does not trust its frames. If this fails, the caller must not
+    /// change the segment.
     pub fn list_as_changed(&mut self, ordinal: u32) -> Result<(), JournalError> {
         let changed_max = self.options.changed_segments_max;
         self.update(|contents, _| {
@@ -251,8 +254,8 @@ impl IndexFile {
         self.compact(bytes);
     }
 
-    /// Starts or continues a compaction. Each step copies more than twice the `bytes` that were just appended or became
-    /// garbage, so the copy reaches the end of the file.
+    /// Starts or continues a compaction. Each step copies more than twice the `bytes` that were just appended or became garbage,
+    /// so that the copy catches up with the growing file.
     fn compact(&mut self, bytes: u64) {
         let (step_bytes, reserve_bytes) = (self.options.compaction_step_bytes, self.reserve_bytes);
         self.update(|contents, segments| {
@@ -352,7 +355,8 @@ impl Contents {
                     stored.bytes += frame.stored_bytes();
                     frames.push(frame);
                 }
-                // The segment's removal could not be synced, so a crash may bring it back without its latest punches.
+                // The segment was removed, but that could not be synced. A crash may bring it back without its latest punches, so
+                // keep it listed as changed.
                 _ => drop(self.changed.insert(ordinal, Change::Unknown)),
             }
         }
@@ -390,7 +394,8 @@ impl Contents {
             return Ok(());
         }
         (self.file, self.compaction) = (target.clone(), None);
-        // Summaries are replaced only during startup, before any compaction, so the new file has no replaced frames.
+        // Every frame of a segment in the new file is current, because summaries are replaced only during startup, before any
+        // compaction.
         self.summarized.values_mut().for_each(|frames| frames.start = BLOCK_BYTES);
         self.commit()?;
         segments.files.rename(&segments.dir.join(NEW_FILE_NAME), &segments.dir.join(FILE_NAME))?;
@@ -398,7 +403,8 @@ impl Contents {
     }
 }
 
-/// If `name` is a directory, it is left alone: it cannot be loaded as an index file, so it is harmless.
+/// Removes a file from the journal's directory. A directory of that name is left alone: it cannot be loaded as an index file, so
+/// it is harmless.
 fn remove_if_exists(segments: &Segments, name: &str) -> io::Result<()> {
     match segments.files.remove(&segments.dir.join(name)) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => Ok(()),

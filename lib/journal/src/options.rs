@@ -32,7 +32,7 @@ const SEGMENT_OVERHEAD_BYTES: u64 = 3 * BLOCK_BYTES;
 /// The ratio of live data to the size of a new segment.
 const LIVE_PER_SEGMENT: u64 = 16;
 
-/// A new segment takes at most this fraction of the free space, so that the last of it is not tied up in one segment.
+/// A new segment takes at most the free space divided by this, so that one segment does not tie up the last of the space.
 const FREE_PER_SEGMENT: u64 = 8;
 
 /// The length of a new segment when space is scarce.
@@ -46,7 +46,8 @@ const ZERO_FILL_BYTES_MAX: u64 = 256 * 1024;
 pub struct IndexFileOptions {
     /// The most segments whose deletes are not yet in the index file. A start after a crash must open these segments.
     pub changed_segments_max: usize,
-    /// The minimum that one compaction step reads. Appends wait meanwhile. Less garbage than this is never compacted.
+    /// The minimum number of bytes that one step of the index file's compaction reads, while appends wait. No compaction starts
+    /// for less garbage than this.
     pub compaction_step_bytes: u64,
 }
 
@@ -73,16 +74,17 @@ pub struct Options {
     /// Whether to keep an index file. A journal that has one must always be opened with it, or the file becomes stale.
     pub index_file: Option<IndexFileOptions>,
     pub filesystem: FsCapabilities,
-    /// Provides record timestamps, which are informational.
+    /// The source of the timestamps in records, on which nothing depends.
     pub clock: Arc<dyn Clock>,
     /// Provides segment nonces, which must be unique.
     pub entropy: Arc<dyn Entropy>,
 }
 
 impl Options {
-    /// Fits the headers, the footer and a few small records. Intended for tests.
+    /// The smallest segment size, for tests. It holds the headers, the footer and a few small records.
     pub const SEGMENT_BYTES_MIN: u64 = 16 * BLOCK_BYTES;
-    /// Also the default: large enough that rollover is rare, small enough to scan quickly in recovery.
+    /// The largest and default segment size: large enough that new segments are rarely needed, small enough to scan quickly in
+    /// recovery.
     pub const SEGMENT_BYTES_MAX: u64 = 256 * MIB;
 
     /// The defaults: segments of 256 MiB, no reserve, 256 open files, groups of up to 64 KiB cached, no index file.
@@ -101,8 +103,8 @@ impl Options {
         }
     }
 
-    /// A 256th of the drive, between 8 MiB and 256 MiB, so that unused preallocation is negligible. The owner must
-    /// raise it if its largest record needs more.
+    /// The segment size for a drive: a 256th of it, between 8 MiB and 256 MiB, so that unused preallocation is negligible. The
+    /// caller must raise the result if its largest record needs more.
     pub fn segment_bytes_for(drive_bytes: u64) -> u64 {
         (drive_bytes / 256).next_multiple_of(MIB).clamp(8 * MIB, Self::SEGMENT_BYTES_MAX)
     }
@@ -126,8 +128,8 @@ impl Options {
         self.next_segment_bytes(live_bytes, record_bytes).min(share.max(SHORT_SEGMENT_BYTES).max(needed))
     }
 
-    /// The amount to zero-fill ahead of small groups: small enough to add little latency, and to avoid writing most of
-    /// a short segment twice.
+    /// How far the segment is filled with zeros ahead of small groups at a time. The amount is small, so that it adds little
+    /// latency and most of a short segment is not written twice.
     pub(crate) fn zero_fill_bytes(&self) -> u64 {
         (self.segment_bytes / 16).min(ZERO_FILL_BYTES_MAX).next_multiple_of(BLOCK_BYTES)
     }

@@ -22,18 +22,20 @@ pub(crate) fn punch(file: &dyn File, key: &SegmentKey, location: RecordLocation)
         let begin = block_start(location.offset);
         let length = location.end() - begin;
         match file.punch(begin, length) {
-            // A hole may need a block for the file's extent tree, which some filesystems refuse when they are full.
+            // Punching can fail on a full filesystem, because the hole may need another block for the file's extent tree. Then
+            // overwrite the envelope instead.
             Err(error) if error.kind() == io::ErrorKind::Unsupported || is_full(&error) => {}
             result => return result.map(|()| length),
         }
     }
-    // The blocks stay allocated, but a zeroed envelope marks the record as deleted. Only the envelope is written, so if
-    // a crash leaves it valid, the rest of the record is intact too.
+    // Without a hole, the blocks stay allocated, and an envelope of zeros marks the record as deleted. Nothing else is
+    // overwritten, so if a crash loses this write, the whole record is still intact.
     file.write_all_vectored_at(&[Bytes::from_static(&ZEROS)], location.offset)?;
     Ok(0)
 }
 
-/// Whether no other record starts in a small record's block. Scanning the block avoids reading the segment's index.
+/// Whether a small record is the last live one in its block. Scanning the block for envelopes avoids reading the segment's list
+/// of records.
 fn is_last(file: &dyn File, key: &SegmentKey, location: RecordLocation) -> io::Result<bool> {
     let mut block = [0; BLOCK_BYTES as usize];
     let begin = block_start(location.offset);

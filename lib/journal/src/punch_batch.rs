@@ -46,7 +46,7 @@ impl PunchBatch {
 pub(crate) struct BatchFinder {
     /// The last footer read. The next batch is usually in the same segment.
     footer: Option<Footer>,
-    /// Segments that are no longer searched. A failing footer read can block appends for seconds.
+    /// Segments whose footer could not be used. They are not tried again, because a failing read can block appends for seconds.
     skipped: BTreeSet<u32>,
 }
 
@@ -100,7 +100,8 @@ pub(crate) fn is_eligible(segments: &Segments, location: RecordLocation) -> bool
     !is_small(location.length) && location.length < BATCH_BYTES_MAX && is_sealed()
 }
 
-/// Whether another candidate is within one group header's distance, which makes reading the footer worthwhile.
+/// Whether another candidate is at most one block (a group header) away from `location`. Only then is reading the footer
+/// worthwhile.
 pub(crate) fn has_adjacent_candidate(location: RecordLocation, candidates: &DeleteCandidates) -> bool {
     let follow = |first: RecordLocation, second: RecordLocation| {
         first.segment == second.segment && second.offset <= first.end() + BLOCK_BYTES
@@ -109,7 +110,7 @@ pub(crate) fn has_adjacent_candidate(location: RecordLocation, candidates: &Dele
         || candidates.range(location..).nth(1).is_some_and(|(&behind, _)| follow(location, behind))
 }
 
-/// Returns `None` if the filesystem cannot punch holes.
+/// Reads the segment's footer, or returns `None` if the filesystem cannot punch holes, which makes batches useless.
 fn footer_for_holes(file: &dyn File, key: &SegmentKey) -> io::Result<Option<Footer>> {
     let length = file.len()?;
     if HoleSupport::probe(file, length)? == HoleSupport::Unsupported {
@@ -149,7 +150,8 @@ fn batch_from_footer(
         last += 1;
     }
     let starts_group = |n: &usize| listed.get(*n).is_none_or(|entry| entry.offset > listed[n - 1].end());
-    // If the batch ends inside a group, that group must keep its header, so only one side of the header is punched now.
+    // If the batch ends in the middle of a group, the rest of that group still needs the group's header, so the hole must not
+    // cover it. Keep only the side of that header on which `location` lies.
     match (first + 1..=last + 1).rfind(starts_group) {
         Some(group) if at < group => last = group - 1,
         Some(group) => first = group,

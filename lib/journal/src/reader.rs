@@ -146,8 +146,8 @@ impl Reader {
         self.split(&segment.key, location, expected, &buffer.into_bytes())
     }
 
-    /// Reads from the device which records of a segment a restart would find. Verifies the footer or, if there is none yet, all
-    /// record headers. Blocks.
+    /// Lists the records that a restart would find in a segment, reading from the device instead of the page cache. Verifies the
+    /// footer or, if there is none yet, all record headers. Blocks.
     ///
     /// Fails with [`JournalError::Damaged`] if a restart would report damage. May also fail with [`JournalError::Gone`] or
     /// [`JournalError::Io`].
@@ -155,7 +155,8 @@ impl Reader {
         crate::recovery::verify::list_on_device(&self.segments, segment)
     }
 
-    /// Whether the first block of the location's segment, or of the oldest or newest segment, is readable. Blocks.
+    /// Tells a bad block from a failed device: returns whether the first block of the location's segment, or of the oldest or
+    /// newest segment, is readable. Blocks.
     pub fn is_device_readable(&self, location: RecordLocation) -> bool {
         let all = self.segments();
         let probes = [Some(location.segment), all.first().copied(), all.last().copied()];

@@ -36,7 +36,7 @@ impl Append {
         &self.name
     }
 
-    /// The length of the record's future [`RecordLocation`].
+    /// The record's length without padding, as it will appear in its [`RecordLocation`].
     pub fn length(&self) -> u64 {
         self.body_start() + self.body_bytes as u64
     }

@@ -16,11 +16,11 @@ mod scan;
 mod source;
 pub(crate) mod verify;
 
-/// Callbacks from [`Journal::open`](crate::Journal::open). All `verify` calls come first, then the reports, each in
-/// segment and offset order. Reported records are synced, and may be served, only after `open` returns.
+/// Callbacks from [`Journal::open`](crate::Journal::open). All calls of `verify` come first, then those of `found` and `damaged`,
+/// each in segment and offset order. A reported record may be served only after `open` returns, when it is known to be synced.
 pub trait RecoveryHandler {
-    /// Checks a record's body against its already verified header. Called only for records after the last durable end,
-    /// which may be torn. If a read fails, the result is ignored.
+    /// Checks a record's body against its already verified header. Called only for records that no later group confirms as
+    /// synced, and which may therefore be torn. If a read of `body` fails, the result is ignored.
     fn verify(&mut self, record: &RecordHeader, body: &BodyReader<'_>) -> bool;
 
     /// Reports a live record. There may be millions.
@@ -64,8 +64,8 @@ impl std::fmt::Debug for BodyReader<'_> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DamageKind {
-    /// Incomplete data after the last durable end. It was probably never acknowledged, but may be the last acknowledged
-    /// group, because no later group records its end.
+    /// Incomplete data that no later group confirms as synced. It was probably never acknowledged, but it could also be the last
+    /// acknowledged group, damaged afterwards.
     Torn,
     /// Data that was durable and is now corrupt. If it has a name, this copy of the record is lost.
     Damaged,
@@ -99,7 +99,8 @@ pub struct RecoveryReport {
     pub segments_unsealed: u64,
     /// Files that are named like segments but contain no journal data. They are left unchanged.
     pub segments_unknown: u64,
-    /// Whether the newest segment is among `segments_unknown` and may have had records. The next append starts a newer segment.
+    /// Whether the newest segment's file was overwritten with unrecognizable data, so that records may be lost. It is counted in
+    /// `segments_unknown`, and the next append starts a new segment.
     pub newest_overwritten: bool,
     pub records: u64,
     /// Punched records.
@@ -112,7 +113,7 @@ pub struct RecoveryReport {
     pub unreadable: u64,
     /// Bytes truncated after the last intact record of a segment.
     pub truncated_bytes: u64,
-    /// Direct I/O was unavailable, so data after the durable end was read from the page cache. That is a risk only if a
+    /// Whether direct I/O was unavailable, so that possibly unsynced data was read from the page cache. That is a risk only if a
     /// sync failed and the machine has not been rebooted since.
     pub used_page_cache: bool,
     /// Up to [`RecoveryReport::FOREIGN_MAX`] names of unrelated files in the directory. They are left unchanged.

@@ -5,8 +5,8 @@
 //! | header | group | group | ... | footer |
 //! ```
 //!
-//! The footer goes into preallocated space before the rest is freed, so sealing needs no free space. After a crash in
-//! between, the file does not end in a footer and is scanned and sealed again.
+//! The footer is written into preallocated space before the truncation frees the rest, so sealing needs no free space. After a
+//! crash between the two steps, the file does not end in a footer, and recovery scans and seals it again.
 
 use std::io;
 

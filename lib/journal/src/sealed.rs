@@ -15,7 +15,8 @@ use crate::reader::decode_header;
 /// Returns `Decoded::Invalid` if the file has no footer. After an I/O error a footer may exist, so the caller must not
 /// overwrite its position.
 pub(crate) fn read_footer(file: &dyn File, ordinal: u32, length: u64) -> io::Result<Decoded<Footer>> {
-    // A footer can extend a segment beyond its allocation, but never to twice the size.
+    // Reject lengths that no sealed segment has. The upper limit is generous, because a footer can extend a segment beyond its
+    // allocation.
     if length < 2 * BLOCK_BYTES || !length.is_multiple_of(BLOCK_BYTES) || length > 2 * Options::SEGMENT_BYTES_MAX {
         return Ok(Decoded::Invalid);
     }
@@ -30,7 +31,7 @@ pub(crate) fn read_footer(file: &dyn File, ordinal: u32, length: u64) -> io::Res
 /// Whether holes can be used to detect deleted records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HoleSupport {
-    /// A large record that is not in a hole is live, without reading it.
+    /// Deletes leave holes, so a large record that is not in a hole is known to be live without reading it.
     Supported,
     /// Deleted records were overwritten with zeros, which are not holes.
     Unsupported,
@@ -60,7 +61,8 @@ pub(crate) enum Presence {
 /// Checks the records of a footer, in order.
 pub(crate) struct PresenceChecker<'a> {
     file: &'a dyn File,
-    /// The last block read, or `None` for its data if the read failed. Small records share it.
+    /// The offset and data of the last block that was read, kept because small records share blocks. The data is `None` if the
+    /// read failed.
     block: Option<(u64, Option<Bytes>)>,
 }
 
@@ -69,8 +71,8 @@ impl<'a> PresenceChecker<'a> {
         Self { file, block: None }
     }
 
-    /// Checks whether a record was punched. A large record that is not in a hole is live. For any other, the header is read and
-    /// verified: a reported hole proves nothing.
+    /// Checks whether a record was deleted. A large record that is not in a hole is live. Otherwise the record's header is read
+    /// and verified, even in a hole, because filesystems have reported false holes.
     pub fn presence(&mut self, key: &SegmentKey, entry: &Entry, holes: HoleSupport) -> io::Result<Presence> {
         let (Some(info), EntryKind::Record) = (entry.info(key.ordinal), entry.kind) else {
             return Ok(Presence::Deleted);
@@ -83,12 +85,12 @@ impl<'a> PresenceChecker<'a> {
                 Err(error) => return Err(error),
             }
         }
-        // The footer's checksum covers the length, and a header is at most 1 MiB.
+        // The allocation is bounded: the length comes from the checksummed footer, and a header is at most 1 MiB.
         let front_bytes = usize::try_from(info.body_start).expect("the header length fits in usize");
         Ok(match decode_header(key, entry.offset, &self.front(entry, front_bytes)?) {
             Decoded::Valid(header) if header.info == info => Presence::Live,
             Decoded::Zero => Presence::Deleted,
-            // A record of a newer version is reported when it is read.
+            // A record in a newer format counts as live. Reading it reports the error.
             Decoded::Newer(_) => Presence::Live,
             Decoded::Valid(_) | Decoded::Invalid => Presence::Damaged,
         })
@@ -119,8 +121,8 @@ impl<'a> PresenceChecker<'a> {
     }
 }
 
-/// Syncs a sealed segment and checks that the device has its footer, and zeros in place of the `deleted` records. After a
-/// failed sync in an earlier process, they may exist only in the page cache.
+/// Syncs a sealed segment, and checks that the device really has its footer, and zeros in place of the `deleted` records. After a
+/// failed sync in an earlier process, those writes may exist only in the page cache.
 pub(crate) fn is_durable(file: &dyn File, footer: &Footer, length: u64, deleted: &[u64]) -> io::Result<bool> {
     file.sync_data()?;
     let read = |offset: u64, length: u64| {

@@ -23,7 +23,8 @@ pub(crate) struct SegmentUsage {
     pub punched_bytes: u64,
     pub damaged_bytes: u64,
     pub has_deletes: bool,
-    /// Whether each large record is known to have its own filesystem extent. False for segments that an earlier process wrote.
+    /// Whether each large record was allocated as a separate filesystem extent, so that punching it frees its space on btrfs.
+    /// False for segments that an earlier process wrote, for which this is not known.
     pub has_own_extents: bool,
     /// A sealed segment receives no more appends and is removed with its last record.
     pub sealed: bool,
@@ -71,7 +72,7 @@ impl Segment {
     }
 }
 
-/// Locks are never held across a system call.
+/// All segments of one journal. Its locks are never held across a system call.
 #[derive(Debug)]
 pub(crate) struct Segments {
     pub files: Arc<dyn FileSystem>,
@@ -160,7 +161,8 @@ impl Segments {
     pub fn keep_open(&self, ordinal: u32, file: Arc<dyn File>) {
         // Close the evicted file after the lock is released.
         let _closed = self.open_files().insert(ordinal, file);
-        // The segment may have been removed while a reader opened it. An open file would keep its blocks allocated.
+        // If the segment was removed while a reader opened it, close the file again, because an open file keeps its blocks
+        // allocated.
         if self.get(ordinal).is_none() {
             self.open_files().files.remove(&ordinal);
         }

@@ -1,4 +1,4 @@
-//! Space accounting for a journal, against which an owner's ledger is checked.
+//! Space accounting for a journal. Its owner can check its own totals against these.
 
 /// `length_bytes` is the sum of the live, punched, damaged, overhead and unused bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -11,12 +11,12 @@
 //! the clean shutdown marker   requires  all of the above
 //! ```
 //!
-//! Space ahead of consecutive small groups is zero-filled. The first sync of preallocated, unwritten blocks also
-//! commits the filesystem's own journal, which costs twice as much as the data sync; overwriting written blocks does
-//! not. See ADR 0023.
+//! When small groups follow each other, the space ahead of them is filled with zeros. The first sync of a preallocated, unwritten
+//! block must also commit the filesystem's own journal, which costs twice as much as the data sync. Overwriting the zeros avoids
+//! that cost. See ADR 0023.
 //!
-//! After a failed write or sync, the state of the device is unknown and a retry proves nothing. The writer is then
-//! poisoned until recovery has read the segment with direct I/O.
+//! After a failed write or sync, the state of the device is unknown, and even a successful retry does not show that the data is
+//! durable. The writer is then poisoned: it rejects writes until recovery has read the segment with direct I/O.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -48,13 +48,15 @@ use crate::segments::{Segment, SegmentUsage, Segments};
 /// Bounds the size of a group header.
 pub const GROUP_RECORDS_MAX: usize = 1024;
 
-/// Bounds the latency of a group's first record. A single record may be larger.
+/// The most bytes in one group, which bounds how long its first record waits for the others to be written. A group of one record
+/// may be larger.
 pub const GROUP_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Bounds the in-memory entry list and the footer that recovery reads.
 const SEGMENT_RECORDS_MAX: usize = 64 * 1024;
 
-/// Groups up to this size trigger zero-fill. For larger ones, writing the blocks twice costs more than it saves.
+/// Only groups up to this size get the space ahead of them filled with zeros. For larger ones, writing the blocks twice costs
+/// more than the faster sync saves.
 const SMALL_GROUP_BYTES_MAX: u64 = 16 * 1024;
 
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
@@ -66,7 +68,7 @@ pub(crate) struct ActiveSegment {
     /// The offset of the next group.
     pub end: u64,
     pub zeroed_end: u64,
-    /// Whether the last group was small, which predicts the next.
+    /// Whether the last group was small, in which case the next is expected to be small too.
     pub after_small: bool,
     pub entries: Vec<Entry>,
     pub entries_bytes: usize,
@@ -87,7 +89,7 @@ impl ActiveSegment {
     }
 
     fn mark_deleted(&mut self, location: RecordLocation) {
-        // A record that recovery rejected is missing or damaged in the list, and stays so.
+        // A record that recovery rejected is either absent from `entries` or listed as damaged. Leave it that way.
         if let Ok(at) = self.entries.binary_search_by_key(&location.offset, |entry| entry.offset)
             && self.entries[at].kind == EntryKind::Record
         {
@@ -100,7 +102,8 @@ impl ActiveSegment {
         group_end - self.end <= SMALL_GROUP_BYTES_MAX
     }
 
-    /// The end of the range to zero-fill after this group, if any. A small group among large ones gets none.
+    /// If the space after this group should be filled with zeros, returns the end of that range. It is filled only if this group
+    /// and the previous one are small, and the zeros from last time are used up.
     fn zero_fill_end(&self, group_end: u64, zero_fill_bytes: u64) -> Option<u64> {
         let small = self.after_small && self.is_small(group_end);
         let zeroed_end = (group_end + zero_fill_bytes).min(self.length());
@@ -162,7 +165,8 @@ impl Writer {
         let durable = active
             .as_ref()
             .map_or(DurableEnd::default(), |a| DurableEnd { segment: a.segment.key.ordinal, offset: a.end });
-        // No zero-fill with copy-on-write, where only the first write to a block uses its preallocated space.
+        // Do not fill with zeros on a copy-on-write filesystem. There the zeros would use up the preallocated space, and the real
+        // data would need new blocks.
         let copies_on_write = matches!(segments.files.allocation(&segments.dir), Ok(Allocation::CopyOnWrite));
         Self {
             zero_fill_bytes: if copies_on_write { 0 } else { options.zero_fill_bytes() },
@@ -195,8 +199,9 @@ impl Writer {
         &*self.options.clock
     }
 
-    /// Commits one group of at least one record from the front of the queue and returns the locations. On error the
-    /// queue is unchanged, unless the allocation, the write or the sync failed; that group's outcome is unknown.
+    /// Writes and syncs one group of at least one record from the front of the queue, and returns the locations. If the
+    /// allocation, the write or the sync fails, these records have left the queue and may or may not be stored. Other errors
+    /// leave the queue unchanged.
     pub fn append_some(&mut self, queue: &mut VecDeque<Append>) -> Result<Vec<RecordLocation>, JournalError> {
         self.check_not_poisoned()?;
         let first = queue.front().expect("there is something to append");
@@ -276,7 +281,7 @@ impl Writer {
                     }
                 }
                 Err(JournalError::Gone(_)) => {}
-                // The segment remains to be synced.
+                // Leave the segment in `punched`, so that the next sync tries again.
                 Err(error) => return Err(error),
             }
             self.punched.remove(&ordinal);
@@ -319,7 +324,7 @@ impl Writer {
         let (segment, file) = match read {
             Ok(_) => self.segments.file(location)?,
             Err(JournalError::Gone(_)) => return Ok(false),
-            // The record's own name is unreadable, so check it against the segment's index.
+            // The record's envelope is corrupt, so verify its name against the segment's list of records instead.
             Err(error @ JournalError::Damaged { .. }) => {
                 let (segment, file) = self.segments.file(location)?;
                 if !self.is_listed(&file, location, expected) {
@@ -332,7 +337,7 @@ impl Writer {
         };
         self.list_as_changed(location.segment)?;
         let failed = |source| JournalError::io("punch", &self.segments.path(location.segment), source);
-        // Mark the segment first, because a failed write may still take effect.
+        // Mark the segment as needing a sync before the punch, because even a failed punch may take effect.
         self.punched.insert(location.segment);
         let freed_bytes = punch(&*file, &segment.key, location).map_err(failed)?;
         if let Some(active) = self.active.as_mut().filter(|active| active.segment.key.ordinal == location.segment) {
@@ -385,7 +390,8 @@ impl Writer {
         }
         let counts = self.segments.update(segment, |counts| {
             counts.has_deletes = true;
-            // A record that recovery rejected was never counted, so the counts may be low until the next start.
+            // The caller may delete a record that recovery rejected and so never counted. The counts are then too low until the
+            // next start, and must not underflow.
             counts.live_records = counts.live_records.saturating_sub(locations.len() as u64);
             counts.live_bytes =
                 counts.live_bytes.saturating_sub(locations.iter().map(RecordLocation::stored_bytes).sum());
@@ -393,7 +399,8 @@ impl Writer {
             counts.punched_bytes = (counts.punched_bytes + freed_bytes).min(counts.end.saturating_sub(held_bytes));
         });
         let seems_empty = counts.sealed && counts.live_records == 0;
-        // The records are deleted regardless. Returning an error would make the owner index them again.
+        // Only log a failure to remove the segment. The records are deleted anyway, and an error would make the owner add them to
+        // its index again.
         if seems_empty && let Err(error) = self.remove_if_empty(file, segment.key.ordinal) {
             tracing::warn!(%error, "failed to remove an empty segment; it will be removed at the next start");
         }
@@ -433,7 +440,7 @@ impl Writer {
                 continue;
             }
             let path = self.segments.path(ordinal);
-            // If removal fails, the segment remains readable.
+            // Remove the file before the table entry, so that the segment remains readable if the removal fails.
             self.segments.files.remove(&path).map_err(|source| JournalError::io("remove", &path, source))?;
             self.segments.remove(ordinal);
             self.unreadable.remove(&ordinal);
@@ -444,7 +451,8 @@ impl Writer {
         self.sync_removals().map(|()| removed)
     }
 
-    /// Until this succeeds, a removed segment may return after a crash, without its latest punches.
+    /// Syncs the directory after segments were removed. Until this succeeds, a crash may bring such a segment back, without its
+    /// latest punches.
     fn sync_removals(&mut self) -> Result<(), JournalError> {
         if !self.removed.is_empty() {
             let dir = &self.segments.dir;
@@ -541,9 +549,9 @@ impl Writer {
         Ok(locations)
     }
 
-    /// If segments are not preallocated, allocates from the end of the written part up to each of `ends`. Unlike a write, an
-    /// allocation can hit a quota without poisoning the journal. On btrfs, punching a record also frees its space if the record
-    /// has its own extent.
+    /// Where segments are not preallocated, allocates the space for the next write, as one filesystem extent up to each offset in
+    /// `ends`. Running out of space here, unlike in the write, does not poison the journal. Separate extents also let btrfs free
+    /// a record's space when it is punched.
     fn allocate_extents(&mut self, ends: impl IntoIterator<Item = u64>) -> Result<(), JournalError> {
         let Some(active) = self.active.as_ref().filter(|_| !self.options.filesystem.preallocates) else {
             return Ok(());
@@ -558,14 +566,15 @@ impl Writer {
         }
     }
 
-    /// Starts a new segment that fits a record of this size. The old one is sealed only if there is space for the new
-    /// one, so it can still accept smaller records.
+    /// Seals the active segment and starts one that holds a record of this size. If there is no space for the new one, the old
+    /// one stays active, and can still accept smaller records.
     fn roll(&mut self, record_bytes: u64) -> Result<(), JournalError> {
         let segment_bytes = self.plan_segment(record_bytes)?;
         self.seal_active()?;
         let shortest = self.options.fitting_segment_bytes(0, record_bytes, 0);
         match self.create_segment(segment_bytes) {
-            // Another program took the space after it was measured. A short segment may still fit into a reserve.
+            // Another program took the space after it was measured. A short segment may still fit in the drive's metadata
+            // reserve.
             Err(JournalError::Full { .. }) if shortest < segment_bytes => self.create_segment(shortest),
             begun => begun,
         }
@@ -595,7 +604,8 @@ impl Writer {
                 self.active = Some(ActiveSegment::new(segment, file, BLOCK_BYTES, Vec::new(), false));
                 Ok(())
             }
-            // Another program took the space after it was measured. Only an empty file was created.
+            // Another program took the space after it was measured. Only an empty file was created, so remove it and do not
+            // poison the journal.
             Err(("allocate", source)) if is_full(&source) => match self.segments.files.remove(&path) {
                 Ok(()) => Err(self.full(segment_bytes)),
                 Err(source) => self.poison("remove", path, source),

@@ -90,14 +90,16 @@ const SINES: Sines = [
     ],
 ];
 
-/// Computes the new `a`. `b` comes from the previous step, so everything that does not depend on it is computed first.
+/// One step of MD5, which computes the new `a`. It must wait for `b` from the previous step, so the terms without `b` are added
+/// first.
 #[inline(always)]
 fn step(round: usize, step: usize, [a, b, c, d]: [u32; 4], message: &[u32; 16], sines: &Sines) -> u32 {
     let word = [step, 5 * step + 1, 3 * step + 5, 7 * step][round];
     let early = message[word % 16].wrapping_add(sines[round][step]).wrapping_add(a);
     let sum = match round {
         0 => early.wrapping_add(d ^ (b & (c ^ d))),
-        // The two terms have no bits in common, so they can be added separately.
+        // This round's function is `(c & !d) | (b & d)`. The two terms have no bits in common, so they can be added one by one,
+        // with `b` last.
         1 => early.wrapping_add(c & !d).wrapping_add(b & d),
         2 => early.wrapping_add(b ^ (c ^ d)),
         _ => early.wrapping_add(c ^ (b | !d)),
@@ -150,7 +152,8 @@ fn compress_with<const L: usize>(
     runs: [&[Block]; L],
     transpose: impl Fn([&Block; L]) -> [Lanes<L>; 16],
 ) -> [Lanes<L>; 4] {
-    // The compiler would add known constants last, which puts them on the critical path of every step.
+    // Hide the constants from the compiler. It would add known constants last, which lengthens the chain of dependent
+    // instructions in every step.
     let sines = &std::hint::black_box(SINES);
     for at in 0..runs[0].len() {
         let messages = transpose(runs.map(|run| &run[at]));

@@ -149,7 +149,7 @@ pub fn advance(streams: &mut [(&mut Md5, &[Block])]) {
             compress(&mut single.state, run);
             single.length += (run.len() * BLOCK_BYTES) as u64;
         }
-        // Unused lanes cost nothing extra.
+        // Use the widest vectors even for fewer streams, because unused lanes cost nothing extra.
         _ if lanes() == LANES_MAX => advance_in::<LANES_MAX>(streams, compress_eight_lanes),
         _ => advance_in::<LANES>(streams, compress_lanes),
     }

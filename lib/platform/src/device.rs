@@ -65,8 +65,8 @@ pub struct Disk {
     pub rotational: bool,
 }
 
-/// Identifies the running kernel, within which disk names and device numbers are unique. The portable fallback gives every
-/// machine the same id, so that two nodes never count one disk twice.
+/// An id of the running kernel. Disk names and device numbers are comparable only between nodes with the same id. The portable
+/// fallback gives every machine the same id, so that one disk is never mistaken for two.
 pub fn kernel_id() -> Option<String> {
     if crate::is_portable() {
         return Some("unknown".to_owned());
@@ -85,14 +85,16 @@ pub fn is_media_error(error: &io::Error) -> bool {
     }
 }
 
-/// Blocks, possibly for long if the disk hangs. The portable fallback finds neither the mount nor any disk.
+/// Finds the filesystem and the disks that store a directory. Blocks, possibly for long if the disk hangs. The portable fallback
+/// finds neither.
 pub fn locate_directory(directory: &Path) -> DeviceLocation {
     let mut location = DeviceLocation::default();
     let found = match fs::canonicalize(directory) {
         Ok(found) => found,
         Err(error) => {
             location.problem = Some(error.to_string());
-            // The path still identifies the mount, unless a link leads elsewhere.
+            // The directory is inaccessible, but its path still tells on which mount it is, unless the path contains a symbolic
+            // link.
             if directory.ancestors().any(Path::is_symlink) {
                 return location;
             }
@@ -115,7 +117,7 @@ pub fn locate_directory(directory: &Path) -> DeviceLocation {
     location
 }
 
-/// The deepest mount that contains a path; of several at one mount point, the last.
+/// The deepest mount that contains a path. If several share that mount point, returns the last, which hides the others.
 fn mount_of(mountinfo: &str, path: &Path) -> Option<Mount> {
     let mounts = mountinfo.lines().filter_map(|line| {
         let (left, right) = line.split_once(" - ")?;

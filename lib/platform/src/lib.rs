@@ -1,5 +1,5 @@
-//! Calls that differ between operating systems. Each has an implementation for Linux and a portable fallback, which macOS
-//! uses. A fallback may be slower or know less, but never reports something that it has not done (ADR 0122).
+//! Calls that differ between operating systems. Each has an implementation for Linux and a portable fallback, which macOS uses. A
+//! fallback may be slower or return less information, but it never reports success for something that it did not do (ADR 0122).
 
 #![cfg_attr(not(target_os = "linux"), allow(unused_variables, reason = "some fallbacks do nothing"))]
 

@@ -7,7 +7,7 @@ use std::process::Command;
 pub fn prefer_huge_pages(memory: &memmap2::MmapMut, offset: usize, length: usize) {
     #[cfg(target_os = "linux")]
     if !crate::is_portable() {
-        // Small pages are slower but work.
+        // Ignore a failure: small pages are slower, but work.
         memory.advise_range(memmap2::Advice::HugePage, offset, length).unwrap_or_default();
     }
 }
@@ -15,11 +15,11 @@ pub fn prefer_huge_pages(memory: &memmap2::MmapMut, offset: usize, length: usize
 /// How much memory this process may use, if known: the machine's RAM, or the lowest limit of its control groups.
 pub fn limit_bytes() -> Option<u64> {
     if crate::is_portable() {
-        // Only macOS has this variable.
+        // Only macOS has `hw.memsize`. Elsewhere the result is `None`.
         let output = Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output().ok()?;
         return str::from_utf8(&output.stdout).ok()?.trim().parse().ok();
     }
-    // Most of these files do not exist, which means that there is no limit.
+    // Most of the cgroup files that may hold a limit do not exist. A missing file means no limit.
     lowest_limit(|path| std::fs::read_to_string(path).ok())
 }
 

@@ -9,7 +9,8 @@ use std::{fs, io};
 use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, setrlimit, test_kill_process};
 
-/// `OPEN_MAX` of macOS. There the hard limit is "unlimited", but a soft limit above this value may be refused or ignored.
+/// The soft limit on open files that the fallback requests: `OPEN_MAX` of macOS. There the hard limit is "unlimited", but a
+/// higher soft limit may be refused or ignored.
 const PORTABLE_OPEN_FILES: u64 = 10_240;
 
 /// Raises the soft limit on open files, which is often 1,024 on Linux and 256 on macOS.

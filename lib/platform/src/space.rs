@@ -43,7 +43,8 @@ fn space_of(stat: &StatVfs, filesystem: &StatFs) -> Space {
 /// Returns `None` if quotas are off, or if sysfs does not show them, as before Linux 5.9.
 #[cfg(target_os = "linux")]
 fn within_subvolume_quota(mut space: Space, fsid: u64) -> Option<Space> {
-    // btrfs forms the fsid by XOR of both halves of its UUID and the number of the subvolume.
+    // Find the subvolume's quota group. btrfs forms `fsid` as the XOR of the two halves of its UUID and the subvolume's number,
+    // so XOR with the right UUID yields that number.
     let group = std::fs::read_dir("/sys/fs/btrfs").ok()?.flatten().find_map(|entry| {
         let uuid = u128::from_str_radix(&entry.file_name().to_str()?.replace('-', ""), 16).ok()?;
         let subvolume = u32::try_from((uuid >> 64) as u64 ^ uuid as u64 ^ fsid.rotate_left(32)).ok()?;
@@ -101,7 +102,8 @@ pub fn next_data(file: &File, offset: u64) -> io::Result<Option<u64>> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// How a filesystem assigns space. A quick probe cannot detect this, because btrfs updates its free space only every 30 seconds.
+/// How a filesystem allocates space. This is derived from its type, because a quick probe cannot measure it: btrfs updates its
+/// free space only every 30 seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Allocation {
     /// The blocks that a file reports are the blocks that it occupies: ext4, XFS and tmpfs.
@@ -111,7 +113,7 @@ pub enum Allocation {
     Unknown,
 }
 
-/// The fallback knows no filesystem.
+/// Looks up how the file's type of filesystem allocates space. The portable fallback always returns `Unknown`.
 pub fn allocation(file: impl AsFd) -> io::Result<Allocation> {
     #[cfg(target_os = "linux")]
     if !crate::is_portable() {

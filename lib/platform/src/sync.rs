@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 /// Makes a directory, its name and everything below it durable. `opened` must be a file in `dir` that was opened before the
-/// writes, because Linux reports only errors that occur after the open.
+/// writes, because `syncfs` reports only the write errors that occurred after its descriptor was opened.
 pub fn sync_tree(dir: &Path, opened: &File) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if !crate::is_portable() {

@@ -9,8 +9,8 @@ use http::header::{DATE, SERVER};
 use crate::object::parse_http_time;
 use crate::{ListQuery, Request, S3Client, S3Error};
 
-/// Whether a server may take this key for another one, which the caller was not authorized for. MinIO serves `a` for `/a`, and stores
-/// `a/` as `a__XLDIR__`. A segment `..` could also leave the target's prefix or bucket.
+/// Whether a server might treat this key as a different key, for which the caller was not authorized. MinIO serves `a` for `/a`,
+/// and stores `a/` as `a__XLDIR__`. A `..` segment could also lead out of the prefix or the bucket.
 pub fn is_ambiguous(key: &str) -> bool {
     let mut segments = key.strip_suffix('/').unwrap_or(key).split(['/', '\\']);
     key.ends_with("__XLDIR__") || segments.any(|segment| matches!(segment.trim(), "" | "." | ".."))

@@ -19,20 +19,20 @@ use crate::signature::{self, Signer};
 use crate::xml::Element;
 use crate::{Bandwidth, ErrorKind, RemoteBucket, Request, S3Error, encode_path, write};
 
-/// The timeout of a request without data. A transfer gets additional time at [`BYTES_PER_SECOND_MIN`].
+/// The timeout of a request without data. A transfer also gets the time that its data takes at [`BYTES_PER_SECOND_MIN`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const BYTES_PER_SECOND_MIN: u64 = 32 << 10;
 
 /// S3 expects its clients to retry a lost connection or a server error.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(500)];
 
-/// A page of a listing has up to 1,000 keys of 1,024 bytes, each of which may be percent-encoded.
+/// The limit for a response that is not about one object. It fits a listing of 1,000 keys of 1,024 bytes, all percent-encoded.
 const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 
 /// The limit for an object's tags or an error document. It is low because hundreds of requests can be in flight.
 const OBJECT_DOCUMENT_BYTES_MAX: usize = 64 << 10;
 
-/// The fastest response time expires after this long, because the route to the server may change.
+/// How long the shortest response time is remembered. It must expire, because the route to the server may change.
 const LATENCY_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A parsed `http[s]://HOST[:PORT][/BUCKET[/PREFIX]]`.
@@ -78,7 +78,7 @@ impl fmt::Debug for S3Access {
     }
 }
 
-/// Takes the place of the network for all S3 targets, in a simulation. It bounds the time of an exchange itself.
+/// Replaces the network for S3 requests in a simulation. The client applies no timeout to it, so an implementation needs its own.
 pub trait S3Transport: fmt::Debug + Send + Sync {
     fn send(&self, request: http::Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, HttpError>>;
 }
@@ -128,7 +128,8 @@ impl S3Client {
         &self.url
     }
 
-    /// The shortest recent response time, which excludes queues as far as possible. Zero before the first response.
+    /// An estimate of the round-trip time: the shortest recent response time, which includes the least queueing. Zero before the
+    /// first response.
     pub fn latency(&self) -> Duration {
         self.fastest.lock().map_or(Duration::ZERO, |(latency, _)| latency)
     }
@@ -204,7 +205,8 @@ impl S3Client {
         }
     }
 
-    /// Redacts the session token from the error. The server has never seen the secret key, so cannot repeat it.
+    /// Converts a failed response to an error, and redacts the session token from it. The secret key is never sent, so the server
+    /// cannot repeat it.
     fn error(&self, response: &Response<Bytes>, names_object: bool) -> S3Error {
         S3Error::from_response(response, names_object, self.access.session_token.as_deref().map(String::as_str))
     }

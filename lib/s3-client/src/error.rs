@@ -108,7 +108,7 @@ impl S3Error {
             text if text.is_empty() => format!("{} {code}", response.status()).trim_end().to_owned() + advice,
             text => format!("{status} {code}: {text}{advice}"),
         };
-        // S3 has no error code for a bucket without Object Lock, so match AWS's message, which other servers repeat.
+        // S3 has no error code for a bucket without Object Lock, so match the text of AWS's message, which other servers copy.
         let lacks_object_lock =
             kind == Permanent && message.replace(' ', "").contains("missingObjectLockConfiguration");
         Self { kind, status, code, lacks_object_lock, is_too_large: false, message }

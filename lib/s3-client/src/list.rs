@@ -156,13 +156,13 @@ impl RemoteBucket {
     }
 }
 
-/// Fetches a page of versions in their true order. Some servers list versions and delete markers as two groups. Others keep the
-/// true order, which is more reliable than timestamps: those may be equal, or come from a clock that was set back. A page with
-/// all entries of one type before those of the other can come from either kind of server.
+/// Fetches a page of versions in their true order. Some servers send a page's versions and delete markers as two groups, which
+/// must be merged by time. Others send the true order, which must be kept, because times may be equal or come from a clock that
+/// was set back. A page with all entries of one type before those of the other can come from either kind of server.
 ///
-/// Every server ends a page according to the true order, so such a page is requested again, limited to the length of its first
-/// group. Only a server that groups then still sends both types, and only then are the groups merged by time. If a version and a
-/// delete marker have the same time, the page is shortened again, to end with the first entry of that time.
+/// To tell them apart, such a page is requested again, limited to the length of its first group. Every server cuts a page in the
+/// true order, so only one that groups still sends both types, and only then are they merged. If a version and a delete marker
+/// have the same time, the page is shortened again, to end with the first entry of that time.
 async fn ordered_page<F: Future<Output = Result<VersionPage, S3Error>>>(
     mut max_keys: Option<usize>,
     mut request: impl FnMut(Option<usize>) -> F,

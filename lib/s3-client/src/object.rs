@@ -1,4 +1,4 @@
-//! What describes a remote object, and its representation in HTTP headers.
+//! References to remote objects, and their attributes as parsed from HTTP headers.
 
 use std::time::UNIX_EPOCH;
 
@@ -11,7 +11,8 @@ use crate::{ErrorKind, S3Error};
 
 pub const METADATA_PREFIX: &str = "x-amz-meta-";
 
-/// The current object of a key, unless a version is given. With an ETag, any other object yields [`ErrorKind::Changed`].
+/// Selects an object to read: the current version of a key, unless `version` is given. If `etag` is given and does not match, the
+/// request fails with [`ErrorKind::Changed`].
 #[derive(Debug, Clone, Copy)]
 pub struct ObjectRef<'a> {
     pub key: &'a str,
@@ -28,7 +29,7 @@ impl<'a> ObjectRef<'a> {
 /// The Object Lock retention of a remote version.
 #[derive(Debug, Clone, Copy)]
 pub struct RemoteRetention {
-    /// Otherwise the mode is compliance.
+    /// True for governance mode, false for compliance mode.
     pub is_governance: bool,
     pub until: WallTime,
 }
@@ -49,14 +50,14 @@ pub struct ObjectHead {
     pub tag_count: Option<u32>,
     /// Sorted by name, without `x-amz-meta-`.
     pub metadata: Vec<(String, String)>,
-    /// A server reports the retention and the legal hold only to credentials that may read them.
+    /// `None` also if the credentials may not read the retention. The same holds for `legal_hold`.
     pub retention: Option<RemoteRetention>,
     pub legal_hold: Option<bool>,
     pub headers: HeaderMap,
 }
 
 impl ObjectHead {
-    /// Without `size`, that is the Content-Length.
+    /// Parses the headers of a response. If `size` is `None`, the object's size is taken from Content-Length.
     pub fn parse(headers: HeaderMap, size: Option<u64>) -> Result<Self, S3Error> {
         let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
         let mut metadata = Vec::new();

@@ -1,4 +1,4 @@
-//! Reading remote objects in ranges of bounded size. All later ranges are pinned to the object that the first request found.
+//! Reads remote objects in ranges of bounded size. If the object changes after the first range, the later ones fail.
 
 use std::ops::Range;
 
@@ -38,7 +38,7 @@ impl RemoteBucket {
         ObjectHead::parse(self.client.send(request).await?.into_parts().0.headers, None)
     }
 
-    /// Reads the object, or the part of `range` that it has. Up to [`RANGE_BYTES`] take one request.
+    /// Reads the object, or as much of `range` as lies within it. A read of up to [`RANGE_BYTES`] takes one request.
     pub async fn get(&self, object: ObjectRef<'_>, range: Option<Range<u64>>) -> Result<Download, S3Error> {
         let Range { start, end } = range.unwrap_or(0..u64::MAX);
         let empty = |head| Download { head, body: stream::empty().boxed() };
@@ -55,12 +55,13 @@ impl RemoteBucket {
             result => result?,
         };
         let (end, size) = (end.min(head.size), head.size);
-        // Pin later ranges by ETag. A version id needs another permission, so it is sent only if the caller gave one.
+        // Make the later ranges conditional on the ETag, so that all come from the same object. Naming the version would need
+        // another permission, so that is done only if the caller did.
         let (bucket, key, version) = (self.clone(), object.key.to_owned(), object.version.map(str::to_owned));
         let etag = head.etag.clone();
         let rest = stream::iter((start + first.len() as u64..end).step_by(RANGE_BYTES as usize)).map(move |start| {
             let (bucket, key, version, etag) = (bucket.clone(), key.clone(), version.clone(), etag.clone());
-            // A task keeps receiving while the consumer is busy with the previous range.
+            // Fetch in a separate task, so that the download continues while the consumer is busy with the previous range.
             let task = AbortOnDropHandle::new(tokio::spawn(async move {
                 let object = ObjectRef { key: &key, version: version.as_deref(), etag: Some(&etag) };
                 match bucket.get_range(object, start..end.min(start.saturating_add(RANGE_BYTES))).await? {

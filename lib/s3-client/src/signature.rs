@@ -11,16 +11,14 @@ use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-/// The default region.
 pub const REGION: &str = "us-east-1";
 
-/// Replaces the hash of an unsigned payload.
+/// The value that is signed in place of the payload's hash if the payload is unsigned.
 pub const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 
 /// The signed parts of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
-    /// The HTTP method.
     pub method: &'a str,
     /// The value of the `Host` header.
     pub host: &'a str,

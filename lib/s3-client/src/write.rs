@@ -18,7 +18,7 @@ const HASH_STEP_BYTES: usize = 256 << 10;
 
 const ETAG_BYTES_MAX: usize = 128;
 
-/// The page must be this large because MinIO lists all 10,000 parts at once.
+/// The limit for one ListParts response. It is this large because MinIO lists all 10,000 parts in one page.
 const PARTS_PAGE_BYTES_MAX: u64 = 4 << 20;
 
 /// Adds Content-MD5, which protects the body and which buckets with Object Lock require.
@@ -55,7 +55,7 @@ pub struct Upload {
     id: String,
 }
 
-/// Whether an ETag shows that an object or part has these bytes. It never does on a server whose ETags are not MD5 digests.
+/// Whether `etag` is the MD5 of `body`. Always false for a server whose ETags are not MD5 digests.
 pub async fn is_etag_of(etag: &str, body: &[u8]) -> bool {
     u128::from_str_radix(etag.trim_matches('"'), 16) == Ok(u128::from_be_bytes(md5_of(body).await))
 }
@@ -68,7 +68,7 @@ impl RemoteBucket {
         response.headers().get("etag").map(drop).ok_or_else(|| S3Error::malformed("ETag"))
     }
 
-    /// Succeeds also if the key does not exist, unless `If-Match` requires it.
+    /// Deletes a key. A missing key is not an error, unless `headers` include `If-Match`.
     pub async fn delete(&self, key: &str, headers: Vec<(String, String)>) -> Result<(), S3Error> {
         let is_conditional = headers.iter().any(|(name, _)| name == "if-match");
         match self.client.send(self.object_request(Method::DELETE, key).headers(headers)).await {

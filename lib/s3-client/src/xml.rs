@@ -50,7 +50,7 @@ const NUMBERS_AND_BOOLEANS: [&str; 14] = [
 /// Elements that become JSON objects even if they have no children.
 const OBJECTS: [&str; 3] = ["Filter", "And", "SimplePrefix"];
 
-/// A tree is dropped recursively, so a deep one would overflow the stack.
+/// The deepest nesting that is parsed. A tree is dropped recursively, so a very deep one would overflow the stack.
 const DEPTH_MAX: usize = 64;
 
 /// An element without its attributes.

@@ -1,7 +1,8 @@
-//! The job that scans buckets one page at a time. It switches accounts after each page, and an account's buckets less often.
+//! A job that scans buckets one page at a time. It moves on to the next account after each page, and to an account's next bucket
+//! after [`PAGES_PER_TURN`] pages.
 //!
-//! A bucket that fails or is blocked keeps its position and waits for the next interval, while the others go on. A periodic walk is
-//! skipped while the bucket is unchanged and the last walk has found nothing that is due yet.
+//! A bucket that fails or is blocked keeps its position and waits for the next interval, while the others go on. A periodic scan
+//! of a bucket is skipped if the bucket has not changed, and the previous scan found nothing that would be due by now.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -39,7 +40,7 @@ pub trait BucketVisitor: Send + 'static {
     /// Receives an estimate of what is left to examine, and the reason if the walk is blocked.
     fn publish(&self, _left: Volume, _blocked: Option<&str>) {}
 
-    /// Why work remains although no bucket is due.
+    /// The reason to report the job as blocked although no bucket is due, or `None` to report it as idle.
     fn wait_reason(&self) -> Option<&'static str> {
         None
     }
@@ -50,7 +51,8 @@ pub struct Due {
     /// Identifies the settings that the walk applies. When it changes, the walk starts again at once.
     #[n(0)]
     pub settings: u64,
-    /// A finished walk can be repeated when the period number changes. With `None`, the walk is repeated in each interval.
+    /// The number of the current period. A finished walk is not repeated until it changes. With `None`, the walk is repeated in
+    /// each interval.
     #[n(1)]
     pub period: Option<u64>,
 }
@@ -75,7 +77,8 @@ pub struct Walks<P> {
     finished: BTreeMap<BucketId, (Due, Forecast)>,
 }
 
-/// The visited pages have no work before `first_due`, unless the bucket changes after `as_of`.
+/// What a walk has learned about future work: the visited pages need none before the period `first_due`, unless the bucket
+/// changes after the log index `as_of`.
 #[derive(Debug, Clone, Copy, Encode, Decode)]
 struct Forecast {
     #[n(0)]
@@ -227,7 +230,7 @@ impl<V: BucketVisitor> Job for BucketWalk<V> {
                 }
                 Ok(Visited::Blocked(reason)) => {
                     cx.report(&Step::Blocked(reason.to_owned()));
-                    // Another bucket's error matters more.
+                    // Do not overwrite an earlier reason, which may be another bucket's error and then matters more.
                     self.blocked.get_or_insert_with(|| reason.to_owned());
                 }
                 Err(error) => {

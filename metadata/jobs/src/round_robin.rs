@@ -1,5 +1,5 @@
-//! The queue of all background work that the owner of a bucket can cause. Accounts take turns, so an account gains nothing from
-//! having more buckets or jobs than another.
+//! A fair queue for background work on buckets. Accounts take turns, so an account gains nothing from having more buckets or jobs
+//! than another.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -27,7 +27,8 @@ impl<T> Default for RoundRobin<T> {
 }
 
 impl<T: Ord> RoundRobin<T> {
-    /// Makes `tasks` the content of the queue. Known tasks keep their order, so that each gets its turn however many there are.
+    /// Replaces the content of the queue with `tasks`. Those that were already queued keep their place, so that frequent
+    /// refreshes cannot starve the tasks at the back.
     pub fn refresh(
         &mut self,
         rows: &impl RowSource,

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 pub const REPAIR_PAUSED: &str = "repair is paused; run `cairn repair resume`";
 pub const RECOVERING: &str = "a recovery is unfinished; see `cairn recover status`";
 
-/// A runner for the jobs whose lease the client's session can hold.
+/// A runner for jobs that use the metadata. A job that needs a lease runs while the session of `client` holds it.
 pub fn runner(jobs: &Jobs, client: &Client) -> Runner {
     Runner::new(jobs, Arc::new(RowStore(client.clone())))
 }
@@ -55,7 +55,8 @@ impl JobStore for RowStore {
         self.0.idle().clone()
     }
 
-    /// A stale read is enough: rows that show this session's lease also have the previous holder's last cursor.
+    /// Reads the local rows, which may be stale. That is enough: if they show this session's lease, they also have the last
+    /// cursor of the lease's previous holder.
     fn cursor(&self, job: &JobSpec) -> Result<Vec<u8>, JobError> {
         let row = JobCursorRow::get(&self.0.read_stale(), &job.name.to_owned())?;
         Ok(row.map(|row| row.cursor.into()).unwrap_or_default())
@@ -68,7 +69,8 @@ impl JobStore for RowStore {
             }
             let save = Operation::SaveJobCursor(job.name.to_owned(), cursor.into());
             match self.0.propose(vec![save]).await?.pop() {
-                // A lost lease is not an error here: the gate reports it before the next step.
+                // `LeaseHeld` means that another session now holds the lease. That is not an error here: [`Self::gate`] stops the
+                // job before its next step.
                 Some(Outcome::Rejected(rejection)) if rejection != Rejection::LeaseHeld => Err(rejection.into()),
                 _ => Ok(()),
             }

@@ -17,7 +17,7 @@ use cairn_journal::files::real::RealFs;
 use cairn_lsm::memtable::Memtable;
 use cairn_lsm::{CompactionPolicy, LsmOptions, LsmSizes, LsmStore, Row, RunSet, View};
 
-/// Use the server's allocator, which changes the results by a third.
+/// Use the server's allocator, because the choice of allocator changes the results by a third.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

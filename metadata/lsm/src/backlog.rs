@@ -10,7 +10,7 @@ const DELAY_MEMTABLES: u64 = 4;
 /// New writes are refused once the unflushed rows amount to this many memtables.
 const REFUSE_MEMTABLES: u64 = 16;
 
-/// Writes are delayed from this many levels on, well before flushes have to wait.
+/// Writes are delayed once the tree has this many levels, well before it has so many that flushes must wait.
 const DELAY_LEVELS: usize = 40;
 
 /// The write rate when delays begin, in memtables per minute. The rate halves with each additional memtable, and with every two
@@ -41,7 +41,8 @@ impl Backlog {
 }
 
 impl LsmStore {
-    /// The current backlog. The store must accept every committed entry, so the caller applies backpressure before it commits.
+    /// How far flushes and merges are behind. The store cannot refuse a committed log entry, so the caller must use this to slow
+    /// down writes before they are committed.
     pub fn backlog(&self) -> Backlog {
         let sources = self.shared.sources();
         Backlog {

@@ -71,7 +71,7 @@ impl FilterProbe {
         Self { key, line_at: key.line(filter_bytes(run_keys) / LINE_BYTES) * LINE_BYTES }
     }
 
-    /// The only filter block that is needed.
+    /// The number of the one filter block that holds this key's bits.
     pub fn block(self) -> usize {
         self.line_at / FILTER_BLOCK_BYTES
     }
@@ -85,8 +85,8 @@ impl FilterProbe {
 
 /// A memtable's filter, with one writer and concurrent readers.
 ///
-/// Relaxed ordering suffices: a reader obtains a log index through the lock that the writer released after setting that
-/// index's bits.
+/// Relaxed ordering suffices. The writer sets an entry's bits before it publishes the entry's log index under a lock, and a
+/// reader obtains its index under the same lock.
 #[derive(Debug)]
 pub struct ConcurrentBloomFilter {
     words: Box<[AtomicU64]>,

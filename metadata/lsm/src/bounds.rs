@@ -6,11 +6,12 @@ pub const KEY_BYTES_MAX: usize = 4 * 1024;
 /// The most that one operation may write (invariant 13).
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 
-/// The maximum number of rows changed by one log entry. An operation changes at most 4,096 (invariant 13), and an entry
-/// has many operations.
+/// The maximum number of rows changed by one log entry. It is generous, because an entry has many operations, each of which may
+/// change 4,096 (invariant 13).
 pub const EFFECTS_MAX: usize = 4 * 1024 * 1024;
 
-/// The state machine rejects oversized rows, so one that arrives here is a bug and not bad input.
+/// Asserts that a row is within the limits. The state machine rejects oversized rows, so one that arrives here is a bug and not
+/// bad input.
 pub(crate) fn assert_row(key: &[u8], value: Option<&[u8]>) {
     assert!(!key.is_empty(), "a row's key has at least one byte");
     assert!(key.len() <= KEY_BYTES_MAX, "a row's key of {} bytes is longer than {KEY_BYTES_MAX}", key.len());

@@ -13,8 +13,8 @@ use crate::run_set::{LEVELS_MAX, Merge};
 /// Above this many levels, any adjacent levels that fit are merged. The rest of [`LEVELS_MAX`] is left for flushes.
 const LEVELS_SOFT_MAX: usize = LEVELS_MAX - 8;
 
-/// All levels are merged once one in this many entries is a tombstone, because tombstones are too small to trigger a merge by
-/// size. Each tombstone hides a row, so the merge rewrites at most six entries per tombstone.
+/// All levels are merged once one in this many entries is a tombstone. Tombstones are too small to trigger a merge by size. Of
+/// eight entries, one is then a tombstone and one the row that it hides, so at most six are rewritten per tombstone.
 const ENTRIES_PER_TOMBSTONE: u64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct CompactionPolicy {
     pub width_min: usize,
     /// Above this many levels, adjacent ones are merged regardless of size, because a scan reads every level.
     pub levels_max: usize,
-    /// Larger compactions are neither started nor continued.
+    /// A compaction whose inputs are larger than this is neither started nor continued.
     pub input_bytes_max: u64,
     /// Merge all levels at half as many tombstones as usual. For a node that is low on space.
     pub reclaim_space: bool,
@@ -78,7 +78,8 @@ pub(crate) fn plan_merge(
 fn choose<'a>(levels: &'a [LevelSize], older: usize, policy: &CompactionPolicy) -> Option<&'a [LevelSize]> {
     let fits = |inputs: &[LevelSize]| total(inputs) <= policy.input_bytes_max;
     let (oldest, newer) = levels.split_last()?;
-    // The newer levels have outgrown the oldest: merge everything to reclaim deleted and overwritten rows.
+    // Merge everything, to reclaim deleted and overwritten rows, if the newer levels together are as large as the oldest, or if
+    // there are many tombstones.
     let is_outgrown = levels.len() >= policy.width_min && total(newer) >= oldest.bytes;
     let (tombstones, entries) =
         levels.iter().fold((0, 0), |sum, level| (sum.0 + level.tombstones, sum.1 + level.entries));
@@ -102,10 +103,11 @@ fn choose<'a>(levels: &'a [LevelSize], older: usize, policy: &CompactionPolicy) 
     // were `levels_max` such levels, every flush would rewrite one of them.
     let full_sized = levels.iter().filter(|level| !fits(&[**level, **level])).count();
     let levels_max = (policy.levels_max + full_sized).min(LEVELS_SOFT_MAX);
-    // The older levels count against the limit, but must leave room for a regular merge of `width_min` levels. Otherwise every
-    // flush would again cause a rewrite.
+    // The `older` levels count against the limit too, but at least `width_min` levels stay allowed here, so that they can collect
+    // for a regular merge. Otherwise every flush would cause a rewrite.
     let levels_max = levels_max.saturating_sub(older).max(policy.width_min.min(levels_max));
-    // Still too many levels: choose the cheapest adjacent ones that reduce the count within the limits.
+    // If there are still too many levels, merge the cheapest adjacent ones that bring the count down to `levels_max`, or as near
+    // to it as the size limit allows.
     (2..=(levels.len() + 1).saturating_sub(levels_max))
         .rev()
         .find_map(|width| levels.windows(width).filter(|inputs| fits(inputs)).min_by_key(|inputs| total(inputs)))

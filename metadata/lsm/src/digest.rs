@@ -13,8 +13,8 @@ pub struct EntryDigest {
 }
 
 impl EntryDigest {
-    /// The key and index seed the value's hash. The digest is never stored and guards only against corruption and bugs,
-    /// so a non-cryptographic hash suffices.
+    /// Adds one entry. The digest is never stored and guards only against corruption and bugs, so a non-cryptographic hash
+    /// suffices.
     pub fn add(&mut self, key: &[u8], index: LogIndex, value: Option<&Bytes>) {
         let key_hash = XxHash3_64::oneshot_with_seed(index.0, key);
         let seed = if value.is_some() { key_hash } else { !key_hash };

@@ -17,7 +17,8 @@ use crate::run::reader::Run;
 use crate::run_set::RunId;
 use crate::store::{LsmStore, Shared};
 
-/// The most runs that one refill writes, so that obsolete copies are removed in between.
+/// The most runs that one [`LsmStore::refill_cache`] copies. Each call also removes obsolete copies, which should not wait for a
+/// long refill.
 const REFILL_RUNS_MAX: usize = 8;
 
 /// Each cache directory, with the reason why it accepts no more copies, or `None` if it accepts them.
@@ -33,7 +34,8 @@ pub struct CacheStatus {
 }
 
 impl LsmStore {
-    /// Sets the directories for disposable copies. Blocks if a directory is new, to find and use the copies in it.
+    /// Sets the directories for disposable copies. Blocks while it lists each new directory, to use the copies that are already
+    /// there.
     pub fn set_cache_directories(&self, directories: &[PathBuf]) {
         let added: Vec<&PathBuf> = {
             let mut current = self.shared.cache_directories.lock();
@@ -86,7 +88,8 @@ impl LsmStore {
     }
 }
 
-/// Writes a new run's disposable copy. Skips cache directories with a problem, which only a refill retries.
+/// Writes a new run's disposable copy. Skips the cache directories that have failed; only [`LsmStore::refill_cache`] tries those
+/// again.
 pub(crate) fn write_through(shared: &Shared, run: &Run) {
     let mut directories = shared.cache_directories.lock().clone();
     write_to_any(shared, &mut directories, run);
@@ -140,7 +143,8 @@ fn list(shared: &Shared, directory: &Path) -> io::Result<Vec<RunId>> {
 
 /// Removes the copies of runs that are no longer in use, and returns the others.
 fn remove_obsolete(shared: &Shared, directory: &Path) -> io::Result<Vec<RunId>> {
-    // List the files before reading `in_use`. A run is in use before its copy exists, so no new copy looks obsolete.
+    // List the files before reading `in_use`. A run is in use before its copy is written, so in this order a new copy cannot be
+    // mistaken for an obsolete one.
     let listed = list(shared, directory)?;
     let in_use = shared.context.runs_in_use();
     let (kept, obsolete): (Vec<_>, Vec<_>) = listed.into_iter().partition(|id| in_use.contains(id));

@@ -27,8 +27,8 @@ impl LsmStore {
     /// Freezes the memtable without writing it, and returns its last index; the next [`LsmStore::flush`] writes it. If
     /// a failed flush left a frozen memtable, returns that one's index. Returns `None` if there is nothing to flush.
     ///
-    /// A caller that records other state for the same index calls this while it applies nothing. Must not run
-    /// concurrently with a flush.
+    /// To record other state at exactly the returned index, call this while no entry is being applied. Must not run concurrently
+    /// with a flush.
     pub fn freeze(&self) -> Option<LogIndex> {
         freeze(&self.shared).map(|frozen| frozen.index)
     }
@@ -72,7 +72,7 @@ fn freeze(shared: &Shared) -> Option<FrozenMemtable> {
     if shared.published.read().index == sources.tree.index() {
         return None;
     }
-    // Create it before blocking the writer.
+    // Allocate the new memtable before taking the lock that blocks the writer.
     let fresh = shared.new_memtable();
     // The lock prevents one log index from being split across two memtables.
     let _writer = shared.writer.lock();
@@ -83,8 +83,8 @@ fn freeze(shared: &Shared) -> Option<FrozenMemtable> {
     shared.sources().frozen.clone()
 }
 
-/// Tombstones that hide nothing in `older` can be dropped even if a compaction replaces `older` meanwhile, because a compaction
-/// never makes a row visible.
+/// Writes the newest version of each key in `frozen` as runs, and omits tombstones for keys that `older` cannot contain. That is
+/// safe even if a compaction replaces `older` meanwhile, because a compaction never makes a row appear.
 fn write_runs(
     shared: &Shared,
     frozen: &FrozenMemtable,
@@ -103,8 +103,8 @@ fn write_runs(
         frozen.memtable.inner().versions(after, VERSIONS_PER_PAGE, &mut page);
         let more = page.len() == VERSIONS_PER_PAGE;
         for version in page.drain(..) {
-            // The digest is compared at the end, but an ordering violation must be caught before it reaches the
-            // builder.
+            // Corruption of the memtable is normally found by the digest at the end. Keys out of order must be caught now,
+            // because the run writer requires sorted keys.
             let key_is_new = last.as_ref().is_none_or(|last| last.key != version.key);
             if last.as_ref().is_some_and(|last| last.key > version.key) || version.index > frozen.index {
                 shared.stop();

@@ -65,13 +65,14 @@ pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// A forward cursor over a level. It reads a run only to return one of its rows or to seek into its middle.
+/// A forward cursor over a level. It reads a run's file only to return one of its rows or to seek into its middle; each run's
+/// first key is known without I/O.
 #[derive(Debug)]
 pub(crate) struct LevelCursor {
     level: Arc<Level>,
     mode: CacheMode,
     position: usize,
-    /// `None` at the first row of a run, and at the end of the level.
+    /// The cursor within the current run. `None` until a row of that run is read, and at the end of the level.
     inside: Option<RunCursor>,
 }
 
@@ -90,7 +91,8 @@ impl LevelCursor {
         }
     }
 
-    /// The current run, if the cursor has passed none of the rows in its file.
+    /// The current run, if all rows of its file are still ahead of the cursor, so that a merge can move the run without rewriting
+    /// it.
     pub fn whole_run(&self) -> Option<&LevelRun> {
         self.level.runs.get(self.position).filter(|part| self.inside.is_none() && !part.trimmed)
     }

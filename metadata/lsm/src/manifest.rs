@@ -1,8 +1,9 @@
-//! Converts between trees and run sets, which describe any number of runs within the size limit of a checkpoint.
+//! Converts between trees and run sets. A run set must fit in a checkpoint however many runs there are, so a long list of runs is
+//! moved to a *manifest*.
 //!
-//! A manifest is itself a run, with one row for each other run. So it is replicated, verified, repaired and transferred like any
-//! other. The run set lists the changes since the manifest was written, and the manifest is rewritten only when they no longer
-//! fit.
+//! A manifest is itself a run, with one row for each other run, so it is replicated, verified, repaired and transferred like any
+//! other. The run set lists only the changes since the manifest was written. When these no longer fit in a checkpoint, a new
+//! manifest is written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -28,7 +29,8 @@ const RUNS_VERIFIED_AT_OPEN: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Manifest {
     pub run: Arc<Run>,
-    /// The level and first key that the manifest records for each run. Nothing else about a run can change.
+    /// The level and first key that the manifest records for each run. Only these can change later, when a merge moves or trims
+    /// the run.
     places: BTreeMap<RunId, (LogIndex, Bytes)>,
 }
 
@@ -84,7 +86,7 @@ fn write(shared: &Shared, draft: &Draft, directories: &[PathBuf]) -> Result<Mani
     Ok(Manifest { run, places })
 }
 
-/// The run, if it is already in use.
+/// The run with this name, if the store already has it open.
 pub(crate) fn in_use(context: &RunContext, name: &RunRef) -> Option<Arc<Run>> {
     context.run(name.id).filter(|run| run.name() == name)
 }

@@ -3,8 +3,8 @@
 //! A memtable is append-only. After a flush it is dropped as a whole once no view uses it. It is never durable: every
 //! start discards it and replays the log.
 //!
-//! Most rows are written once between flushes, so a single version is stored inline and only hot rows such as counters
-//! get a list. Values are copied, because a slice would keep its whole log entry in memory.
+//! Most rows are written only once between flushes, so a row's single version is stored without a `Vec`. Values are copied,
+//! because a slice would keep its whole log entry in memory.
 
 pub mod cursor;
 
@@ -65,8 +65,8 @@ impl Versions {
 
 /// Row versions, ordered by key and then newest first. One writer, any number of readers.
 ///
-/// Reads are as of an index, so a partly written log entry is invisible. Paging is consistent despite concurrent
-/// writes, because versions up to that index no longer change.
+/// A read sees only the versions up to its log index, so an entry that is still being written is invisible. Reading page by page
+/// is consistent despite concurrent writes, because those versions no longer change.
 #[derive(Debug, Default)]
 pub struct Memtable {
     rows: ShardedRwLock<BTreeMap<Bytes, Versions>>,
@@ -94,7 +94,8 @@ impl Memtable {
     /// Appends up to `limit` rows in `[from, to)` as of `at`, in key order. Fewer than `limit` means the end of the range.
     pub fn page(&self, from: &[u8], to: Option<&[u8]>, at: LogIndex, limit: usize, out: &mut Vec<Row>) {
         let rows = self.rows.read();
-        // Leave the range unbounded: most pages are short, so searching for `to` would cost as much as reading the page.
+        // Compare each key with `to` instead of bounding the range: most pages are short, so the tree search for `to` would cost
+        // as much as reading the page.
         let onward = rows.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
         let range = onward.take_while(|(key, _)| to.is_none_or(|to| key[..] < *to));
         let newest = range.filter_map(|(key, versions)| Some((key.clone(), versions.at(at)?.clone())));

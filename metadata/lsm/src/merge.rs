@@ -21,10 +21,11 @@ use crate::run_writer::RunWriter;
 use crate::store::Shared;
 use crate::tree::{Tree, may_contain};
 
-/// A merge step also ends after reading this many runs' worth of rows, which bounds a step that drops most of them.
+/// A merge step also ends after reading this many full runs' worth of rows. Otherwise a step that drops most of its rows would
+/// take very long to fill its output run.
 const INPUT_RUNS_MAX: u64 = 4;
 
-/// A run that is smaller than this fraction of a full one is rewritten even if it overlaps nothing, to combine it with its
+/// A run that is smaller than a full one divided by this is rewritten even if it overlaps no other, to combine it with its
 /// neighbors.
 const SMALL_RUN_DIVISOR: u64 = 4;
 
@@ -42,7 +43,8 @@ pub(crate) fn step(
     let Some(start) = firsts.map(|part| &part.first).min() else { return Ok(Vec::new()) };
     let upper_last = upper.iter().filter_map(|level| level.runs.last()).map(|part| &part.last).max();
 
-    // Start reading the target level at the first row of a run, because a run can be trimmed only at its beginning.
+    // Keep the target level's runs that end before `start`, and read the next one from its first row. Starting in its middle
+    // would split it, and a run can lose rows only at its beginning.
     let mut runs = target.runs[..target.position(start)].to_vec();
     let from = runs.last().map_or_else(Vec::new, |part| successor(&part.last));
     let cursor = |level: &Arc<Level>| LevelCursor::seek_in(level.clone(), &from, CacheMode::Uncached);

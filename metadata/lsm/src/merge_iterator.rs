@@ -53,8 +53,8 @@ impl Source {
 
 /// A merging iterator over memtables and levels.
 ///
-/// The sources are kept sorted by their next key. Most rows come from the largest level, which then moves back only a few
-/// places, so the cost of a row hardly depends on the number of sources.
+/// The sources are kept sorted by their next key. Most rows come from the largest level, which after each row stays at or near
+/// the front of that order, so the cost of a row hardly depends on the number of sources.
 #[derive(Debug)]
 pub struct MergeIterator {
     sources: Vec<Source>,

@@ -1,9 +1,10 @@
 //! Purges a key range: removes its tombstones and the rows that they hide, without merging levels.
 //!
-//! Merges alone take as long to reach the oldest level as it takes to write all rows again. Until then every scan of a
-//! deleted range would pass over its tombstones. A purge rewrites the runs in the range one per step, each within its own
-//! level. It starts with the oldest level, so that a tombstone hides nothing by the time its own run is rewritten. Each step
-//! checks that for itself, so steps may alternate with merges, and a restart may forget a purge.
+//! With merges alone, a tombstone reaches the oldest level only after about as much data has been written as the store holds.
+//! Until then every scan of a deleted range would pass over its tombstones. A purge rewrites the runs in the range, one per step,
+//! each within its own level. It starts with the oldest level, so that the hidden rows are gone before their tombstones are
+//! dropped. Each step checks again that a tombstone hides nothing, so merges may run between the steps, and a restart may abandon
+//! a purge.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,10 +22,11 @@ use crate::run_writer::RunWriter;
 use crate::store::Shared;
 use crate::tree::Tree;
 
-/// The most key ranges for which skipped tombstones are counted. The range with the fewest is forgotten first.
+/// The most key ranges for which the tombstones that scans skip are counted. The range with the lowest count is forgotten first.
 const SCANNED_RANGES_MAX: usize = 16;
 
-/// A range is purged even if no scan has reported it, if one in this many entries of the runs that it overlaps is a tombstone.
+/// A range is purged even if no scan has run into its tombstones, if at least one in this many entries of the overlapping runs is
+/// a tombstone.
 const ENTRIES_PER_TOMBSTONE_MAX: u64 = 4;
 
 /// The keys in `[first, last]`.
@@ -74,7 +76,8 @@ impl Purges {
         self.scanned.sort_by_key(|&(_, skipped)| std::cmp::Reverse(skipped));
     }
 
-    /// The purge in progress, or else a new purge of a range whose tombstones have cost scans about as much as rewriting a run.
+    /// The purge in progress. If there is none, a new purge of the range in which scans have skipped the most tombstones, if
+    /// those are at least `tombstones_min`.
     pub fn due(&self, tombstones_min: u64) -> Option<Purge> {
         let costly = self.scanned.first().filter(|(_, skipped)| *skipped >= tombstones_min);
         self.current.clone().or_else(|| costly.map(|(range, _)| Purge::of(range.clone())))
@@ -108,7 +111,7 @@ pub(crate) fn dense_range(tree: &Tree, tombstones_min: u64) -> Option<KeyRange> 
     Some(KeyRange { first: part.first.clone(), last: part.last.clone() })
 }
 
-/// Decides which rows of one level are obsolete. Keys must be increasing.
+/// Decides which rows of one level a purge can drop. The rows must be checked in ascending key order.
 struct ObsoleteRows<'a> {
     range: &'a KeyRange,
     newer: MergeIterator,
@@ -128,7 +131,8 @@ impl<'a> ObsoleteRows<'a> {
         Ok(Self { range, newer: merged(&tree.levels[..depth])?, older: merged(&tree.levels[depth + 1..])? })
     }
 
-    /// Whether the row is in the range, and either hidden by a newer entry or a tombstone that hides nothing.
+    /// Whether the row is in the range and can be dropped: a newer level has the same key, or the row is a tombstone and no older
+    /// level has its key.
     fn contains(&mut self, (key, value): &Row) -> Result<bool, LsmError> {
         let has_key = |levels: &mut MergeIterator| levels.seek(key).map(|()| levels.key() == Some(key.as_ref()));
         let in_range = self.range.first <= *key && *key <= self.range.last;

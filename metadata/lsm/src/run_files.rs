@@ -18,7 +18,8 @@ use crate::scrub::check_readable;
 use crate::store::LsmStore;
 use crate::tree::PinnedRuns;
 
-/// The temporary name of a new copy of a run, until it replaces a bad copy. The next repair removes a leftover from a crash.
+/// The temporary name of a new copy of a run, until it replaces a bad copy. If a crash leaves such a file, the next repair
+/// removes it.
 const REPLACEMENT_FILE: &str = "replacement";
 
 #[derive(Debug, Default)]
@@ -37,8 +38,8 @@ pub struct RepairedRun {
 }
 
 impl LsmStore {
-    /// Removes the files of runs that nothing refers to: neither the store, nor a view, nor a pin. `acknowledged` must be the
-    /// pin of the latest durable checkpoint, which a restart would open. Other files are left alone.
+    /// Removes the files of runs that neither the store, a view nor a [`PinnedRuns`] refers to. `acknowledged` must hold the runs
+    /// of the latest durable checkpoint, which a restart would open. Other files are left alone.
     pub fn remove_obsolete_runs(&self, acknowledged: &PinnedRuns, directories: &[PathBuf]) -> RemovedRuns {
         let current = self.shared.tree();
         let named: BTreeSet<RunId> = current.runs().chain(acknowledged.0.runs()).map(|run| run.name().id).collect();
@@ -60,8 +61,8 @@ impl LsmStore {
     ) -> Result<(), (PathBuf, io::Error)> {
         let files = self.shared.options.files.as_ref();
         let dir_error = |error| (directory.to_owned(), error);
-        // The order matters: list the files, then read the pending runs, then the runs in use. A listed run that is completed
-        // meanwhile is then found in at least one of the two sets.
+        // List the files, then read the runs that are being written (`pending_runs`), then those in use. A new run moves from the
+        // first set to the second, so in this order it is found in at least one, and is not removed.
         let listed: Vec<RunId> = files
             .list(directory)
             .map_err(dir_error)?
@@ -88,11 +89,11 @@ impl LsmStore {
         self.shared.tree().runs().filter(|run| run.copies_in(directories) < copies).map(|run| run.name().id).collect()
     }
 
-    /// The runs of which a known copy is no longer in its directory. A file that is open stays readable, so reads do not
-    /// notice. A detached drive counts as empty. Any other directory that cannot be listed is skipped: its drive has failed,
-    /// which the log detects. Blocks.
+    /// The runs of which a copy has been deleted from its directory. Reads do not notice that, because an open file stays
+    /// readable. A detached drive counts as empty. Any other directory that cannot be listed is skipped, because the operation
+    /// log detects a failed drive. Blocks.
     pub fn runs_with_deleted_files(&self, directories: &[PathBuf]) -> BTreeSet<RunId> {
-        // Hold the tree before listing, so that the store neither creates nor removes its files during the listing.
+        // Take the tree before listing. Its runs' files then already exist, and the store cannot remove them while it is held.
         let tree = self.shared.tree();
         let mut deleted = BTreeSet::new();
         for directory in directories {
@@ -124,8 +125,9 @@ impl LsmStore {
         listings.flatten().any(|entry| RunId::from_file_name(&entry.name).is_some())
     }
 
-    /// Removes from the `former` directories the runs that are not in use, and those that [`Self::repair_run`] has moved and that
-    /// have at least `copies` copies in `directories`. The caller must hold the pin of the latest durable checkpoint. Blocks.
+    /// Empties the `former` directories, which should no longer hold runs. A run's file is removed if the run is not in use, or
+    /// if [`Self::repair_run`] has moved it and it has at least `copies` copies in `directories`. The caller must hold the
+    /// [`PinnedRuns`] of the latest durable checkpoint. Blocks.
     pub fn vacate(&self, former: &[PathBuf], copies: usize, directories: &[PathBuf]) {
         let _maintenance = self.shared.maintenance.lock();
         let files = self.shared.options.files.as_ref();
@@ -156,11 +158,11 @@ impl LsmStore {
         let files = &self.shared.options.files;
         let mut repaired = RepairedRun::default();
         let mut copies = Vec::with_capacity(directories.len());
-        // Write a copy only if every block is readable from some copy.
+        // Before the first copy is rewritten, check once that every block of the run is readable from some copy.
         let mut known_readable = false;
         for directory in directories {
             let path = directory.join(run.name().id.file_name());
-            // A copy on a detached drive may be readable, but does not count.
+            // A copy on a detached drive may still be readable through its open file, but must not count as intact.
             if let Some(source) = files.list(directory).err().filter(is_detached) {
                 return Err(LsmError::Write { path, source });
             }
@@ -195,7 +197,8 @@ fn verify_copy(files: &dyn FileSystem, path: &Path, run: &Arc<Run>) -> Result<Ru
     }
 }
 
-/// A bad copy may be the only source of most blocks, so it is replaced only by a complete and verified file.
+/// Writes a new copy in place of `bad`. A corrupt copy may still be the only source of most blocks, so it is replaced only by a
+/// complete and verified file.
 fn rewrite(files: &Arc<dyn FileSystem>, directory: &Path, bad: &BadCopy, run: &Arc<Run>) -> Result<RunCopy, LsmError> {
     if matches!(bad.reason, RunFileError::Missing) {
         return copy_run(files.as_ref(), directory, &bad.path, run);

@@ -159,7 +159,7 @@ pub struct RunSet {
     /// Runs of the manifest that are no longer part of the set.
     #[n(3)]
     pub(crate) removed: Vec<RunId>,
-    /// Unfinished merges, newest first.
+    /// The merges that have begun and have further steps to run, newest first.
     #[n(4)]
     pub(crate) merges: Vec<Merge>,
 }

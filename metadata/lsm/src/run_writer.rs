@@ -76,7 +76,8 @@ impl<'a> RunWriter<'a> {
                 self.started.insert(Started { builder, first: Bytes::copy_from_slice(key), pending })
             }
         };
-        // Check the order, because a merge yields rows out of order if an input's index or recorded first key is wrong.
+        // Return an error instead of failing the builder's assertion: a merge yields rows out of order if an input run's index or
+        // recorded first key is corrupt.
         if !key.is_empty() && key <= started.builder.last_key() {
             return Err(malformed("the rows of a run contradict its index or its key range").into());
         }

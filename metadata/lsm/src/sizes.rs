@@ -1,4 +1,4 @@
-//! The sizes that shape an LSM tree. Tests and benchmarks divide them, to reach the shape of a large tree with few rows.
+//! The sizes that shape an LSM tree. Tests and benchmarks scale them down, to reach the shape of a large tree with few rows.
 
 use cairn_core::units::{GIB, MIB};
 
@@ -6,8 +6,8 @@ use crate::run_set::RUN_SET_BYTES_MAX;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LsmSizes {
-    /// The size at which the caller is expected to flush. It sizes the memtable's filter and the limits on the backlog.
-    /// A start replays this much of the log at about 50 ms per MiB, and should take less than a second.
+    /// The memtable size at which the caller should flush. It also sizes the memtable's filter and the backpressure limits. It is
+    /// kept small because a start replays this much of the log, at about 50 ms per MiB, and should take less than a second.
     pub memtable_bytes: u64,
     /// A run is closed when its rows reach this size. It bounds the time and the space that one compaction step takes.
     pub run_bytes: u64,
@@ -36,7 +36,7 @@ impl Default for LsmSizes {
 
 impl LsmSizes {
     /// The default sizes divided by `divisor`. A tree with `1 / divisor` of the rows then has the same number of runs, so the
-    /// limits that count runs are unchanged. So is the block size, which depends on the devices.
+    /// limits that count runs are not scaled. Neither is the block size, which depends on the devices.
     pub fn divided_by(divisor: u32) -> Self {
         let full = Self::default();
         Self {
@@ -54,12 +54,13 @@ impl LsmSizes {
         assert!(self.run_set_bytes <= RUN_SET_BYTES_MAX, "a run set must fit into a checkpoint");
     }
 
-    /// Bounds the key hashes that a builder buffers for its filter, when rows are tiny.
+    /// The most entries in one run. With tiny rows, this bounds the memory for the key hashes from which the run's filter is
+    /// built.
     pub(crate) fn run_entries(&self) -> u64 {
         self.run_bytes / 64
     }
 
-    /// Skipping this many tombstones takes about as long as rewriting one run.
+    /// The number of tombstones that justifies a purge: skipping them takes about as long as rewriting one run.
     pub(crate) fn purge_tombstones(&self) -> u64 {
         self.run_bytes.div_ceil(256)
     }

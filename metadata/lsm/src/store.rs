@@ -31,7 +31,8 @@ pub struct LsmOptions {
     pub sizes: LsmSizes,
 }
 
-/// The state visible to readers. One lock covers both fields, so `sources` always has all changes up to the log index `index`.
+/// The state visible to readers. One lock covers both fields, so the memtables and runs in `sources` always have all changes up
+/// to `index`.
 #[derive(Debug)]
 pub(crate) struct Published {
     pub index: LogIndex,
@@ -74,7 +75,7 @@ pub(crate) struct Shared {
     pub maintenance: Mutex<()>,
     /// Held during a step of a compaction. Acquired before `maintenance`.
     pub compacting: Mutex<()>,
-    /// Held from reading the tree until its successor is published. Acquired after the locks above.
+    /// Held by [`Self::commit`] from reading the current tree until the changed one is published. Acquired after the locks above.
     committing: Mutex<()>,
     /// Set when a memtable is found to be corrupt. Further applies are rejected.
     memtable_corrupt: AtomicBool,
@@ -207,8 +208,8 @@ impl LsmStore {
         View::new(published.index, published.sources.clone())
     }
 
-    /// The current runs, which can be checkpointed at any time. Keep the previous checkpoint's pin until the new checkpoint
-    /// is durable.
+    /// Returns the current runs, whose files are kept for as long as the result is held. They can be checkpointed at any time.
+    /// Hold the result for the previous checkpoint until the new one is durable.
     pub fn pin(&self) -> PinnedRuns {
         PinnedRuns(self.shared.tree())
     }

@@ -10,7 +10,8 @@ use crate::bloom::{ConcurrentBloomFilter, KeyHash};
 use crate::digest::EntryDigest;
 use crate::memtable::{Memtable, Row};
 
-/// Less than a typical row, so the filter has room for all keys at the flush threshold.
+/// The filter is sized for one key per this many bytes of memtable. Typical rows are larger, so it has room for all keys until
+/// the flush.
 const BYTES_PER_FILTER_KEY: u64 = 64;
 
 const ROW_OVERHEAD_BYTES: u64 = 16;
@@ -32,7 +33,7 @@ pub struct DropQueue {
 impl DropQueue {
     pub fn drain(&self) {
         let queued = std::mem::take(&mut *self.queued.lock());
-        // Drop them after the lock is released.
+        // Free the memtables only after the lock is released, because that takes long.
         drop(queued);
     }
 }

@@ -5,12 +5,12 @@
 //! LsmStore::read_piece ~~~> IncomingRun::write -> RunReceiver::finish (synced, read back) -> LsmStore::open_set -> LsmStore::install
 //! ```
 //!
-//! A [`RunRef`] includes the run's hash, so the sender and the number of attempts do not matter. A [`RunReceiver`]
-//! protects incoming files from removal, because they must exist when a checkpoint refers to them. The sender
-//! holds a [`crate::PinnedRuns`], so that compaction does not remove what has yet to be sent.
+//! A [`RunRef`] includes the run's hash, so a received run can be verified whichever member sent it, and in however many
+//! attempts. A [`RunReceiver`] keeps the incoming files from being removed as obsolete until a checkpoint refers to them. The
+//! sender holds a [`crate::PinnedRuns`], so that compaction does not remove what has yet to be sent.
 //!
-//! A file gets its final name only once it is verified, and a marker file extends the protection across restarts. So a
-//! restart neither fetches nor reads a completed run again.
+//! A file gets its final name only once it is verified, and a marker file keeps the received files across a restart. After a
+//! restart, a completed run is therefore neither fetched nor verified again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,11 +33,11 @@ use crate::tracked_memtable::TrackedMemtable;
 use crate::tree::Tree;
 use crate::view::Sources;
 
-/// Sync periodically. A single sync at the end would occupy the device for too long.
+/// An incoming run is synced each time this much has been written. A single sync at the end would occupy the device for too long.
 const SYNC_BYTES: u64 = 8 << 20;
 
-/// A marker file's name is this prefix and a log index. While the marker exists, unreferenced runs may belong to a snapshot at
-/// that index.
+/// A marker file is named with this prefix and a log index. While it exists, runs that nothing refers to are kept, because they
+/// may belong to the snapshot at that index.
 const MARKER_PREFIX: &str = "incoming-";
 
 /// The file name suffix of an incoming run that is not verified yet.
@@ -187,7 +187,8 @@ impl RunReceiver {
         }
     }
 
-    /// A directory that cannot be listed is skipped, because the others have copies of its files.
+    /// The paths of all files in these directories. A directory that cannot be listed is skipped, because the others have copies
+    /// of its files.
     fn list_files(&self, directories: &[PathBuf]) -> Vec<PathBuf> {
         let mut paths = Vec::new();
         for directory in directories {
@@ -238,7 +239,7 @@ impl RunReceiver {
     /// does not restart the transfer: repair restores the others after the installation. Blocks.
     pub fn has_run(&self, name: &RunRef, directories: &[PathBuf]) -> bool {
         let files = self.shared.options.files.as_ref();
-        // Sync the directory, because the attempt that renamed the file may have ended before doing so.
+        // Also sync the directory: an earlier attempt may have renamed the file and stopped before its sync.
         let has_copy = |directory: &PathBuf| {
             open_copy(files, &directory.join(name.id.file_name()), name).is_ok() && files.sync_dir(directory).is_ok()
         };

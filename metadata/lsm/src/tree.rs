@@ -15,14 +15,14 @@ use crate::run_set::{Merge, RunRef, RunSet};
 
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
-    /// Newest first. None is empty.
+    /// The levels, newest first. Each has at least one run.
     pub levels: Vec<Arc<Level>>,
     pub manifest: Option<Arc<Manifest>>,
     /// Describes this tree for a checkpoint.
     pub set: RunSet,
 }
 
-/// The contents of the next tree, before they are described by a run set.
+/// A modifiable copy of a [`Tree`]'s contents, from which the next tree and its run set are made.
 #[derive(Debug)]
 pub(crate) struct Draft {
     pub index: LogIndex,

@@ -32,7 +32,7 @@ pub(crate) struct FrozenMemtable {
 #[derive(Debug, Clone)]
 pub(crate) struct Sources {
     pub active: Arc<TrackedMemtable>,
-    /// Present until it has been flushed.
+    /// The previous memtable, until it has been flushed.
     pub frozen: Option<FrozenMemtable>,
     pub tree: Arc<Tree>,
     pub purges: Arc<Mutex<Purges>>,

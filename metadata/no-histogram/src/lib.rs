@@ -1,4 +1,5 @@
-//! The part of `base2histogram`'s interface that openraft compiles against. It records nothing; see the README.
+//! A stub of the `base2histogram` crate, with just the interface that openraft needs to compile. It records nothing; see the
+//! README.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -19,7 +19,7 @@ pub struct EntrySpan {
     pub ordinal: usize,
 }
 
-/// Uses about 60 bytes per live append. The caller bounds this by purging the log.
+/// The state that results from applying the log's records. It takes about 60 bytes for each append that is not yet purged.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Contents {
     spans: BTreeMap<u64, EntrySpan>,
@@ -138,8 +138,8 @@ impl Contents {
         self.spans.first_key_value().map(|(_, span)| span.group)
     }
 
-    /// The lowest index up to which the log must be purged to release `group`. Never an index that is already purged, because
-    /// only a new purge raises the floor.
+    /// The lowest index up to which the log must be purged so that `group` is no longer needed. The result is never an index that
+    /// is already purged, because groups are released only when a new purge is written.
     pub fn index_to_purge(&self, group: GroupNumber) -> Option<u64> {
         let last = self.spans.values().rfind(|span| span.group <= group);
         last.map(|span| span.first_index + span.count - 1).or(self.first_index()).or(self.next_index)

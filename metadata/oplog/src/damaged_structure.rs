@@ -1,8 +1,8 @@
 //! Reads a log whose groups of entries are intact, although an epoch record, or a header or footer of the journal, is damaged on
 //! too many drives.
 //!
-//! Nothing proves that the damaged blocks held no later group. Such a log is therefore opened only for an operator who accepts a
-//! loss, and only to be copied into a new generation. It is never written.
+//! In that case nothing proves that the damaged blocks did not hold a later, acknowledged group. Such a log is therefore opened
+//! only if an operator accepts the possible loss, and only to be copied into a new generation. It is never written.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,9 @@ use crate::recover::{Decision, RecoveryDirectives, RecoveryParams, decide};
 use crate::rejection::RecoveryRejection;
 use crate::scan::DriveScan;
 
-/// The scans as they would be without the damage that caused `rejection`, or `None` if they lack a group between the floor and
-/// the newest group. `has_intact_end(position)` is true if all damage on that drive precedes its newest group.
+/// Returns the scans as they would be without the damage that caused `rejection`, or `None` if recovery would still reject them,
+/// for example because a group is missing. `has_intact_end(position)` tells whether all damage on that drive precedes its newest
+/// group.
 pub(crate) fn overlook_damage(
     found: &[DriveScan],
     has_intact_end: impl Fn(usize) -> bool,
@@ -42,8 +43,8 @@ pub(crate) fn overlook_damage(
     (!matches!(decision, Decision::Reject(_))).then_some(scans)
 }
 
-/// Derives the newest epoch's record from the groups. Returns `None` if the group numbers of two epochs overlap, because only the
-/// lost record could tell which group is void.
+/// Reconstructs the lost record of the newest epoch from the names of the groups. Returns `None` if two epochs have groups with
+/// the same number, because only the lost record could tell which of them is valid.
 fn infer_epoch(scans: &[&DriveScan], identity: LogIdentity) -> Option<EpochRecord> {
     let mut epochs = BTreeMap::<EpochId, Ancestor>::new();
     let groups = || scans.iter().flat_map(|scan| &scan.groups);

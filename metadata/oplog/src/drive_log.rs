@@ -26,9 +26,9 @@ pub(crate) struct DriveLog {
     pub locations: RecordLocations,
     /// Whether opening the journal discarded invalid data at its end.
     pub was_torn: bool,
-    /// Whether all damage that cannot be attributed to a record lies before the newest group.
+    /// Whether the newest group was written after all damage that cannot be attributed to a record.
     pub has_intact_end: bool,
-    /// Set if the scan was [incomplete](DriveScan::incomplete).
+    /// `Some` if the scan was [incomplete](DriveScan::incomplete), so that all segments of this drive must be replaced.
     pub rewrite: Option<Rewrite>,
     journal: Option<Journal>,
     options: JournalOptions,
@@ -86,7 +86,7 @@ impl RecoveryHandler for RecordCollector {
                     body.read(0..body.body_bytes()).is_ok_and(|bytes| head.verify(&bytes))
                 }
                 Ok(_) | Err(GroupDecodeError::Malformed(_)) => false,
-                // Keep the record. `add_record` then aborts recovery because of its version.
+                // The group is from a newer release, so it must not be discarded as torn. `add_record` later aborts the recovery.
                 Err(GroupDecodeError::Newer { .. }) => true,
             },
             None => true,
@@ -113,7 +113,7 @@ impl DriveLog {
         journal_options.segment_bytes = options.segment_bytes;
         journal_options.initial_segment_bytes = options.segment_bytes.min(options.initial_segment_bytes);
         journal_options.reserve_bytes = options.reserve_bytes;
-        // The log has its own entry cache, so the page cache would only hold r more copies.
+        // Write with direct I/O. The log has its own entry cache, so the page cache would only hold one more copy for each drive.
         journal_options.cached_bytes_max = 0;
         let mut scan = DriveScan::empty(drive.id);
         let mut log = Self {
@@ -134,8 +134,8 @@ impl DriveLog {
             }
         }
         let mut collector = RecordCollector::default();
-        // Losing the newest segment would look like the end of the log, so it makes the scan incomplete. The loss of an older
-        // segment is revealed by later groups.
+        // If the newest segment was overwritten, the log would just seem to end earlier, so mark the scan as incomplete. The loss
+        // of an older segment needs no such check, because it leaves a gap before later groups.
         let newest_overwritten = log.open(&mut collector)?.newest_overwritten;
         if newest_overwritten {
             tracing::warn!(dir = %log.dir().display(), "the newest segment of the operation log is corrupt");
@@ -151,7 +151,7 @@ impl DriveLog {
                 }
             }
         }
-        // A torn record follows the last completed sync, so it was never acknowledged.
+        // Ignore torn records: they follow the last completed sync, so they were never acknowledged.
         collector.damages.retain(|damage| damage.kind != DamageKind::Torn);
         lost.extend(collector.damages.iter().map(|damage| damage.name));
         let newest = log.locations.groups.iter().map(|(name, at)| (name.number, (at.segment, at.offset))).max();
@@ -161,7 +161,8 @@ impl DriveLog {
         for name in lost {
             match name.as_ref().and_then(StoredName::decode) {
                 Some(StoredName::Group(name)) => scan.damaged.push(name),
-                // Nothing is lost if the drive has another copy of the epoch record, which a rewrite stores as its first step.
+                // A damaged epoch record is harmless if this drive has a second copy of it. The rewrite of a damaged log begins
+                // by appending such a copy.
                 Some(StoredName::Epoch(id)) if log.locations.epochs.contains_key(&id) => {}
                 Some(StoredName::Epoch(_)) | None => scan.incomplete = true,
             }

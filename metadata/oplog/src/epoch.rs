@@ -15,14 +15,16 @@ use crate::quorum::Quorum;
 /// The format version that this release writes, and the newest that it can read.
 pub const EPOCH_VERSION: u8 = 1;
 
-/// The most ancestors in a record; older ones are dropped. A drive that returns after more epochs than this is reported
-/// as unknown rather than stale. The limit allows 45 years of daily restarts and uses half of a record header.
+/// The most earlier epochs that a record lists; older ones are dropped. A drive that returns after more epochs than this is
+/// reported as unknown rather than stale. The limit allows 45 years of daily restarts, and the list then fills half of a journal
+/// record's header.
 pub const ANCESTORS_MAX: usize = 16_384;
 
-/// The most drives in a drive set. At most twice the number of copies is ever selected.
+/// The most drives in a stored drive set. Real sets are smaller: at most twice the number of copies.
 pub const DRIVE_SET_MAX: usize = 256;
 
-/// The most earlier quorums that must sync one epoch: its base's, and those of incomplete attempts.
+/// The most entries in [`EpochRecord::prior_quorums`]: one for the epoch that is continued, and one for each failed attempt to
+/// start an epoch since.
 pub const PRIOR_QUORUMS_MAX: usize = 64;
 
 /// Identifies a voter by the log index at which it joined. A voter that rejoins with a new id starts a new log.
@@ -42,7 +44,7 @@ impl fmt::Debug for VoterId {
     }
 }
 
-/// The owner of a log. A log with a different owner is never modified, although the drive's chunks are served.
+/// The owner of a log. A node never modifies a log that has a different owner, although it still serves the chunks on that drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct LogIdentity {
     #[n(0)]
@@ -53,7 +55,8 @@ pub struct LogIdentity {
     pub voter: VoterId,
 }
 
-/// An earlier epoch and the range of its groups that are valid. Its other groups are void.
+/// An earlier epoch, and the range of its groups that belong to the log. Recovery ignores its other groups, which are called
+/// *void*.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Ancestor {
     #[n(0)]
@@ -83,7 +86,7 @@ pub struct EpochRecord {
     pub id: EpochId,
     #[n(1)]
     pub identity: LogIdentity,
-    /// The earlier epochs, oldest first, including the base that this epoch continues.
+    /// The earlier epochs, oldest first. They include the *base*: the epoch that this one continues.
     #[n(2)]
     pub ancestors: Vec<Ancestor>,
     /// The last group inherited from the ancestors. This epoch's groups follow it. All groups from `floor` to here were
@@ -99,7 +102,8 @@ pub struct EpochRecord {
     /// The quorums of earlier epochs that must also sync this record before any group is written in this epoch.
     #[n(6)]
     pub prior_quorums: Vec<Quorum>,
-    /// Whether missing drives made an operator or the witness file override a quorum. A forced epoch may conflict with another.
+    /// Whether the epoch was started without a quorum of its predecessor's drives, as allowed by an operator or the witness file.
+    /// The missing drives may hold a conflicting epoch.
     #[n(7)]
     pub forced: bool,
 }
@@ -179,8 +183,8 @@ impl EpochRecord {
         self.ancestors.iter().any(|a| a.epoch == name.epoch && (a.first..=a.last).contains(&name.number))
     }
 
-    /// How many drives may be missing at startup. With one fewer than the number of copies, every acknowledged group is
-    /// still on a remaining drive.
+    /// How many drives may be missing at startup: one fewer than the number of copies, so that every acknowledged group is still
+    /// on a remaining drive.
     pub fn missing_max(&self) -> usize {
         self.quorum.copies_len() - 1
     }

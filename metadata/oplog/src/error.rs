@@ -73,7 +73,7 @@ pub enum OpLogError {
     /// Too many drives failed during startup. Retry when they are healthy.
     #[error("epoch {epoch} of the operation log could not be written to enough drives{}", Failures(failed))]
     NotStarted { epoch: EpochId, failed: Vec<DriveFailure> },
-    /// No epoch was forced.
+    /// The witness file could not be written, so the log was not started without the missing drives.
     #[error(
         "cannot continue without the missing drives, because the witness in the state directory cannot be updated: {0}"
     )]
@@ -88,7 +88,7 @@ pub enum OpLogError {
     /// Nothing was queued. Retry after [`crate::OpLog::wait_for_capacity`].
     #[error("the operation log's queue is full")]
     Busy,
-    /// Appends accepted before the log was closed have been written.
+    /// The log was closed. The appends that it accepted before that have been written.
     #[error("the operation log is closed")]
     Closed,
     /// Nothing was queued.
@@ -100,7 +100,7 @@ pub enum OpLogError {
     /// The entry was purged, truncated or never appended.
     #[error("entry {index} is not in the operation log")]
     NotFound { index: u64 },
-    /// The caller must fetch the entries from a peer or stop.
+    /// No drive has a readable copy of a group. The caller must fetch its entries from a peer, or stop.
     #[error("operation log group {name} could not be read from any drive: {detail}")]
     Unreadable { name: GroupName, detail: String },
     /// The groups are intact but their entries are not consecutive. A crash cannot cause this.

@@ -24,12 +24,12 @@ pub const GROUP_VERSION: u8 = 1;
 /// The journal's limit for a record header.
 pub const GROUP_HEAD_BYTES_MAX: usize = 1 << 20;
 
-/// The journal allows 64 MiB per record. A lower limit bounds the latency of the following groups and is still large
-/// enough for sequential throughput.
+/// The most entry data in one group. The journal would allow 64 MiB, but a large group delays the following ones, and this is
+/// enough for full throughput.
 pub const GROUP_BODY_BYTES_MAX: usize = 16 << 20;
 
-/// The sequence number of a group. It is unique only within an epoch, because the numbers of a discarded tail are
-/// reused.
+/// The sequence number of a group. It is unique only within an epoch: if recovery discards the last groups, the next epoch reuses
+/// their numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 #[cbor(transparent)]
 pub struct GroupNumber(#[n(0)] pub u64);
@@ -159,13 +159,13 @@ pub struct GroupHead {
     pub epoch: EpochId,
     #[n(1)]
     pub number: GroupNumber,
-    /// The durable end: the last acknowledged group when this one was formed.
+    /// The *durable end*: the last group that had been acknowledged when this group was formed.
     #[n(2)]
     pub acknowledged: GroupNumber,
     /// The first group that is still needed once this one is acknowledged. Earlier groups may then be removed.
     ///
-    /// It is at most `acknowledged + 1`. Otherwise recovery could not tell whether the groups between the durable end
-    /// and the floor were purged or lost.
+    /// It is at most `acknowledged + 1`. If it were higher, recovery could not tell whether the groups between `acknowledged` and
+    /// `floor` were purged or lost.
     #[n(3)]
     pub floor: GroupNumber,
     /// The records in order. Entry data is stored in the body.

@@ -1,8 +1,9 @@
-//! Decides when to hedge a write and when to exclude an unresponsive drive. The caller supplies the time.
+//! Decides when to *hedge* a write, by also sending it to a spare drive, and when to exclude an unresponsive drive. The caller
+//! supplies the time.
 //!
-//! A drive is slow only relative to another drive that has synced the same group. Drives often share a device, so a
-//! stall of all of them must not cause hedging. If no drive completes a write for a long time, one more drive is tried;
-//! if it succeeds, the others are slow relative to it.
+//! A drive counts as slow only if another drive has already synced the same group. Drives often share a device, so a stall of all
+//! of them must not cause hedging. If no drive completes a write for a long time, one more drive is tried; if that one succeeds,
+//! the others count as slow.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -89,8 +90,8 @@ impl WriteTimers {
         oldest.is_some_and(|(_, since)| now.since(*since) >= timeouts.hedge)
     }
 
-    /// The drives that delay the oldest unacknowledged group although another drive has synced it, each with the duration of its
-    /// write so far.
+    /// The drives that have yet to sync the oldest unacknowledged group, each with how long its write has taken so far. Empty
+    /// unless some other drive has synced that group.
     pub fn awaited(&self, now: MonotonicTime) -> impl Iterator<Item = (usize, Duration)> {
         let lagging = self.groups.first_key_value().filter(|(_, times)| times.first_synced.is_some());
         self.outstanding.iter().enumerate().filter_map(move |(drive, outstanding)| {
@@ -124,7 +125,7 @@ impl WriteTimers {
                 times.extra_targets += 1;
                 due.stalled.push(number);
             }
-            // Check again later, when another drive may be available.
+            // There may be no spare drive for this group now, so check again later.
             soonest(timeouts.hedge);
         }
         for (drive, outstanding) in self.outstanding.iter().enumerate() {

@@ -19,8 +19,8 @@ use crate::group::GroupNumber;
 #[derive(Debug, Clone)]
 pub struct InFlightGroups {
     copies: usize,
-    /// Drives in order of preference. The order is stable because appending to few files is cheaper than appending to
-    /// many. A slow drive moves to the end.
+    /// The writable drives, in order of preference. The order is kept, so that groups keep going to the same drives: appending to
+    /// few files is cheaper than to many. A slow drive moves to the end.
     healthy: Vec<usize>,
     pending: VecDeque<Pending>,
     acknowledged: GroupNumber,
@@ -130,8 +130,8 @@ impl InFlightGroups {
         Some(GroupWrite { number, drive })
     }
 
-    /// Adds a spare drive for each drive that is slow to sync the group, and moves the slow drives to the end of the
-    /// order of preference. The first r syncs count.
+    /// Writes the group to one spare drive for each drive that is slow to sync it, and moves the slow drives to the end of the
+    /// order of preference. The group is durable after any r syncs.
     pub fn hedge(&mut self, number: GroupNumber) -> Vec<GroupWrite> {
         let Some(pending) = self.pending.iter_mut().find(|pending| pending.number == number) else {
             return Vec::new();

@@ -1,9 +1,9 @@
 //! The operation log: Cairn's Raft log and write-ahead log, replicated r times across the local drives of one voter.
 //!
-//! The log is a sequence of groups. Records that arrive together (entries, truncations, votes, checkpoints) form one
-//! group (group commit). A group is written to r drives of the drive set in parallel, and is acknowledged when r drives
-//! have synced it and all earlier groups are acknowledged. The choice of drives is not recorded, because recovery scans
-//! all of them. Only drives that continue without a write quorum need state outside them (`witness`).
+//! The log is a sequence of groups. Records that arrive together (entries, truncations, votes, checkpoints) form one group (group
+//! commit). A group is written to r drives of the drive set in parallel, and is acknowledged when r drives have synced it and all
+//! earlier groups are acknowledged. The choice of drives is not recorded, because recovery scans all of them. State outside the
+//! drives is needed only to continue without a write quorum (`witness`).
 //!
 //! ```text
 //! append       queue -> group -> r journals -> acknowledge in order           (oplog, pipeline, in_flight)

@@ -11,9 +11,9 @@
 //!
 //! An initial epoch without groups is also dropped if the drives do not record that the log was initialized.
 //!
-//! A dropped epoch becomes a void ancestor of the next one. If it may have reached its quorums, the next epoch is also
-//! synced on r drives of its drive set. Otherwise a later recovery could find a group of the dropped epoch, consider it
-//! proven, and miss its successors.
+//! The next epoch lists a dropped epoch as an ancestor without valid groups. If the dropped epoch may have reached its quorums,
+//! the next epoch's record is also synced on r drives of the dropped drive set. Otherwise a later recovery could find a group of
+//! the dropped epoch, consider it proven, and miss the epochs that replaced it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,13 +37,13 @@ pub(crate) struct Lineage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Dropped {
     pub record: EpochRecord,
-    /// Whether all quorums of the dropped epoch may have synced `record`.
+    /// Whether all quorums of the dropped epoch may have synced `record`, so that groups may have been written in it.
     pub may_have_begun: bool,
 }
 
 impl Lineage {
-    /// Computes the ancestors of the next epoch: the base and its ancestors, truncated to group `last`, and every other
-    /// known epoch as void.
+    /// Computes the ancestors of the next epoch: the base and its ancestors, with their groups up to `last`, and every other
+    /// known epoch, with no valid groups.
     pub fn ancestors(&self, last: GroupNumber) -> Vec<Ancestor> {
         let mut known: BTreeSet<EpochId> = BTreeSet::new();
         let mut ancestors = Vec::new();
@@ -85,7 +85,7 @@ struct Candidate<'a> {
     proven: bool,
 }
 
-/// `found` must not contain the records of other logs.
+/// Chooses the epoch to continue from, and the attempts to drop. `found` must not contain the records of other logs.
 pub(crate) fn choose(
     found: &[DriveScan],
     initialized: bool,
@@ -167,7 +167,7 @@ fn mark_proven(
             with_groups.entry(name.epoch).or_default().insert(position);
         }
     }
-    // The newest records suffice, because a record lists all of its ancestors' ancestors.
+    // To collect all known epochs, the newest records suffice, because each record also lists its ancestors' ancestors.
     let newest: Vec<EpochId> =
         candidates.keys().copied().filter(|epoch| !descends.iter().any(|(_, earlier)| earlier == epoch)).collect();
     let known: BTreeSet<EpochId> = newest
@@ -185,7 +185,8 @@ fn mark_proven(
     Ok(())
 }
 
-/// Fails if the attempt cannot be dropped safely. Otherwise returns whether it may have begun.
+/// Fails if the epoch `candidate`, of which no group was found, cannot be dropped safely. Otherwise returns whether groups may
+/// have been written in it.
 fn check_droppable(
     found: &[DriveScan],
     candidate: &Candidate<'_>,
@@ -236,8 +237,8 @@ fn select_base(
         return Err(RecoveryRejection::DivergentHistories { epochs });
     }
     let base = leaves.first().map(|leaf| candidates[leaf].record.clone());
-    // A group may belong to an epoch that only a dropped attempt lists. The base is then not the newest epoch that
-    // began, and the record of its successor is missing from all available drives.
+    // Reject the log if a group belongs to an epoch that only a dropped attempt lists as an ancestor. That epoch began after the
+    // base, and its record is missing from all available drives.
     let is_known = |epoch: EpochId| {
         base.as_ref().is_some_and(|base| base.id == epoch || base.descends_from(epoch))
             || dropped.iter().any(|attempt| {

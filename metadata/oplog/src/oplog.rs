@@ -37,7 +37,7 @@ use crate::start::{Started, epoch_append, start};
 use crate::stats::Stats;
 use crate::witness::recorder::{Recorder, Update};
 
-/// A journal that is not closed in time is recovered at the next startup, as after a crash.
+/// How long to wait for a journal to close. One that takes longer is recovered at the next startup, as after a crash.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The operation log of one voter. Cheap to clone.
@@ -59,7 +59,7 @@ pub(crate) struct Shared {
     under_replicated: Arc<Notify>,
     /// See [`OpLog::wait_for_unreadable_group`].
     pub found_unreadable: Notify,
-    /// Notified when damage is found. This starts a scrub, because damage often extends to neighboring blocks.
+    /// Wakes the scrub when damage is found, because damage often extends to neighboring blocks.
     pub found_damage: Arc<Notify>,
     /// Wakes tasks that wait for queue capacity or for a change in the pipeline's state.
     progress: Notify,
@@ -171,7 +171,7 @@ impl OpLog {
             let (rewrite, (id, journal, locations)) = (log.rewrite, log.into_parts());
             let highest = locations.highest(|name| epoch.includes(name));
             let epoch_segment = locations.epoch(epoch.id).map(|location| location.segment);
-            // No writes are in flight, so the contents of all segments up to the last one are known.
+            // No writes are in flight yet, so `highest` describes every segment up to the newest one completely.
             let newest = highest.keys().copied().chain(epoch_segment).max().unwrap_or(0);
             segments.push(SegmentUsage { highest, newest, epoch: epoch_segment, rewrite });
             let reader = journal.as_ref().map(|journal| journal.reader().clone());
@@ -248,7 +248,7 @@ impl OpLog {
     /// Like [`Self::append_with`], but returns a future. Dropping the future does not cancel the append.
     pub fn append(&self, records: Vec<LogRecord>) -> Result<Completion, OpLogError> {
         let (done, receiver) = oneshot::channel();
-        // The caller may have dropped the future.
+        // The send fails if the caller has dropped the future.
         self.append_with(records, move |result| drop(done.send(result)))?;
         Ok(Completion { receiver })
     }
@@ -266,8 +266,8 @@ impl OpLog {
         crate::read::read(&self.shared, range, bytes_max).await
     }
 
-    /// Durably purges entries up to and including `up_to_index`, then reclaims disk space. The latest control records
-    /// are rewritten first, since the groups that store them may be removed.
+    /// Durably purges entries up to and including `up_to_index`, then reclaims disk space. The latest vote, commit index and
+    /// checkpoint are written again first, since the groups that store them may be removed.
     ///
     /// Fails like [`Self::append_with`]. Segments that cannot be removed are retried at the next purge.
     pub async fn purge(&self, up_to_index: u64, payload: Bytes) -> Result<(), OpLogError> {
@@ -293,7 +293,8 @@ impl OpLog {
             .into_iter()
             .filter(|segment| *segment < reclaim.below && !reclaim.needed.contains(segment))
             .collect();
-        // Rewrite the epoch record before removing its segment, or the drive would appear blank.
+        // If the segment with the epoch record will be removed, append another copy first. Without one, recovery would take the
+        // drive for one that has lost its log.
         if removable.contains(&reclaim.epoch_segment) {
             let epoch = self.shared.pipeline().epoch.clone();
             match handle.append(epoch_append(&epoch)).await {
@@ -317,8 +318,8 @@ impl OpLog {
         }
     }
 
-    /// The index up to which the log must be purged to remove a group that has no readable copy, if there is one. Such a group
-    /// would prevent the next start.
+    /// If a group has no readable copy, returns the index up to which the log must be purged to be rid of it. Until then, that
+    /// group would prevent the next start.
     pub fn unreadable_up_to(&self) -> Option<u64> {
         let pipeline = self.shared.pipeline();
         let number = pipeline.unreadable.filter(|&it| pipeline.is_retained(it) && pipeline.is_under_replicated(it))?;
@@ -336,7 +337,8 @@ impl OpLog {
         self.shared.pipeline().counters.damaged > 0
     }
 
-    /// Whether a group is known to have no intact copy, or too many drives await a rewrite. Only a running node can repair that.
+    /// Whether a restart would fail now: a group has no intact copy, or too many drives have damaged segments that are not yet
+    /// rewritten. Only the running node can repair that.
     pub fn has_damage_that_prevents_a_start(&self) -> bool {
         self.shared.pipeline().has_damage_that_prevents_a_start()
     }
@@ -390,7 +392,8 @@ impl OpLog {
         crate::reconfigure::reconfigure(&self.shared, change).await
     }
 
-    /// Records a new epoch in the witness file, or writes the last record again in case it was not stored. Waits a bounded time.
+    /// Updates the witness file with the current epoch. If that is unchanged, writes the last record again, in case the earlier
+    /// write failed. Waits a bounded time.
     pub async fn refresh_witness(&self) {
         if let Some(recorder) = &self.shared.recorder {
             recorder.update(&self.shared, Update::Refresh).await;
@@ -543,8 +546,8 @@ pub(crate) fn close_drive(id: DriveId, handle: &JournalHandle) -> impl Future<Ou
     }
 }
 
-/// Submits writes and runs callbacks. The pipeline lock must not be held, because a stopped journal completes a write
-/// immediately.
+/// Submits writes and runs callbacks. The pipeline lock must not be held: a stopped journal calls a write's callback immediately,
+/// and that takes the lock.
 pub(crate) fn apply_effects(shared: &Arc<Shared>, effects: Effects) {
     let mut todo = vec![effects];
     while let Some(effects) = todo.pop() {
@@ -640,7 +643,7 @@ fn to_request(records: Vec<LogRecord>, callback: Callback) -> Result<AppendReque
     Ok(request)
 }
 
-/// Replays the kept groups.
+/// Computes the log's contents by replaying the groups that recovery has kept.
 fn read_contents(started: &Started) -> Result<Contents, OpLogError> {
     let KeptGroups { groups, .. } = &started.kept;
     let mut contents = Contents::default();

@@ -43,15 +43,16 @@ pub struct Options {
     /// See [`crate::copies_wanted`].
     pub copies_wanted: u8,
     pub directives: RecoveryDirectives,
-    /// A group that is known to have been acknowledged. Without this bound, recovery cannot distinguish a log that has lost its
-    /// end from a log after a power failure.
+    /// A group that is known to have been acknowledged, and which recovery must therefore find. Without it, a log that has lost
+    /// its end looks like a log after a power failure.
     pub acknowledged_min: GroupNumber,
-    /// Opens the log read-only even if it has a write quorum. No epoch is written, so a loss that `directives` accept is not final.
+    /// Opens the log read-only even if it has a write quorum. No new epoch is then written, so a loss of groups that `directives`
+    /// accept does not become permanent.
     pub read_only: bool,
     /// The witness that the log consults and updates. Call [`crate::OpLog::refresh_witness`] after a reconfiguration.
     pub witness: Option<Arc<dyn Witness>>,
-    /// Set if the log has a witness that the caller does not use. The log is then opened read-only if a returning drive proves
-    /// that acknowledged groups were lost.
+    /// Set if the log has a witness file, but the caller opens it without that. The log is then opened read-only if a returning
+    /// drive shows that acknowledged groups were lost.
     pub bypasses_witness: bool,
     /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,
@@ -63,14 +64,15 @@ pub struct Options {
     pub cache_bytes: usize,
     /// The size limit of the append queue. One append may exceed it.
     pub queue_bytes: usize,
-    /// The most groups in flight. With one, an append waits for the current sync; with more, groups are smaller.
+    /// The most groups that are written at once. With one, an append waits for the current sync; with more, it need not, but
+    /// groups are smaller.
     pub groups_in_flight: usize,
-    /// How long after the first sync of a group it is also written to other drives. The delay is extended in proportion
-    /// to the time of that first sync, so that a stall of all drives does not trigger hedging.
+    /// How long after one drive has synced a group the others may take, before the group is also written to spare drives. If that
+    /// first sync was slow, the delay grows with it, so that a stall of all drives does not cause hedging.
     pub hedge_after: Duration,
     /// A drive that has not completed a write after this long, while other drives have, is excluded.
     pub drive_timeout: Duration,
-    /// Paces the checks of the drives.
+    /// Makes the periodic checks of the drives less frequent while the server is idle.
     pub idle: IdleTracker,
     pub clock: Arc<dyn Clock>,
 }
@@ -107,7 +109,8 @@ impl Options {
         let record = usize::try_from(self.segment_bytes - 3 * BLOCK_BYTES).unwrap_or(usize::MAX);
         let head = (record / 2 - BLOCK_BYTES as usize).min(GROUP_HEAD_BYTES_MAX);
         let control = CONTROL_BYTES_MAX.min(head / 8);
-        // Leave space for the control records that are rewritten with a purge.
+        // Leave space in the header for the four control records (vote, committed, checkpoint, purge) that are written again with
+        // each purge.
         let rewritten = 4 * (control + 64) + 128;
         Limits { body: (record / 2).min(GROUP_BODY_BYTES_MAX), head: head - rewritten, control }
     }
@@ -118,7 +121,7 @@ impl Options {
 pub(crate) struct Limits {
     /// Total entry data.
     pub body: usize,
-    /// Encoded records in the header, excluding rewritten control records.
+    /// The size of the encoded records in the header, without the control records that a purge writes again.
     pub head: usize,
     pub control: usize,
 }

@@ -1,7 +1,7 @@
 //! The group commit pipeline, from queued records to acknowledgements.
 //!
-//! All state is under one lock, which is never held during I/O. The appending thread forms the next group if the limit
-//! on in-flight groups allows it. The journal thread whose sync completes a group acknowledges it and forms the next. A
+//! All state is under one lock, which is never held during I/O. The appending thread forms the next group if the limit on
+//! in-flight groups allows it. Otherwise the journal thread that completes a group forms the next, after acknowledging its own. A
 //! single append therefore needs only one thread handoff to the drives and one back.
 //!
 //! ```text
@@ -83,7 +83,7 @@ pub(crate) struct Effects {
     pub group_formed: bool,
     /// Groups are under-replicated, so the re-replication task must be woken.
     pub under_replicated: bool,
-    /// A group was acknowledged, even an empty one, or the log stopped.
+    /// A group was acknowledged or the log stopped, so the tasks that wait for progress must be woken.
     pub progressed: bool,
     pub wake_recorder: bool,
 }
@@ -129,18 +129,19 @@ pub(crate) struct Pipeline {
     pub damaged_copies: BTreeMap<DriveId, u64>,
     /// The number of under-replicated groups; see [`Self::next_under_replicated`].
     pub under_replicated: usize,
-    /// The group of which re-replication last found no readable copy.
+    /// The last group for which re-replication found no readable copy.
     pub unreadable: Option<GroupNumber>,
-    /// The floor of the last acknowledged group. Earlier groups may be removed.
+    /// The first group that is still needed, as recorded in the last acknowledged group. Earlier groups may be removed.
     pub floor_acknowledged: GroupNumber,
     pub closing: bool,
-    /// The highest group number that the log may write until the witness's record is renewed.
+    /// The highest group number that the record in the witness file allows. Later groups wait until that record is renewed.
     pub group_limit: Option<GroupNumber>,
-    /// The witness's recorder is woken when this group is acknowledged.
+    /// When this group is acknowledged, the task that writes the witness file is woken.
     pub wake_recorder_at: Option<GroupNumber>,
     /// The epoch that a reconfiguration is writing.
     attempt: Option<Attempt>,
-    /// Epochs that were written to some drives but never began. The next epoch lists them as void.
+    /// Epochs whose record was written to some drives, but in which no group was written. The next epoch lists them as ancestors
+    /// without valid groups.
     abandoned: Vec<Arc<EpochRecord>>,
     /// Set during an epoch change, when no groups may be formed.
     paused: bool,
@@ -155,7 +156,7 @@ pub(crate) struct Pipeline {
     queue_bytes_max: usize,
     in_flight: VecDeque<InFlightGroup>,
     in_flight_max: usize,
-    /// This and `purged_index` include the effect of queued records.
+    /// The index of the next entry. Unlike `contents`, this and `purged_index` already include the effect of queued records.
     next_index: Option<u64>,
     purged_index: Option<u64>,
     pub last_formed: GroupNumber,
@@ -294,7 +295,8 @@ impl Pipeline {
             return Err(OpLogError::Closed);
         }
         let (head_bytes, body_bytes) = self.check_size(&request)?;
-        // One append may exceed the limit, so that this check agrees exactly with `has_capacity`.
+        // The new append's size is not counted, so one append may exceed the limit. A caller that has waited for `has_capacity`
+        // is thus not refused for being large.
         if !self.has_capacity() {
             return Err(OpLogError::Busy);
         }
@@ -379,7 +381,8 @@ impl Pipeline {
         }
     }
 
-    /// Forms one group. An empty group is used to prove a new epoch.
+    /// Forms one group and starts its writes. `requests` is empty for the first group of an epoch, which only shows recovery that
+    /// the epoch has begun.
     fn form_group(&mut self, requests: Vec<Queued>, now: MonotonicTime, effects: &mut Effects) {
         let number = self.last_formed.next();
         let mut heads: Vec<RecordHead> = requests.iter().flat_map(|request| request.heads.iter().cloned()).collect();
@@ -393,7 +396,8 @@ impl Pipeline {
             self.contents.apply(head, number, ordinal).expect("the indexes were checked by enqueue");
         }
         if purges {
-            // Groups before the first live entry are no longer needed, since their control records are rewritten here.
+            // Raise the floor: groups before the first live entry are no longer needed, because this group repeats their control
+            // records.
             let first_live = self.contents.first_group().unwrap_or(number);
             self.floor = first_live.min(self.tracker.acknowledged().next()).max(self.floor);
         }
@@ -521,7 +525,8 @@ impl Pipeline {
             }
         }
         for drive in due.timed_out {
-            // Retry the drive later: its journal is intact if the hung write completes. If that write fails, so does every retry.
+            // Mark the drive for a later retry: if the hung write completes, its journal is intact and can be used again. If the
+            // write fails, the journal rejects every retry.
             if self.tracker.healthy().contains(&drive) {
                 self.retried.insert(drive);
             }
@@ -548,7 +553,8 @@ impl Pipeline {
             self.floor_acknowledged = group.floor;
             effects.progressed = true;
             if !self.failed.is_empty() && self.is_under_replicated(group.number) {
-                // A drive failed after syncing the group. The sync counts, but the copy must be replaced.
+                // A drive failed after it had synced the group. That sync counts for the acknowledgement, but the copy must now
+                // be replaced.
                 self.under_replicated += 1;
                 effects.under_replicated = true;
             }

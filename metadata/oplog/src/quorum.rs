@@ -9,10 +9,10 @@ use crate::epoch::DRIVE_SET_MAX;
 
 /// The number of copies that lets the metadata survive as many drive failures as the data: `floor(m / (f + 1)) + 1`.
 ///
-/// `parity` (m) is the largest parity count of any profile in use. `voters_may_fail` (f) is the number of voters that
-/// can be lost while keeping a majority: 0 of one, 1 of three. To destroy the logs of f + 1 voters, m failures must
-/// destroy one of them with at most m / (f + 1) failures. A node with two or more drives keeps at least two copies, so
-/// that one bad block cannot stop a single voter.
+/// `parity` (m) is the largest parity count of any profile in use. `voters_may_fail` (f) is the number of voters that can be lost
+/// while keeping a majority: 0 of one, 1 of three. The metadata is lost only with the logs of f + 1 voters. If m drives fail
+/// among them, one of these voters has lost at most m / (f + 1), so one copy more than that suffices. A node with two or more
+/// drives keeps at least two copies, so that one bad block cannot stop a single voter.
 pub fn copies_wanted(parity: u8, voters_may_fail: u8, drives_of_node: usize) -> u8 {
     let formula = u16::from(parity) / (u16::from(voters_may_fail) + 1) + 1;
     let minimum = if drives_of_node >= 2 { 2 } else { 1 };
@@ -63,8 +63,8 @@ impl Quorum {
         self.count(satisfies) >= self.copies_len()
     }
 
-    /// Whether everything that satisfied `older` also satisfies this quorum: no drive was removed, and the number of
-    /// copies did not grow.
+    /// Whether every write that met the quorum `older` also meets this one: no drive was removed, and the number of copies did
+    /// not grow.
     pub fn inherits(&self, older: &Self) -> bool {
         self.copies <= older.copies && older.drive_set.iter().all(|&drive| self.contains(drive))
     }
@@ -82,7 +82,8 @@ impl Quorum {
 pub struct DriveSelection<'a> {
     /// Healthy drives, in order of preference.
     pub available: &'a [DriveId],
-    /// Failed drives. They still count toward the number of drives that caps `copies`.
+    /// Drives that have failed. `copies` is limited to the node's number of drives, and these still count, so that a failure does
+    /// not lower it.
     pub failing: &'a BTreeSet<DriveId>,
     /// Drives that must not be in the next drive set.
     pub leaving: &'a BTreeSet<DriveId>,
@@ -103,8 +104,8 @@ impl DriveSelection<'_> {
             drive_set.iter().copied().chain(available()).chain(self.failing.difference(self.leaving).copied());
         let registered = registered.collect::<BTreeSet<_>>().len();
         let copies = usize::from(self.copies_wanted.max(1)).min(registered);
-        // Raise the number of copies only when enough drives are available, so that an unavailable drive does not stop
-        // a log that could continue unchanged.
+        // Raise the number of copies only as far as drives are available. Otherwise an unavailable drive would stop a log that
+        // could continue with the old number.
         let copies = match base {
             Some(base) if copies > base.copies_len() => copies.min(available().count()).max(base.copies_len()),
             _ => copies,

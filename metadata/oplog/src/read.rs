@@ -1,5 +1,5 @@
-//! Reads entries from the entry cache, the page cache or a drive, in that order. Every group is verified, and a corrupt
-//! or unreadable copy is skipped in favor of the next one, and replaced.
+//! Reads entries from the entry cache, the page cache or a drive, in that order. Every group is verified. If a copy is corrupt or
+//! unreadable, the next one is read, and the bad one is replaced in the background.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -31,7 +31,8 @@ pub(crate) async fn read(shared: &Arc<Shared>, range: Range<u64>, bytes_max: usi
                 };
                 match read_stored(shared, located.name, &located.locations).await {
                     Ok(group) => extract_entries(&group, &located, index, range.end),
-                    // Retry once if the group has moved: a rewrite may have removed its segment after the lookup.
+                    // Retry once if the group has new copies: the repair of a damaged drive may have removed the old segment
+                    // after the lookup.
                     Err(_) if !std::mem::replace(&mut has_retried, true) && has_moved() => continue,
                     // Return the entries read so far, so that an error always refers to the first requested entry.
                     Err(_) if !entries.is_empty() => break,

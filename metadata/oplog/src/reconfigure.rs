@@ -113,7 +113,7 @@ pub(crate) async fn reconfigure(
     let pause = Pause::begin(shared);
     shared.wait_until(|pipeline| pipeline.is_drained() || pipeline.stopped().is_some()).await;
     if plan.copy_required {
-        // Copy the groups written since the last round.
+        // Copy the groups that were written between the last round of `catch_up` and the pause.
         copy_all(shared, || goal(shared)).await?;
     }
     ensure_quorums(shared, &plan.quorum, joining)?;
@@ -176,7 +176,6 @@ fn plan(shared: &Shared, request: &Reconfiguration) -> Result<Option<Plan>, Reco
     Ok(Some(Plan { copy_required: !quorum.inherits(&base), quorum, joining }))
 }
 
-/// Fails if the log has stopped or is closing.
 fn ensure_running(shared: &Shared) -> Result<(), ReconfigureError> {
     let pipeline = shared.pipeline();
     match pipeline.stopped() {
@@ -266,7 +265,7 @@ async fn catch_up(shared: &Arc<Shared>, goal: impl Fn() -> ReplicationGoal) -> R
     Ok(())
 }
 
-/// Copies until every acknowledged group is on enough of `goal`.
+/// Copies groups until every acknowledged one is on `goal.copies` of the drives in `goal`.
 async fn copy_all(shared: &Arc<Shared>, goal: impl Fn() -> ReplicationGoal) -> Result<(), ReconfigureError> {
     for _ in 0..COPY_PASSES_MAX {
         let last = shared.pipeline().tracker.acknowledged();
@@ -340,7 +339,7 @@ async fn write_epoch(
     });
     if tokio::time::timeout(hedge_after, all).await.is_err() {
         let enough = shared.wait_until(|pipeline| pipeline.progress(joining, quorums) != EpochProgress::Pending);
-        // A timeout is detected by the check below.
+        // The timeout can be ignored here: the check of the progress below then returns an error.
         tokio::time::timeout(hedge_after * PAUSE_TIMEOUT_FACTOR, enough).await.unwrap_or_default();
     }
     if let EpochProgress::Written | EpochProgress::QuorumReached = shared.pipeline().progress(joining, quorums) {

@@ -59,31 +59,26 @@ pub enum RecordHead {
         #[cbor(with = "minicbor::bytes")]
         hash: [u8; 16],
     },
-    /// See [`LogRecord::Truncate`].
     #[n(1)]
     Truncate {
         #[n(0)]
         from_index: u64,
     },
-    /// See [`LogRecord::Vote`].
     #[n(2)]
     Vote {
         #[n(0)]
         payload: Payload,
     },
-    /// See [`LogRecord::Committed`].
     #[n(3)]
     Committed {
         #[n(0)]
         payload: Payload,
     },
-    /// See [`LogRecord::Checkpoint`].
     #[n(4)]
     Checkpoint {
         #[n(0)]
         payload: Payload,
     },
-    /// See [`LogRecord::Purge`].
     #[n(5)]
     Purge {
         #[n(0)]

@@ -22,7 +22,7 @@ pub struct StartReport {
     pub read_only: bool,
     /// Whether the witness file has confirmed that no epoch was forced on the missing drives.
     pub is_witnessed: bool,
-    /// Whether the witness's record is [`LogState::Torn`], and therefore cannot confirm the log.
+    /// Whether the witness file is in the state [`LogState::Torn`], in which it cannot confirm that the drives are current.
     pub is_torn: bool,
     /// Members of the drive set that are unavailable or have failed. In a read-only log, also any other drives that prevent a
     /// write quorum, such as those of an interrupted change of the drive set.

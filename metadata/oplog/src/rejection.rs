@@ -16,7 +16,7 @@ pub enum RecoveryRejection {
     /// A bug in the caller, or a drive was cloned.
     #[error("drive {drive} was found twice: one directory is a copy of the other; remove one from the configuration")]
     DuplicateDrive { drive: DriveId },
-    /// The log must not be recreated.
+    /// No available drive contains the log. It must not be recreated, because it may still exist on other drives.
     #[error(
         "the operation log was initialized, but none of the available drives contains it: {}; reattach the \
      drives that do",
@@ -47,15 +47,16 @@ pub enum RecoveryRejection {
         missing: Vec<DriveId>,
         missing_max: usize,
     },
-    /// The log can be opened read-only if a loss is accepted. See `damaged_structure`.
+    /// A drive's log is damaged, but no group appears to be missing. If the operator accepts a possible loss, the log can be
+    /// opened read-only. See `damaged_structure`.
     #[error(
         "the operation log is damaged on {}. No entry appears to be missing there, but that cannot be proven, and a drive that is \
          absent may have later ones",
         DriveList(drives)
     )]
     DamagedStructure { drives: Vec<DriveId> },
-    /// Initialization needs the drives that it was given, because logs initialized on disjoint drives could not detect
-    /// each other.
+    /// Too many drives have failed to create a new log. Creating it on the rest could leave two logs on disjoint drives, which
+    /// could not detect each other.
     #[error(
         "cannot initialize the operation log: drives {} have failed, but the limit is {missing_max}; repair or \
      replace them",
@@ -91,7 +92,7 @@ pub enum RecoveryRejection {
     )]
     Hole {
         number: GroupNumber,
-        /// The highest recorded durable end.
+        /// The highest group that is recorded as acknowledged.
         durable: GroupNumber,
         /// Unavailable members of the drive set.
         missing: Vec<DriveId>,

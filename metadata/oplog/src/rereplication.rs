@@ -21,16 +21,16 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 
 const DRIVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The check interval while a rewrite makes progress. It is short because each check removes only one segment, and a stop may be
-/// waiting for the rewrite.
+/// The check interval while a drive's damaged segments are being replaced (see `rewrite`). It is short because each check removes
+/// only one segment, and a shutdown may be waiting for the rewrite.
 const REWRITE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The retry delay for a group without a readable copy. `SLOW_TARGET_INTERVAL` applies if all possible targets are slow.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const SLOW_TARGET_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A group counts as unreadable only after its reads have failed for this long, because the purge that follows cannot be undone.
-/// Until that purge, the log would refuse to restart.
+/// A group counts as unreadable only after its reads have failed for this long. The log is then purged past that group, because
+/// it could not restart otherwise, and a purge cannot be undone.
 const TRANSIENT_ERROR_TIME: Duration = Duration::from_secs(3);
 
 /// Copies under-replicated groups until each is on r healthy drives, then waits for a notification.

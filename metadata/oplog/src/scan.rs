@@ -10,7 +10,7 @@ pub struct ScannedGroup {
     pub name: GroupName,
     /// The last acknowledged group when this one was formed.
     pub acknowledged: GroupNumber,
-    /// The floor that takes effect when this group is acknowledged.
+    /// The first group that the log must retain once this group is acknowledged. Earlier groups are then purged.
     pub floor: GroupNumber,
     /// Distinguishes groups that have the same name but different content.
     pub digest: GroupDigest,

@@ -1,5 +1,6 @@
-//! Verifies every copy of the retained groups, and has damaged ones re-replicated. A start checks only the heads of older groups, and a
-//! read stops at the first intact copy, so nothing else finds such damage before the other copies are lost.
+//! Verifies every copy of the retained groups, and has damaged ones re-replicated. Without this scrub, a damaged copy could go
+//! unnoticed until the others are lost too: startup checks only the headers of older groups, and a read stops at the first intact
+//! copy.
 //!
 //! The scrub also verifies each segment's record list and the epoch records. If they are damaged, it has the drive rewritten.
 
@@ -148,7 +149,7 @@ async fn verify_structure(log: &Weak<Shared>, drive: usize) -> Option<()> {
     Some(())
 }
 
-/// Blocks.
+/// Reads the epoch records of a segment with blocking I/O, and returns their ids.
 fn epochs_on_device(reader: &Reader, segment: u32) -> Result<Vec<EpochId>, JournalError> {
     let mut epochs = Vec::new();
     for record in reader.list_on_device(segment)? {

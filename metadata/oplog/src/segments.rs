@@ -1,5 +1,5 @@
-//! Tracks which segments of a drive's journal are still needed. A segment can be removed when all its groups are below
-//! the floor.
+//! Tracks which segments of a drive's journal are still needed. A segment can be removed when all its groups are below the floor,
+//! which is the first group that has not been purged.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,8 @@ impl SegmentUsage {
         self.epoch = Some(segment);
     }
 
-    /// Computes what may be removed for `floor`. Returns `None` if the drive does not have the current epoch record.
+    /// Lists the segments that are still needed once the groups below `floor` are purged. Returns `None` if the drive does not
+    /// have the current epoch record.
     pub fn reclaim(&self, drive: usize, floor: GroupNumber) -> Option<Reclaim> {
         let needed = self.highest.iter().filter(|(_, highest)| **highest >= floor).map(|(segment, _)| *segment);
         self.epoch.map(|epoch_segment| Reclaim { drive, below: self.newest, needed: needed.collect(), epoch_segment })

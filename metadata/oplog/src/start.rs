@@ -61,8 +61,8 @@ pub(crate) fn start(
     writer_mode: WriterMode,
 ) -> Result<Started, OpLogError> {
     let recovery = Recovery::scan_drives(drives, options, entropy, writer_mode)?;
-    // A full drive is excluded like a failed one, but must not be reported as missing, because the remedy for a missing
-    // drive loses data.
+    // Recovery excludes a full drive like a failed one. Report it as full and not as missing, so that the operator frees space
+    // instead of declaring the drive lost, which can lose data.
     decide_and_start(recovery, identity, options, entropy).map_err(|error| match error {
         OpLogError::Rejected { failed, .. } | OpLogError::NotStarted { failed, .. }
             if failed.iter().any(DriveFailure::is_full) =>
@@ -110,8 +110,8 @@ fn decide_and_start(
         let may_discard = |base| check_proven_loss(&recovery.scans, base).is_err();
         let read_only = options.read_only || (options.bypasses_witness && base.as_ref().is_some_and(may_discard));
         decision = require_end(decision, options);
-        // If the log is rejected even with its damage overlooked, keep that rejection: it reports a known loss, and
-        // `DamagedStructure` only a possible one.
+        // `DamagedStructure` reports only a possible loss. If the log is rejected even when that damage is ignored, keep the
+        // other rejection, because it reports a known loss.
         if let Some(drives) = overlooked
             && !matches!(decision, Decision::Reject(_))
             && !(options.directives.accept_loss && read_only)
@@ -204,14 +204,14 @@ impl Recovery {
         Ok(recovery)
     }
 
-    /// Reads the witness, and records there if the log had a torn end. The scan has truncated that end, so the next start would
-    /// not see it.
+    /// Reads the witness file. If the scan found a partly written record at the end of a drive's log, notes that in the file: the
+    /// scan has truncated the record, so the next start could not detect it.
     fn read_witness(&self, witness: &dyn Witness, identity: &LogIdentity) -> Option<WitnessRecord> {
         let mut record = witness.read(identity)?;
         if self.logs.iter().any(|log| log.was_torn && record.must_record_torn_end(log.drive.id)) {
             record.state = LogState::Torn;
-            // The start may continue if this write fails: drives with a write quorum need no witness, and drives without one
-            // cannot force an epoch while the witness cannot be written.
+            // The start can continue although this write failed. Drives that have a write quorum do not need the witness. Drives
+            // that have none must write to the witness before they force an epoch, and fail there.
             if let Err(error) = witness.vote(&record) {
                 tracing::warn!(%error, "cannot record in the witness that the end of the operation log was damaged");
             }
@@ -226,7 +226,8 @@ impl Recovery {
         self.record.as_ref().map_or(Ok(false), |record| record.confirms(&self.scans, base, last))
     }
 
-    /// If the log was rejected only for a damaged structure, removes that damage from the scans and returns the damaged drives.
+    /// If the log was rejected only because a drive's segment structure is damaged, clears that damage from the scans, so that
+    /// the decision can be made again without it. Returns the damaged drives.
     fn overlook_damage(&mut self, decision: &Decision, params: &RecoveryParams) -> Option<Vec<DriveId>> {
         let Decision::Reject(rejection) = decision else { return None };
         let scans = overlook_damage(&self.scans, |position| self.logs[position].has_intact_end, rejection, params)?;
@@ -235,7 +236,7 @@ impl Recovery {
         Some(damaged)
     }
 
-    /// The newest proven epoch.
+    /// The existing epoch from which the decision continues. `None` for a new log or a rejection.
     fn base_of(&self, decision: &Decision) -> Option<EpochRecord> {
         match decision {
             Decision::Start(plan) => {
@@ -262,7 +263,8 @@ impl Recovery {
         }
     }
 
-    /// Returns `None` if a newly found fault requires a new decision, and an error if it is too late for one.
+    /// Returns the drives that synced the new epoch, or `None` if a drive or a copy turned out to be bad and the plan must be
+    /// made again. Fails if too few drives sync the epoch or its first group.
     fn execute(&mut self, plan: &StartPlan) -> Result<Option<DriveMask>, OpLogError> {
         if !self.copy(&plan.copies) {
             return Ok(None);
@@ -384,7 +386,7 @@ impl Recovery {
         failures
     }
 
-    /// Writes the empty group that proves the epoch.
+    /// Writes the epoch's first group, which is empty. Its presence proves to a later recovery that all quorums synced the epoch.
     fn write_first_group(&mut self, epoch: &EpochRecord, has_epoch: DriveMask) -> Result<(), OpLogError> {
         let head = GroupHead {
             epoch: epoch.id,

@@ -19,7 +19,7 @@ pub struct Stats {
     /// The members that were excluded after an error.
     pub failed: Vec<DriveId>,
     pub failures: Vec<DriveFailure>,
-    /// The members that delay a group which another member has synced, each with the duration of its write so far.
+    /// The drives that have not yet synced a group which another drive has, each with how long its write has taken so far.
     pub awaited: Vec<(DriveId, Duration)>,
     /// The age of the oldest group that is not acknowledged yet. Zero if there is none.
     pub unacknowledged_for: Duration,

@@ -1,15 +1,16 @@
-//! The witness: a record outside the drives that shows which half of them has the current log (ADR 0115).
+//! The witness: a record outside the drives that shows which half of the drives has the current log (ADR 0115).
 //!
-//! Drives that have a complete log but no write quorum, such as one of two, cannot tell whether an epoch was forced on the
-//! others. The witness therefore votes for the survivors *before* an epoch is forced on them:
+//! Drives that have a complete log but no write quorum, such as one of two, cannot tell whether the log has continued on the
+//! others in a forced epoch (one begun without a write quorum). The witness therefore names the surviving drives (it "votes" for
+//! them) *before* an epoch is forced on them:
 //!
 //! ```text
 //! epoch E on A and B  -> vote: E on A -> force epoch F on A -> record: F on A
 //! ```
 //!
-//! From the vote on, a start on B without A is refused, wherever the process crashes. An epoch that is not forced needs no vote:
-//! it is synced on a write quorum of its predecessor, so B would find it. Recording it only proves that the witness is up to
-//! date.
+//! Once the vote is stored, a start on B without A is refused, wherever the process crashes. An epoch that is not forced needs no
+//! vote: it is synced on a write quorum of the previous epoch's drives, so a start on B would find it. Such an epoch is recorded
+//! only to show that the witness is up to date.
 
 pub(crate) mod recorder;
 
@@ -24,8 +25,8 @@ use crate::group::GroupNumber;
 use crate::rejection::RecoveryRejection;
 use crate::scan::{DriveScan, ScannedGroup};
 
-/// How many groups a quiet log may write beyond the witness's record. The lease is renewed when half is used, so the other half
-/// covers the time that a renewal takes.
+/// The smallest lease: how many groups the log may write beyond the last one recorded in the witness. The lease is renewed when
+/// half is used, so the other half covers the time that a renewal takes.
 pub(crate) const LEASE_GROUPS_MIN: u64 = 16;
 
 /// Stores one [`WitnessRecord`]. All methods block.
@@ -48,8 +49,8 @@ pub struct WitnessRecord {
     pub copies: u8,
     /// A group that was acknowledged.
     pub acknowledged: GroupNumber,
-    /// The last group that may be written while this record is current. `None` unless fewer drives than a write quorum can hold
-    /// the complete log.
+    /// The last group that the log may write before it updates this record. Set only if fewer drives than a write quorum can hold
+    /// the complete log, as in a two-drive mirror.
     pub limit: Option<GroupNumber>,
     pub state: LogState,
 }
@@ -75,7 +76,7 @@ fn is_end_recorded(epoch: &EpochRecord) -> bool {
 }
 
 impl WitnessRecord {
-    /// The record of an epoch that has just been proven.
+    /// The record of an epoch whose first group has just been acknowledged.
     pub(crate) fn of(epoch: &EpochRecord) -> Self {
         Self {
             log: epoch.identity,
@@ -96,13 +97,14 @@ impl WitnessRecord {
 
     /// Whether a torn end on `drive` must be recorded as [`LogState::Torn`].
     pub(crate) fn must_record_torn_end(&self, drive: DriveId) -> bool {
-        // If a vote has left fewer drives than a write quorum, a torn write comes from an interrupted start and is not recorded.
+        // If the record names fewer drives than a write quorum, a start voted for them and was then interrupted. A torn end comes
+        // from that start and was never acknowledged, so it need not be recorded.
         let had_quorum = self.drives.len() >= usize::from(self.copies);
         self.drives.contains(&drive) && had_quorum && self.state == LogState::Open && self.limit.is_some()
     }
 
-    /// Whether the record confirms that these drives, whose newest proven epoch is `base` and whose last group is `last`, are current.
-    /// Fails if they are stale.
+    /// Whether this record confirms that the drives in `found` have the current log, given that their log is in epoch `base` and
+    /// ends at group `last`. Fails if the record proves them out of date.
     pub(crate) fn confirms(
         &self,
         found: &[DriveScan],
@@ -115,15 +117,16 @@ impl WitnessRecord {
         let is_stale = if is_complete {
             self.drives.is_disjoint(&present)
         } else {
-            // If all of the record's drives are present but lack its epoch, an operator has restored older copies. That is not
-            // stale.
+            // If every drive that the record names is present but lacks the recorded epoch, an operator has restored them from
+            // older copies. The log has not continued on other drives, so these are not stale.
             !base.descends_from(self.epoch) && !self.drives.is_subset(&present)
         };
         if is_stale {
             let current = self.drives.difference(&present).copied().collect();
             return Err(RecoveryRejection::Stale { current, missing: base.missing(|drive| present.contains(&drive)) });
         }
-        // If a drive that the log had dropped is present, its older epoch does not prove that an operator restored all drives.
+        // An epoch older than the recorded one is accepted as a restore by an operator, unless a drive that the log had dropped
+        // is present: the old epoch may then simply come from that drive.
         let has_dropped = present.iter().any(|drive| base.quorum.contains(*drive) && !self.drives.contains(drive));
         if !is_complete && (base.id == self.epoch || (has_dropped && !base.descends_from(self.epoch))) {
             return Err(RecoveryRejection::Shortened { last });
@@ -134,8 +137,8 @@ impl WitnessRecord {
     }
 }
 
-/// Fails if a drive outside the drive set proves that groups were acknowledged which the history of `base` lacks. An epoch was then
-/// forced on drives that had lost their end since the witness was last written.
+/// Fails if a drive outside the drive set proves that groups were acknowledged which the history of `base` lacks. This happens if
+/// an epoch was forced on drives that had lost groups written after the last update of the witness.
 ///
 /// Without such a proof, a returning drive's extra groups are void. Either the witness confirmed the survivors, so those groups were
 /// in flight, or an operator gave them up (ADR 0145).

@@ -9,7 +9,7 @@ use cairn_state_machine::Table;
 /// Bounds the memory to about 2 MiB. If more buckets change, all count as changed, and tracking starts again.
 pub const BUCKETS_MAX: usize = 65_536;
 
-/// Their keys begin with the bucket.
+/// The tables whose row keys begin with a bucket id.
 const BUCKET_TABLES: [Table; 5] =
     [Table::Object, Table::OlderVersion, Table::Upload, Table::Bucket, Table::BucketConfig];
 

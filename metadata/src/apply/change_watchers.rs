@@ -13,14 +13,14 @@ use cairn_state_machine::{Row, Table};
 pub(crate) struct ChangeWatchers(Mutex<BTreeMap<BucketId, Sender<()>>>);
 
 impl ChangeWatchers {
-    /// Call it only once newly opened views include `effects`.
+    /// Returns a receiver that is woken whenever the bucket's change feed grows.
     pub(crate) fn subscribe(&self, bucket: BucketId) -> Receiver<()> {
         let mut senders = self.0.lock();
         senders.retain(|_, sender| sender.has_receivers());
         senders.entry(bucket).or_insert_with(|| Sender::new(())).subscribe()
     }
 
-    /// Must be called after new views include `effects`.
+    /// Wakes the readers of the buckets whose change feeds grow in `effects`. Call it only once newly opened views include them.
     pub(crate) fn notify(&self, effects: &[(Bytes, Option<Bytes>)]) {
         let senders = self.0.lock();
         if senders.is_empty() {

@@ -48,8 +48,8 @@ pub struct Evaluator {
 }
 
 impl Evaluator {
-    /// Evaluates an encoded batch against the rows at the preceding index, if that needs no read from a device. Returns `None` on
-    /// an error or a panic: those may stop the node only in [`Self::evaluate`], once the entry is committed.
+    /// Evaluates an encoded batch against the rows at the preceding index. Returns `None` if that needs a disk read, fails or
+    /// panics. The entry may never be committed, so only [`Self::evaluate`] may stop the node for it.
     pub fn evaluate_from_memory(&self, rows: View, index: LogIndex, bytes: &[u8]) -> Option<Evaluation> {
         let attempt = || self.attempt(&EntryRows::new(rows), index, &self.decode(index, bytes).ok()?).ok()?.ok();
         catch_unwind(AssertUnwindSafe(attempt)).ok()?
@@ -74,7 +74,8 @@ impl Evaluator {
         loop {
             match self.attempt(&rows, index, &batch)? {
                 Ok(evaluation) => return Ok(evaluation),
-                // Retry instead of stopping the node, which would mark the rows as corrupt although they may be intact.
+                // The read could not be served in time. Retry, because stopping the node would mark rows as corrupt that may be
+                // intact.
                 Err(error) => tracing::warn!(%index, %error, "cannot apply a log entry; retrying. Check the drives"),
             }
             tokio::time::sleep(STALLED_RETRY_INTERVAL).await;
@@ -97,8 +98,8 @@ impl Evaluator {
         let mut following = if index < *prefetched { Vec::new() } else { self.decode_after(index, committed) };
         *prefetched = following.last().map_or(*prefetched, |(last, _)| *last);
         for _ in 0..PREFETCH_ROUNDS_MAX {
-            // Evaluate the following entries only to find their reads. `rows` is too old for them, but yields nearly the same
-            // reads.
+            // Evaluate the following entries only to learn which rows they read. `rows` lacks the changes of the entries before
+            // them, but that rarely changes what they read.
             following.retain(|(index, batch)| matches!(self.attempt(rows, *index, batch), Ok(Err(_))));
             if !rows.fetch_missed(self.config.blocking).await {
                 break;
@@ -120,7 +121,8 @@ impl Evaluator {
         Ok(batch)
     }
 
-    /// Stops at an invalid entry, which fails when it is applied.
+    /// Decodes the `committed` entries after `index`, up to `FOLLOWING_BYTES_MAX`. It stops at an invalid entry, whose error is
+    /// reported when that entry is applied.
     fn decode_after(&self, index: LogIndex, committed: &[(LogIndex, Bytes)]) -> Vec<(LogIndex, Batch)> {
         let mut room = FOLLOWING_BYTES_MAX;
         let decode = |(index, bytes): &(LogIndex, Bytes)| {

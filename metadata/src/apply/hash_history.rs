@@ -7,7 +7,7 @@ use cairn_core::LogIndex;
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
-/// The hash is sampled at every multiple of this index.
+/// The hash is sampled at every log index that is a multiple of this.
 pub const SAMPLE_INTERVAL: u64 = 64;
 
 /// Number of samples retained: enough to compare a member that lags by tens of thousands of entries.

@@ -1,7 +1,7 @@
 //! Keeps metadata that is older than the previous release out of a running cluster (ADR 0140).
 //!
-//! A start is refused if the rows of the latest checkpoint, or the entries that follow it, are outdated. Outdated entries before
-//! the checkpoint are purged instead, because a leader would send them to a new member.
+//! A start is refused if the latest checkpoint, or an entry after it, has an outdated state machine version. Outdated entries
+//! before the checkpoint do not prevent a start, but are purged so that a leader cannot send them to a new member.
 
 use std::ops::RangeInclusive;
 
@@ -21,7 +21,7 @@ pub(crate) async fn check_replay(log: &OpLog, recovered: &Recovered, next: u64) 
     oldest_version(log, first.max(next)..=last).await.map_or(Ok(()), check_version)
 }
 
-/// If the log begins with outdated entries, the first purge point after them.
+/// If the log begins with outdated entries, returns a position up to which a purge removes all of them.
 pub(crate) async fn purge_point(log: &OpLog, checkpoint: &CheckpointRecord) -> Option<Position> {
     let (first, last) = (log.stats().first_index?, checkpoint.applied.last?);
     let is_outdated = |version: Option<u8>| version.is_some_and(|version| check_version(version).is_err());

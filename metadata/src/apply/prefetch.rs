@@ -25,7 +25,8 @@ use crate::config::BlockingMode;
 /// The queue depth of a SATA device.
 const CONCURRENT_READS: usize = 32;
 
-/// The most reads for one entry: enough to delete 4,096 objects with their stripes. Further rows are read one at a time.
+/// The most rows prefetched for one entry: enough to delete 4,096 objects with their stripes. Further rows are read one at a
+/// time.
 const READS_MAX: usize = 32_768;
 
 /// Larger prefetched values stay only in the block cache and the page cache, so [`EntryRows`] holds at most 32 MiB.
@@ -54,7 +55,7 @@ impl Miss {
                 value => Some((key.clone(), value.as_deref().map(Bytes::copy_from_slice))),
             },
             Self::Scan { from, to, visited } => {
-                // The length of the scan is unknown, so each round prefetches twice as many rows as the scan has visited.
+                // The scan's final length is unknown, so load twice as many rows into the block cache as it has visited so far.
                 let mut cursor = view.cursor(from, to.as_deref()).ok()?;
                 for _ in 0..=2 * visited {
                     cursor.next_row().ok()??;

@@ -81,8 +81,8 @@ impl RowCache {
         key: &[u8],
         find: impl FnOnce() -> Result<Option<Bytes>, E>,
     ) -> Result<Option<Bytes>, E> {
-        // The view is already open, so `changed` covers every change that it contains. If `changed` is later, the view
-        // is too old for the cache.
+        // The caller's view was opened before this load, so `changed` includes every change that the view sees. If `changed` is
+        // after `at`, the cache is newer than the view and must be bypassed.
         let changed = self.changed.load(Ordering::Acquire);
         if !is_in_tables(&CACHED_TABLES, key) || at.0 < changed {
             return find();

@@ -25,7 +25,8 @@ use crate::config::FlushPolicy;
 use crate::leader::clock::Timestamps;
 use crate::raft::{AppliedState, MembershipRecord, Position};
 
-/// Maximum time that garbage rows wait for a flush while drives are low on space, when users delete in order to write.
+/// Maximum time that garbage rows wait for a flush while drives are low on space. It is short because users are then waiting for
+/// deleted data to be freed.
 const LOW_SPACE_GARBAGE_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// While a drive is low on space, flush whenever the log has grown by this much on disk, so that it can be purged.
@@ -35,7 +36,7 @@ const LOW_SPACE_LOG_BYTES: u64 = 4 << 20;
 /// runs and every scan reads them, so an idle node must not wait for the memtable to fill.
 const TOMBSTONES_MAX: u64 = 256;
 
-/// The number of elections that a member can miss, and still compare its history with a snapshot.
+/// How many term starts are remembered. A member can miss this many elections and still check its log against a snapshot.
 const TERM_STARTS_MAX: usize = 64;
 
 /// The node's applied state. It has one writer task and any number of readers.
@@ -171,14 +172,15 @@ impl Applied {
         self.inner.lock().state.clone()
     }
 
-    /// The confirmed time, which decides when periods end. It decreases if the clocks are set back. A client never sees
-    /// `inner.confirmed` unset, because its session's first batch has been applied.
+    /// The confirmed time, which decides when periods such as retention end. It decreases if the clocks are set back.
+    /// `inner.confirmed` is set before any client calls this, because opening a session applies a batch.
     pub(crate) fn confirmed_time(&self) -> WallTime {
         let inner = self.inner.lock();
         inner.confirmed.unwrap_or(WallTime::LATEST).min(inner.state.confirmed_time())
     }
 
-    /// The date of the last batch, and the stored confirmed time, on which the leader bases its cap of later confirmed times.
+    /// The date of the last batch, and the stored confirmed time. The leader limits how far it advances the latter in new
+    /// batches.
     pub(crate) fn times(&self) -> Timestamps {
         let inner = self.inner.lock();
         Timestamps { date: inner.state.time, confirmed: inner.state.confirmed_time() }
@@ -344,7 +346,7 @@ impl Applied {
     /// Sets whether data drives are low on space, which makes garbage collection urgent.
     pub(crate) fn set_reclaim_urgent(&self, urgent: bool) {
         if self.reclaim_urgent.swap(urgent, Ordering::Relaxed) != urgent {
-            // The flush also starts a compaction, which drops the tombstones that exist already.
+            // Request a flush, because it is followed by a compaction, which frees the space of rows that are already deleted.
             self.inner.lock().pressure.urgent |= urgent;
             self.flush_wanted.notify_one();
         }
@@ -425,8 +427,8 @@ impl AppliedState {
             self.last_change = Some(step.position.index);
         }
         if let Some(times) = step.times {
-            // An entry with a retain-until date may lower the confirmed time. The date was checked against the current clock, so
-            // a higher time from an earlier entry must not end that lock.
+            // The confirmed time normally only grows, but an entry that sets a retain-until date may lower it. If the clocks were
+            // set back, the older and higher time could otherwise end the new lock at once.
             let confirmed =
                 if step.sets_retain_until { times.confirmed } else { self.confirmed_time().max(times.confirmed) };
             self.time = times.date;
@@ -449,12 +451,12 @@ impl FlushPressure {
         self.urgent
     }
 
-    /// While space is low, the log must stay short enough to fit into the reserve.
+    /// Makes a flush due once the log has grown by `LOW_SPACE_LOG_BYTES`, so that the log keeps fitting into the reserve.
     fn limit_log(&mut self) {
         self.urgent |= self.log_bytes + self.entries * APPEND_OVERHEAD_BYTES >= LOW_SPACE_LOG_BYTES;
     }
 
-    /// A deleted row frees its space, and its share of the reserve, only after a flush and a compaction.
+    /// Starts the flush timer at the first deletion, because a deleted row frees its space only after a flush and a compaction.
     fn count_tombstones_as_garbage(&mut self, step: &AppliedEntry<'_>) {
         if self.garbage_since.is_none() && step.effects.iter().any(|(_, value)| value.is_none()) {
             self.garbage_since = Some(Instant::now());

@@ -16,8 +16,8 @@ use super::backoff::CompactionBackoff;
 use super::{CheckpointError, RunStore};
 use crate::config::RunLocations;
 
-/// How often an idle compactor checks for work. Work can arise without a flush: scans find ranges to purge, and views release
-/// replaced runs.
+/// How often an idle compactor checks for work. Work can arise without a flush: a scan may find a range full of tombstones, and
+/// closing a view may allow replaced runs to be deleted.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often the run directories are listed to find deleted files.
@@ -29,7 +29,7 @@ pub(crate) struct Compactor {
     store: Arc<RunStore>,
     locations: Receiver<RunLocations>,
     backoff: CompactionBackoff,
-    /// Repaired one per step, so that restoring a whole drive holds up neither flushes nor compactions.
+    /// The runs to repair. Each step takes only one, so that restoring a whole drive delays neither flushes nor compactions.
     to_repair: BTreeSet<RunId>,
     files_checked_at: Instant,
 }
@@ -151,8 +151,8 @@ impl Compactor {
         if !store.blocking(move || rows.compact(&work, &directories)).await? {
             return Ok(());
         }
-        // While the lock is held, no flush is between writing its runs and logging its checkpoint, so the latest checkpoint has
-        // the same log index as the current set of runs.
+        // Reuse the applied state of the latest checkpoint. It matches the current runs: a compaction does not change their log
+        // index, and the lock excludes a flush that has written its runs but not yet its checkpoint.
         let guard = store.lock_checkpoint().await?;
         let newest = store.latest_checkpoint.get().expect("runs imply a checkpoint");
         store.write_checkpoint(&guard, &newest.applied, newest.purge_points.clone()).await

@@ -52,8 +52,8 @@ pub fn plan(before: &[PurgePoint], applied: &AppliedState, policy: RetentionPoli
     purge_points.retain(|point| point.last.index < last.index);
     purge_points.push(newest);
     let written = |point: &PurgePoint| clock.period_start(point.time.into(), LogIndex(point.last.index));
-    // The entries between two purge points are as old as the later one. The log's size from a purge point on is the
-    // bytes written since.
+    // Drop the oldest purge point while the entries up to the next one are too old, or the log from it onward is too large. Those
+    // entries are dated by the later point, which is the time of the newest of them.
     let exceeds_limits =
         |pair: &[PurgePoint]| written(&pair[1]) < oldest_time || newest.log_bytes - pair[0].log_bytes > policy.bytes;
     let beyond = purge_points.windows(2).take_while(|pair| exceeds_limits(pair)).count();

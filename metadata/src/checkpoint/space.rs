@@ -6,8 +6,9 @@
 //! too few drives have space    the node reports that it is full, and the cluster refuses everything that adds rows
 //! ```
 //!
-//! The reserves are sized for the worst case: another program takes every freed block, all metadata ends up in them, and a drive
-//! fails. The runs are then spread over the other drives, so each reserve needs only its share of their copies.
+//! The reserves are sized for the worst case: another program fills the filesystem, so that all metadata must fit into the
+//! reserves, and then one drive fails. The runs are spread over the remaining drives, so each reserve needs only its share of
+//! their copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -41,17 +42,17 @@ const STEP_BYTES: u64 = 4 * MIB;
 /// change.
 const SLACK_BYTES: u64 = 2 * STEP_BYTES;
 
-/// A drive is low on space below this. Chunks always leave more than this free.
+/// A drive with less free space than this is low on space. Chunk writes stop earlier, so they alone cannot cause that.
 const LOW_BELOW_BYTES: u64 = 32 * MIB;
 
-/// A drive has no space for more metadata when less than this is free beside a complete reserve.
+/// A drive is full for metadata when less than this is free in addition to its reserve at the target size.
 const FULL_BELOW_BYTES: u64 = 8 * MIB;
 
 /// A full drive has space again once this much is free. The gap to `FULL_BELOW_BYTES` is wider than what a flush frees, so that
 /// the state does not flap.
 const RESUME_FROM_BYTES: u64 = 24 * MIB;
 
-/// What one append takes on a drive at most beside its entries: a block for the group's header, and padding.
+/// The most space that one append takes on a drive in addition to its entries: a block for the group's header, and padding.
 pub(crate) const APPEND_OVERHEAD_BYTES: u64 = 8 * KIB;
 
 /// The longest delay of one append. Shorter than an election timeout, because Raft waits meanwhile.
@@ -84,7 +85,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// `capacities` has the size to which each reserve could grow. It omits failed drives, while `drives` counts them.
+    /// Computes the plan for the next round. `capacities` has the size to which each working drive's reserve could grow. `drives`
+    /// is the number of all drives, including failed ones.
     pub fn next(&self, demand: Demand, capacities: &BTreeMap<PathBuf, u64>, drives: usize) -> Self {
         let margin = |is_full| if is_full { RESUME_FROM_BYTES } else { FULL_BELOW_BYTES };
         let mut usable: Vec<u64> = capacities.values().map(|it| it.saturating_sub(margin(self.is_full))).collect();
@@ -120,8 +122,8 @@ fn reserve_bytes(demand: Demand, capacities: &[u64]) -> u64 {
     (fixed_bytes + share.unwrap_or(copy_bytes).min(copy_bytes)).next_multiple_of(STEP_BYTES)
 }
 
-/// With less free space than this, a drive may be nearly full or full for object data: 10% of the filesystem or 16 MiB, plus the
-/// largest headroom that chunks leave (5% and 256 MiB).
+/// The free space below which a drive may count as nearly full for object data. It is the sum of that threshold (10% of the
+/// filesystem, or 16 MiB) and of the most space that chunk writes leave free (5% and 256 MiB).
 fn tight_below_bytes(total_bytes: u64) -> u64 {
     total_bytes / 20 * 3 + (256 + 16) * MIB
 }
@@ -169,7 +171,7 @@ pub struct Measured {
 }
 
 pub fn measure(reserve: &Reserve, target: u64) -> std::io::Result<Measured> {
-    // The memtable grows and is flushed constantly. If there is enough space, do not shrink the reserve each time.
+    // The target falls with every flush and then rises again, so let the reserve exceed it unless space is short.
     let mut space = reserve.resize(target, target + (target / 8).max(16 * STEP_BYTES))?;
     if space.available_bytes < LOW_BELOW_BYTES {
         space = reserve.resize(target, target)?;
@@ -207,7 +209,7 @@ pub(crate) async fn monitor(node: Arc<Node>, reserves: Arc<Reserves>, locations:
     }
 }
 
-/// Without a target, each reserve keeps its size.
+/// Resizes the reserve of each drive to `target` and measures the drive. If `target` is `None`, each reserve keeps its size.
 async fn measure_all(
     node: &Node,
     reserves: &Reserves,
@@ -218,7 +220,7 @@ async fn measure_all(
         let reserve = reserves.of(directory).ok()?;
         let target = target.unwrap_or_else(|| reserve.usage().size_bytes.max(BASE_BYTES));
         let measured = tokio::time::timeout(CHECK_TIMEOUT, node.config.blocking.run(move || measure(&reserve, target)));
-        // A drive that fails or hangs is not full. The log and the chunk store report it when they write there.
+        // Leave out a drive that fails or hangs, instead of counting it as full. The next write to it reports the fault.
         let failed = |error: &std::io::Error| tracing::debug!(?directory, %error, "cannot check a drive's space");
         Some((directory.clone(), measured.await.ok()?.inspect_err(failed).ok()?))
     };
@@ -254,7 +256,8 @@ async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations, plan:
     }
     if full {
         state.cluster_full.store(true, Ordering::Relaxed);
-        // Stay awake while full. Refused writes cause no wake-up, and writes must resume as soon as there is space.
+        // Keep the periodic checks running while the node is full. Refused writes do not end the idle state, yet writes must
+        // resume as soon as there is space.
         node.config.idle.wake();
     }
     let with_reserve = |path: &PathBuf| Some((path.clone(), Arc::downgrade(&reserves.of(path).ok()?)));
@@ -262,7 +265,7 @@ async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations, plan:
     node.applied.set_low_space(drives.iter().any(|(_, measured)| measured.low));
 }
 
-/// Proposes this node's state if the rows say otherwise. A report that is lost or arrives late is corrected by a later round.
+/// Proposes whether this node is full, if the cluster row records the opposite. A later round corrects a lost or late report.
 async fn report(node: &Node) -> Result<(), RowError> {
     let (state, id) = (&node.applied.space, node.config.node);
     let full = state.is_node_full();

@@ -65,16 +65,16 @@ impl Client {
         Box::pin(async move {
             change(self.node(), MemberChange::Remove { member }).await?;
             match self.propose_one(Operation::RemoveMember { member }).await? {
-                // Already removed.
+                // `Unknown` means that the member has already been removed.
                 Outcome::Done | Outcome::Rejected(Rejection::Unknown { .. }) => Ok(()),
                 other => Err(unexpected(&other)),
             }
         })
     }
 
-    /// Completes an interrupted removal: removes a member that is still recorded but no longer in Raft, and so receives no
-    /// entries. Returns whether it did. The caller must first commit an entry and read linearizably, because this node's list of
-    /// members can lag.
+    /// Completes an interrupted removal: removes a member that has left Raft but is still in the rows. Returns whether it removed
+    /// the member. The caller must first commit an entry and read linearizably, so that this node's list of Raft members is
+    /// current.
     pub async fn finish_removal(&self, member: u64) -> Result<bool, MembershipError> {
         if self.node().raft.members().iter().any(|known| known.member == member) {
             return Ok(false);

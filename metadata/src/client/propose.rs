@@ -38,9 +38,9 @@ use batch::{BatchBuilder, Versions};
 use encoded::EncodedOperations;
 use timestamps::Timestamper;
 
-/// Maximum number of entries in flight. More would keep the device busy while the state machine runs, but would split
-/// the load into smaller entries, each with a fixed cost. Measured on a single voter, one entry commits 1.5 times as
-/// much as two with 64 clients, and the same with 512. The timestamps also rely on the previous entry having been applied.
+/// Maximum number of entries in flight. More would keep the device busy while the state machine runs, but would split the load
+/// into smaller entries, each with a fixed cost. On a single voter, a limit of one had 1.5 times the throughput of two with 64
+/// clients, and the same with 512. Dating an entry also requires that the previous one has been applied.
 const ENTRIES_IN_FLIGHT_MAX: u32 = 1;
 
 /// Maximum number of batches in flight to a remote leader. More than one, so that later proposals do not wait for an
@@ -61,7 +61,7 @@ pub type ProposalResult = Result<ProposalResponse, WriteError>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ProposalResponse {
-    /// The entry that carried it.
+    /// The index of the log entry that carried the proposal.
     #[n(0)]
     pub index: LogIndex,
     /// One per operation. A repeated request returns its original outcomes.
@@ -229,7 +229,8 @@ impl Proposer {
                 Err(TrySendError::Closed(_)) => return Err(ProposeError::Closed),
             }
             match response.await {
-                // The earlier attempt may have taken effect before the session ended.
+                // A retry that is rejected because the session has ended has an unknown outcome: the earlier attempt may have
+                // been applied.
                 Ok(Ok(response)) if is_retry && response.outcomes.iter().all(is_session_ended) => {
                     return Err(ProposeError::Unavailable("the session ended while the request was in flight".into()));
                 }
@@ -318,7 +319,7 @@ pub(crate) async fn run_batcher(Queue(mut queue): Queue, node: Arc<Node>) {
             LeaderLocation::Unknown => batch.fail(&WriteError::NotLeader),
         }
     }
-    // Without a quorum the entry does not complete until Raft stops. Callers have their own timeouts.
+    // Limit the wait for the entry in flight, because without a quorum it does not complete until Raft stops.
     let all = writing.acquire_many(ENTRIES_IN_FLIGHT_MAX);
     if tokio::time::timeout(leader.timeout, all).await.is_err() {
         tracing::warn!("shutting down with a log entry in flight; its outcome is unknown");

@@ -65,7 +65,8 @@ async fn serve_waiting(client: Arc<Inner>) {
             std::mem::take(&mut state.waiting)
         };
         let view = view(&client).await;
-        // `repeat_n` moves the view to the last waiter. A clone left here could outlive the session if the waiter closes it.
+        // `repeat_n` gives the original view to the last reader, so no clone remains here. Such a clone could still be open when
+        // a reader closes the session.
         for (view, reply) in std::iter::repeat_n(view, waiting.len()).zip(waiting) {
             // The reader may have been cancelled.
             drop(reply.send(view));

@@ -37,7 +37,8 @@ pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, shutdown: Cancel
     loop {
         tokio::select! {
             biased;
-            // The node accepts no more proposals. The session expires, or the next startup ends it.
+            // The node is stopping and accepts no more proposals, so the session cannot be ended here. It expires, or the next
+            // startup ends it.
             () = stopping.cancelled() => return,
             () = shutdown.cancelled() => break,
             () = node.config.idle.sleep(node.config.sessions.renew_interval_min) => {}
@@ -133,8 +134,8 @@ enum RenewError {
     Propose(ProposeError),
 }
 
-/// Publishes the current watermarks. They bind the session from before the proposal, which may commit even if no
-/// response arrives.
+/// Publishes the current watermarks. The session obeys them even before it proposes them, because the proposal may commit
+/// although no response arrives.
 async fn publish(node: &Node, session: &Arc<Session>) -> Result<Watermarks, RenewError> {
     let published = session.commit_to_publishable(|| node.rows.applied());
     let renewal = Operation::RenewSession {

@@ -21,7 +21,7 @@ pub struct Session {
     window: Window,
     writes: Mutex<WriteTracker>,
     views: Shards<ViewTracker>,
-    /// `None` for a gateway, whose requests would contend for the counter.
+    /// The number of rows read through this session's views. `None` for a gateway, whose requests would contend for the counter.
     pub(crate) rows_read: Option<Arc<AtomicU64>>,
 }
 

@@ -12,7 +12,8 @@ impl Client {
     /// Raises the state machine version to `to`, if every member responds and supports it. Does nothing if the version is
     /// already that high.
     ///
-    /// A member that is rolled back between its response and the commit stops at the entry, and continues once it is upgraded.
+    /// If a member is downgraded between its response and the commit, it stops when it reaches the upgrade entry, and continues
+    /// once it runs the new release again.
     pub fn finalize_upgrade(&self, to: u8) -> BoxFuture<'_, Result<(), UpgradeError>> {
         Box::pin(async move {
             // The read also brings this node's list of members up to date.

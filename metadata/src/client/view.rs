@@ -57,14 +57,14 @@ impl View {
         Self { inner: Arc::new(Inner { rows, row_cache, registration, rows_read }), as_of: None }
     }
 
-    /// The same rows, except that the versions of one bucket are as they were at `index`, which
-    /// [must be readable](crate::query::resolve_moment) in this view. See [`AsOf`].
+    /// The same rows, except that the versions of `bucket` are as they were at `index`. That index [must be
+    /// readable](crate::query::resolve_moment) in this view. See [`AsOf`].
     #[must_use]
     pub fn at(&self, bucket: BucketId, index: LogIndex, administrator: bool) -> Self {
         Self { inner: self.inner.clone(), as_of: Some(AsOf { bucket, index, administrator }) }
     }
 
-    /// What [`Self::at`] has selected.
+    /// The past state that [`Self::at`] has selected, or `None` if the view shows the present.
     pub fn as_of(&self) -> Option<AsOf> {
         self.as_of
     }
@@ -101,8 +101,8 @@ impl View {
         self.inner.rows.0.index()
     }
 
-    /// The index at which drives, nodes or profiles last changed. Data derived from another view with the same value is
-    /// still valid. `None` if they have changed since this view was opened.
+    /// The index at which drives, nodes or profiles last changed, which callers use as a cache key for what they derive from
+    /// those rows. `None` if the rows have changed since this view was opened.
     pub fn layout_since(&self) -> Option<LogIndex> {
         self.inner.row_cache.layout_since(self.index())
     }
@@ -199,7 +199,7 @@ impl RowSource for RowsAt {
     }
 }
 
-/// Keeps its position in each run and in the memtable, so that a short seek needs no new lookup.
+/// A cursor that keeps its position in each run and in the memtable, so that a short seek needs no new lookup.
 struct RowsWalk<'a>(cairn_lsm::Cursor, Option<&'a AtomicU64>);
 
 impl RowCursor for RowsWalk<'_> {

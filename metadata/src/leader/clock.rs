@@ -26,11 +26,12 @@ pub(crate) const SLACK_MS: u64 = 5_000;
 /// Two clocks disagree if they differ by more than this. A log time that is off by more than this is reported.
 pub const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
-/// After a pause, a clock lags until it is synchronized. So when an operator confirms a pause, the correction also covers the
-/// dates assigned up to this long before the clock stepped.
+/// After a machine is suspended, its clock lags until it is synchronized. So when an operator confirms that the server was off,
+/// the correction also covers the dates assigned up to this long before the clock stepped.
 const SYNCHRONIZATION_MS: u64 = 3_600_000;
 
-/// For this long after the first entry, the first majority of clocks sets the date back if the bootstrap node's clock was ahead.
+/// If the bootstrap node's clock was ahead, the first majority of agreeing clocks may set the log's date back without an
+/// operator, but only for this long after the first entry.
 const FORMATION_MS: u64 = 3_600_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -50,16 +51,18 @@ pub(crate) struct ClockRows {
 
 #[derive(Debug)]
 pub(crate) struct LeaderClock {
-    /// The cap of the confirmed time, without the slack. `None` before the log's first entry, whose clock is trusted.
+    /// The last trusted time, advanced by the monotonic clock. The confirmed time may exceed it by at most `SLACK_MS`. `None`
+    /// before the log's first entry, for which the wall clock is trusted.
     trusted: Option<RunningTime>,
-    /// The previous value of `applied.confirmed`. If the next value is lower, `trusted` is limited to that value.
+    /// The log's confirmed time at the previous entry. If the log's confirmed time falls below it, `trusted` is lowered to match.
     base: WallTime,
-    /// The last date.
+    /// The date of the last entry, advanced by the monotonic clock.
     carried: RunningTime,
-    /// What the time would be without the clock steps that may not be logged yet. It is kept across terms, so that a new leader
-    /// can tell a step from downtime.
+    /// What the time would be if the wall clock had not stepped, as far as a step may still need a correction in the log. It is
+    /// kept across terms, so that a member that becomes leader can tell a clock step from downtime.
     unstepped: RunningTime,
-    /// While the log's date is kept from advancing: the first clock reading since the clocks last stepped.
+    /// Set while the log's date is held because the clocks are behind it: the first reading of the clocks since they last
+    /// stepped, and the same reading advanced by the monotonic clock.
     held_at: Option<(WallTime, RunningTime)>,
     /// The log's date before the first unconfirmed step of a sole voter's clock that this process has seen.
     sole_step: Option<WallTime>,
@@ -71,7 +74,7 @@ impl LeaderClock {
         Self { trusted: None, base: WallTime(0), carried: own, unstepped: own, held_at: None, sole_step: None }
     }
 
-    /// `applied` has the log's last date, and the confirmed time from which the cap starts.
+    /// Resets the clock when this member becomes leader. `applied` has the log's last date and confirmed time.
     pub(crate) fn begin_term(&mut self, now: Now, applied: Timestamps) {
         // Subtract the slack, which the logged time already includes. Otherwise it would accumulate with each term.
         let trusted = RunningTime::new(earlier(applied.confirmed, SLACK_MS), now);
@@ -106,15 +109,16 @@ impl LeaderClock {
         let sets_back = is_behind && rows.is_some() && (confirmation.set_back || overrules_founder);
         let date = if sets_back { estimate } else { estimate.max(previous) };
 
-        // Limit the cap to the date. If the cap advanced while the date is held, periods that begin meanwhile would end early.
+        // The trusted time must not pass the date. If it advanced while the date is held, a period that begins at the held date
+        // would end early.
         let capped = self.trusted.map_or(low, |trusted| trusted.at(now)).min(date);
         let trusted = if is_majority || confirmation.gap.is_some() { capped.max(low) } else { capped };
         let times = Timestamps { date, confirmed: low.min(date).min(WallTime(trusted.0.saturating_add(SLACK_MS))) };
         self.trusted = Some(RunningTime::new(trusted, now));
         self.carried = RunningTime::new(date, now);
 
-        // A leader that has just started cannot tell a clock step from downtime. Count a jump as a step only as far as a member
-        // or the log has seen it.
+        // The date can jump because a clock stepped or because the cluster was down. Count the jump as a step only to the extent
+        // that a running member has seen its clock step, or that the log's dates were already provisional.
         let error = excess(date, carried);
         let was_provisional = rows.is_some_and(|rows| rows.clock.provisional.is_some());
         let seen = if was_provisional { error } else { reading.stepped_ms.max(excess(date, self.unstepped.at(now))) };
@@ -131,8 +135,8 @@ impl LeaderClock {
 
         let before = clock.provisional;
         let is_held = date > estimate && (is_behind || before.is_some());
-        // Keep the reading from the start of the hold unless the clocks have stepped. They may have been right all along, in
-        // which case the held dates were too late.
+        // Remember what the clocks showed when the date was first held, unless they have stepped since. If they turn out to be
+        // right, the held dates were too late, and are corrected from that time on.
         let held_at = self.held_at.filter(|(_, running)| running.at(now).0.abs_diff(estimate.0) <= SLACK_MS);
         self.held_at = is_held.then(|| held_at.unwrap_or((estimate, RunningTime::new(estimate, now))));
         let provisional = (is_held || is_disputed).then(|| Provisional {
@@ -157,13 +161,14 @@ impl LeaderClock {
             (Some(Gap::WasOff), Some(date)) if lag > SLACK_MS => {
                 shifts.push(Shift { since: earlier(date, SYNCHRONIZATION_MS), step: Some(lag) });
             }
-            // The first majority is ahead of the bootstrap node's time. Either that node was switched off or its clock was
-            // behind. The two cases look the same and the second needs a correction, so all dates are corrected.
+            // The first majority of agreeing clocks is ahead of the time that the bootstrap node logged. Either that node was
+            // switched off for a while, or its clock was behind. The cases cannot be told apart, so assume the second and correct
+            // all dates.
             _ if first_majority.is_some() && lag > CLOCK_TOLERANCE_MS => {
                 shifts.push(Shift { since: WallTime(0), step: Some(excess(date, capped)) });
             }
-            // The clocks have stepped ahead. Nothing shows whether the cluster was paused, or they have been behind since it
-            // was formed, so all dates are corrected.
+            // The clocks have stepped ahead. Either the machines were suspended, or the clocks have been behind since the cluster
+            // was formed. The cases cannot be told apart, so assume the second and correct all dates.
             _ if has_stepped => shifts.push(Shift { since: WallTime(0), step: Some(step) }),
             _ => {}
         }

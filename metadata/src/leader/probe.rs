@@ -22,7 +22,7 @@ use crate::wire::Message;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Timeout for a probe. An older clock reading would be useless.
+/// Timeout for a probe. It is short, because a late response says little about the member's clock.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -91,7 +91,7 @@ async fn probe_all(node: &Node) {
     check_divergence(node, &members, &responses);
 }
 
-/// A member's wall clock and how far that has stepped, if it responds.
+/// A member's wall clock, and the milliseconds by which that clock has stepped forward. `None` if the member does not respond.
 pub(crate) async fn wall_clock(node: &Node, member: &MemberStatus) -> Option<(WallTime, u64)> {
     probe(node, member).await.map(|response| (response.wall, response.stepped_ms))
 }

@@ -59,7 +59,7 @@ pub(crate) async fn sweep_until_done(node: Arc<Node>, swept: Sender<bool>) {
     }
 }
 
-/// Returns whether it succeeded.
+/// Makes one attempt to end the sessions of this node's previous process. Returns whether it succeeded.
 async fn sweep(node: &Node) -> bool {
     // Apply everything committed so far, or the most recently registered session could be missed.
     let Some(index) = node.leader.read_index_with_retry().await else { return false };

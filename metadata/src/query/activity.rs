@@ -14,7 +14,8 @@ use super::moment::last_index_where;
 /// The readable past is divided into this many intervals.
 const INTERVALS: usize = 100;
 
-/// The rows that are read in each interval before a binary search may skip the rest of it.
+/// An interval is scanned for at least this many rows before the rest of it may be skipped, because skipping costs a binary
+/// search.
 const INTERVAL_ROWS_MIN: usize = 64;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,7 +26,8 @@ pub struct Activity {
     pub is_partial: bool,
 }
 
-/// `present` is the log index that `rows` reflect. A bucket without history has no activity.
+/// Finds when keys below `prefix` changed; a bucket without history has no activity. `present` is the log index that `rows`
+/// reflect.
 pub fn activity<S: RowSource + ?Sized>(
     rows: &S,
     present: LogIndex,

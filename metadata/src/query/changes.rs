@@ -14,7 +14,7 @@ pub struct ChangesRequest<'a> {
     /// `None` starts with the oldest change.
     pub after: Option<VersionId>,
     pub prefix: &'a str,
-    /// A page never ends within an atomic group, so it can be longer than this.
+    /// The number of changes after which the page ends. A page never ends within an atomic commit, so it can be longer.
     pub limit: usize,
 }
 

@@ -14,7 +14,6 @@ use cairn_state_machine::{Row, RowError, RowSource, Table};
 
 use super::changes::ChangeCursor;
 
-/// All targets, by name.
 pub fn targets<S: RowSource + ?Sized>(rows: &S) -> Result<Vec<(String, TargetRow)>, RowError> {
     TargetRow::all(rows)
 }
@@ -51,8 +50,8 @@ pub enum Pending {
     Revoked,
 }
 
-/// Up to `limit` changes that a consumer must deliver after a position, which is its cursor or, for a worker that has not
-/// reported all its progress, a later one. `consumer` must have been read from the same rows.
+/// Up to `limit` changes after the position `after` that a consumer must deliver. `after` is the consumer's cursor, or a later
+/// position if the worker has not stored all its progress yet. `consumer` must have been read from the same rows.
 pub fn pending<S: RowSource + ?Sized>(
     rows: &S,
     (bucket, target, consumer): (BucketId, &str, &ConsumerRow),
@@ -69,8 +68,8 @@ pub fn pending<S: RowSource + ?Sized>(
     if let Some(start) = HistoryRow::get(rows, &bucket)?.map(|it| it.feed_start()).filter(|start| after < *start) {
         return Ok(Pending::Gap { next: start.min(closed) });
     }
-    // Report a recovery as a gap, because the target may have received events of the lost generation. Replication uses `Rollback`
-    // instead.
+    // Report a disaster recovery as a gap, because the target may have received events for changes that were lost. A consumer
+    // that replicates handles this with `Rollback` instead.
     let recovery = RecoveryRow::get(rows, &())?.filter(|_| !consumer.is_replication());
     let recovery = recovery.map(|it| end_of(it.generation)).filter(|start| after < *start && *start < closed);
     let (mut cursor, mut changes) = (ChangeCursor::after(rows, bucket, after), Vec::new());
@@ -136,7 +135,8 @@ impl Rollback {
         Ok(Some(Self { before, recovery: row.map(|it| (it.generation, it.began)), recovered }))
     }
 
-    /// Like [`Self::last`], but also counts a rollback or a clone that release 0.2.0 noticed at the consumer's replica.
+    /// Like [`Self::last`], but also counts a mismatch with this consumer's replica that release 0.2.0 recorded. A mismatch means
+    /// that one of the two sites was rolled back or cloned.
     pub fn of_replica<S: RowSource + ?Sized>(rows: &S, consumer: &ConsumerRow) -> Result<Option<Self>, RowError> {
         let last = Self::last(rows)?;
         let Some(mismatch) = consumer.mismatch() else { return Ok(last) };
@@ -155,8 +155,8 @@ impl Rollback {
         position.index < self.before
     }
 
-    /// Whether a position that a replica names may belong to a lost change. Unless the rollback began a new generation, the
-    /// indexes of lost changes are reused, so any position may.
+    /// Whether the change at `position`, which a replica has received, may have been lost in the rollback. If the rollback began
+    /// no new generation, the indexes of the lost changes are used again, so this is true for every position.
     pub fn may_have_undone(&self, position: VersionId) -> bool {
         self.is_after(position) || self.recovery.is_none_or(|(generation, _)| generation != self.before)
     }
@@ -182,7 +182,7 @@ pub fn needs_comparison<S: RowSource + ?Sized>(
     Ok(has_corrected_locks || is_replaced || predates_rollback(rows, consumer)?)
 }
 
-/// With several targets, a version has the worst of their statuses, which is the last in this order.
+/// The replication status of a version, from best to worst. With several targets, a version has the worst of their statuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReplicationStatus {
     Completed,
@@ -197,13 +197,13 @@ fn may_have_found(pass: &Comparison, key: &ObjectKey) -> bool {
     !pass.repair && (!is_complete || listed.any(|difference| difference.key.as_str() == key.as_str()))
 }
 
-/// The status of a version. A noncurrent one is not replicated, and has none.
+/// The replication status of a version. `None` if no rule selects it, or if it is not the current version of its key.
 pub fn replication_status<S: RowSource + ?Sized>(
     rows: &S,
     (bucket, key): (BucketId, &ObjectKey),
     version: &ObjectRow,
 ) -> Result<Option<ReplicationStatus>, RowError> {
-    // Every object read calls this, so rule out a bucket without consumers by a lookup, which is cheaper than the scan.
+    // Every object read calls this. Most buckets have no consumers, which one lookup shows more cheaply than the scan below.
     if HistoryRow::get(rows, &bucket)?.is_none_or(|history| history.consumed.is_none()) {
         return Ok(None);
     }
@@ -228,8 +228,8 @@ pub fn replication_status<S: RowSource + ?Sized>(
             || consumer.unlisted_failures > 0
             || needs_comparison(rows, (bucket, &target), &consumer)?
         {
-            // Any key may be among the unlisted failures. When in doubt, report `Pending`, because clients delete objects that
-            // are reported as `Completed`.
+            // The replica may lack this version; for example, its key may be among the failures that were too many to list. When
+            // in doubt, report `Pending`, because clients may delete an object once it is `Completed`.
             ReplicationStatus::Pending
         } else {
             ReplicationStatus::Completed

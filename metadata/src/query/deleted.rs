@@ -1,4 +1,4 @@
-//! The keys that have no current object, but had one at a readable index.
+//! Lists the deleted keys of a bucket: those that have no current object, but have one somewhere in the readable history.
 //!
 //! A diff cannot find them all, because it misses a key that was both written and deleted between its two indexes.
 
@@ -16,7 +16,7 @@ use super::moment::snapshots;
 /// Bounds the keys that one page examines. Each costs a seek and a lookup.
 const KEYS_MAX: usize = 2048;
 
-/// Bounds the past rows of one key that are examined in search of an object, which delete markers may precede.
+/// The most past rows of one key that are examined to find its last object. The newer rows may all be delete markers.
 const ROWS_PER_KEY_MAX: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct DeletedEntry {
 
 /// Returns up to `limit` entries by key, and the `after` of the next page. More pages can follow a short or empty one.
 ///
-/// `rows` must be a view of the present, whose index is in `present`.
+/// `rows` must be a view of the current state, and `present.index` the log index of that view.
 pub fn deleted_objects<S: RowSource + ?Sized>(
     rows: &S,
     present: AsOf,

@@ -33,7 +33,8 @@ pub struct DiffRequest<'a> {
     pub limit: usize,
 }
 
-/// Where a page of a diff starts. If the change rows expire between pages, the diff restarts by key, and repeats entries.
+/// Where a page of a diff starts. If the change rows expire between two pages, the diff starts again and compares all keys, so it
+/// can repeat entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiffStart {
     Change(VersionId),
@@ -57,7 +58,7 @@ impl FromStr for DiffStart {
     }
 }
 
-/// At least one side has an object. Neither is a delete marker.
+/// A key whose object differs between the two indexes. A side is `None` if the key had no object or a delete marker there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiffEntry {
     pub key: ObjectKey,
@@ -113,8 +114,8 @@ fn by_change<S: RowSource + ?Sized>(
     let (mut page, mut cursor) = (DiffPage::default(), ChangeCursor::after(early.0, request.bucket, start));
     let mut scanned = 0;
     while let Some((position, change)) = cursor.advance()?.filter(|(position, _)| position.index <= late.1.index) {
-        // Report each key once: at the change that wrote its later row or, if it has no later row, at the change that removed its
-        // earlier row.
+        // A key can change many times between the two indexes, but must be reported once. Report it at the change that wrote the
+        // row which it has at the later index or, if it has none there, at the change that removed its earlier row.
         if change.key.as_str().starts_with(request.prefix) {
             let later = late.newest(&change.key)?.map(|(row, _)| row);
             if later.as_ref().is_none_or(|row| row.revision() == position) {
@@ -147,7 +148,7 @@ fn by_key<S: RowSource + ?Sized>(
         cursor
     });
     let (mut page, mut scanned) = (DiffPage::default(), 0);
-    // Both cursors return the same keys, with a placeholder for an absent one.
+    // The cursors stay in step: a key that does not exist at one of the indexes has a placeholder row there.
     while let Some(((at, earlier), (_, later))) = early.advance()?.zip(late.advance()?) {
         let (_, key) = ObjectRow::parse_key(&at)?;
         if earlier != later {

@@ -68,7 +68,8 @@ impl ListEntry {
     }
 }
 
-/// Whether a bucket has an Iceberg catalog. If one listing page cannot decide that, returns `true`, which keeps data.
+/// Whether a bucket has an Iceberg catalog. Also returns `true` if one listing page has only delete markers and so cannot decide,
+/// because lifecycle rules then spare the files of tables.
 pub fn has_catalog<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<bool, RowError> {
     let page =
         list(rows, &ListRequest { bucket, prefix: CATALOG_PREFIX, delimiter: None, start_after: None, limit: 1 })?;

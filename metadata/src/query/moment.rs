@@ -122,7 +122,7 @@ pub fn resolve_moment<S: RowSource + ?Sized>(
     let history = HistoryRow::get(rows, &bucket)?.filter(|it| it.settings.is_some()).ok_or(MomentError::NoHistory)?;
     let clock = ClockRow::read(rows)?;
     let mut index = readable_index((rows, present), bucket, &history, &clock, moment, now)?;
-    // A standby's states in the middle of a round never existed on the primary, so move back to the round's start.
+    // On a standby, a state in the middle of a round never existed on the primary, so use the index at which that round began.
     if let Some(tracking) =
         history.tracking.filter(|_| index >= history.horizon && !matches!(moment, Moment::Snapshot(_)))
     {
@@ -131,8 +131,8 @@ pub fn resolve_moment<S: RowSource + ?Sized>(
         index = round.map_or(index, |round| round.clamp(history.horizon, index));
     }
     for period in MigrationPeriod::all(&history, MigrationRow::get(rows, &bucket)?.as_ref()) {
-        // The start and the end of a migration have no change rows, so the search by time has missed them. Advance the index to
-        // those that had happened by `time`.
+        // The search by time sees only change rows, and a migration writes none when it starts or ends. If either had happened by
+        // `time`, advance the index to it, so that the check below sees the right side of that boundary.
         if let Moment::Time(time) = moment {
             let bounds = [(period.start, period.started)].into_iter().chain(period.end);
             index = bounds

@@ -7,7 +7,7 @@ use cairn_state_machine::rows::foreign_id::{ForeignId, ForeignIdRow, IdPrefix};
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
 use cairn_state_machine::{Cursor, RowError, RowSource, Table};
 
-/// No version has this position.
+/// A position that no version has. An unknown version id resolves to it, so that the lookup finds nothing.
 const NO_VERSION: VersionId = VersionId { index: LogIndex(0), ordinal: 0 };
 
 /// The newest version of a key, which may be a delete marker.

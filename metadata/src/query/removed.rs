@@ -6,17 +6,19 @@ use cairn_state_machine::rows::history::{NEWEST, PastId, PastRow};
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::{Cursor, Row, RowError, RowSource};
 
-/// The last row of a removed version, given an `earlier` one. History keeps it as long as any other row of the version.
+/// Finds the last row of a removed version, given an `earlier` row of that version. History keeps the last row at least as long
+/// as the earlier ones.
 ///
-/// A client can give a key any number of past rows, so the search uses a logarithmic number of seeks. The result can be `None`
-/// during a purge, and for a version that became the newest again if the rows between have expired.
+/// A key can have any number of past rows, so this uses a binary search. It can return `None` while the history is being purged,
+/// or if the version became the newest a second time and the rows in between have expired.
 pub fn last_row<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,
     key: &ObjectKey,
     earlier: &ObjectRow,
 ) -> Result<Option<ObjectRow>, RowError> {
-    // The latest past row that was written at or before a position, as an older version or as the newest.
+    // The latest past row written at or before `since`: of the noncurrent version `older`, or of the newest version if that is
+    // `None`.
     let written_by = |older, since| -> Result<Option<PastRow>, RowError> {
         let at = |since| PastRow::key(&(bucket, key.clone(), PastId { older, since }));
         let found = Cursor::over(rows, &at(since), prefix_end(&at(position(0)))).advance()?;
@@ -27,8 +29,8 @@ pub fn last_row<S: RowSource + ?Sized>(
         Some(past) => past.until.max(earlier.revision()),
         None => earlier.revision(),
     };
-    // The version was the newest from `start` until its removal. Most versions never change, so the binary search probes `start`
-    // first.
+    // The version was its key's newest from `start` until its removal. Search those rows for the one that is marked as removed.
+    // Most versions are never modified, so probe `start` first.
     let Some(latest) = written_by(None, NEWEST)? else { return Ok(None) };
     let mut candidates = number(start)..number(latest.row.revision()) + 1;
     let mut probe = candidates.start;

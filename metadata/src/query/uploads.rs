@@ -9,7 +9,8 @@ use cairn_state_machine::{Cursor, RowError, RowSource};
 
 use super::cursor::{after, common_prefix, rows_of_key, rows_under};
 
-/// Identifies the uploads of migrations, which are hidden from clients and aborted after an interrupted job.
+/// The initiator that marks the multipart uploads of a migration. Such uploads are hidden from clients, and are aborted if the
+/// migration job is interrupted.
 pub const MIGRATION_INITIATOR: &str = "cairn:migration";
 
 /// A page ends early after this many hidden uploads, which bounds its work.

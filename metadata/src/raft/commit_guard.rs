@@ -1,7 +1,7 @@
 //! Stops a member before a leader replaces an entry that it knows to be committed (ADR 0100).
 //!
-//! Every later leader has every committed entry, unless a majority of the voters was rolled back. openraft relies on that, and does
-//! not compare entries up to its commit index, so messages are checked before they reach it.
+//! In Raft, every later leader has every committed entry. That no longer holds if a majority of the voters was restored from
+//! older copies. openraft does not compare the entries up to its commit index, so messages are checked here before they reach it.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::apply::state::Applied;
 use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
 
-/// What the log store has saved.
+/// The term, the commit position and the last entry, as the log store has them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LogBounds {
     /// The term of the vote. Whatever this member knows to be committed was committed in this term or before.
@@ -37,13 +37,15 @@ impl CommitGuard {
         self.bounds.lock()
     }
 
-    /// A checkpoint or a snapshot can be ahead of the saved commit position.
+    /// The last entry known to be committed. After a checkpoint or a snapshot, the applied position can be ahead of the saved
+    /// one.
     fn committed(&self) -> Option<Position> {
         let applied = self.applied.position();
         self.bounds().committed.max(applied)
     }
 
-    /// Stops this member if one of these positions from the log of the leader of `term` conflicts with a committed entry.
+    /// Checks the positions that the leader of `term` has sent from its log, and stops this member if one conflicts with a
+    /// committed entry.
     pub(super) fn check_leader(&self, term: u64, log: impl IntoIterator<Item = Position>) -> Result<(), NodeFailure> {
         let Some(committed) = self.committed() else { return Ok(()) };
         // Skip the check for a deposed leader: it may lack committed entries, and Raft rejects its message anyway.
@@ -73,7 +75,7 @@ impl CommitGuard {
     }
 }
 
-/// Terms never decrease along a log.
+/// Whether both positions can be in the same log, given that terms never decrease along a log.
 fn fit_in_one_log(one: Position, other: Position) -> bool {
     one.term == other.term || one.term.cmp(&other.term) == one.index.cmp(&other.index)
 }

@@ -45,7 +45,8 @@ pub struct Position {
     pub index: u64,
 }
 
-/// openraft increments terms and indexes without a check. No cluster can reach this value.
+/// The largest term or index that is accepted, because openraft increments them without an overflow check. No real cluster
+/// reaches it.
 const COUNTER_MAX: u64 = u64::MAX - (1 << 16);
 
 fn decode_counter<C>(decoder: &mut minicbor::Decoder<'_>, _: &mut C) -> Result<u64, minicbor::decode::Error> {

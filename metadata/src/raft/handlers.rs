@@ -21,8 +21,8 @@ impl Raft {
         let named =
             request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id).chain(request.leader_commit);
         self.guard.check_leader(term, named.map(Position::from)).map_err(rejected)?;
-        // Report the conflict without calling openraft. It would truncate the log before the leader's search has shown whether
-        // the committed entries match.
+        // Report this conflict without calling openraft, which would truncate the log at once. The leader then retries with
+        // earlier entries, so the check above can detect a diverged history while the log is still intact.
         if request.prev_log_id.is_some_and(|previous| self.guard.has_older_entry(term, previous.into())) {
             return Ok(AppendReply::Conflict.to_body());
         }
@@ -55,7 +55,6 @@ impl Raft {
         Ok(TransferReply { accepted }.to_body())
     }
 
-    /// Rejects a request addressed to another member.
     pub(crate) fn check_target(&self, to: u64) -> Result<(), PeerError> {
         if to == self.id {
             Ok(())

@@ -71,7 +71,7 @@ pub(super) struct WriteHooks {
     pub(super) speculator: Arc<Speculator>,
     /// Consulted before each append, which is delayed while the log is filling its share of a reserve.
     pub(super) reserves: Option<Arc<cairn_journal::files::reserve::Reserves>>,
-    /// Appends are also delayed while flushes or merges are behind.
+    /// Consulted before each append, which is also delayed while flushes or compactions are behind.
     pub(super) rows: cairn_lsm::LsmStore,
 }
 
@@ -110,7 +110,8 @@ impl LogStore {
         Ok(Self { reader, failure, tasks, purged, committed_unlogged: None, hooks })
     }
 
-    /// Sets how far Raft replays the log when it starts, if that is not the saved commit position.
+    /// Overrides the commit position, up to which Raft replays the log at startup. A halted member stops before the entry that
+    /// panicked, and a member whose whole log is committed replays all of it.
     pub(super) async fn choose_replay_end(&self, config: &MetadataConfig, applied: LogIndex) -> Result<(), OpenError> {
         let end = match &config.halted {
             Some(panic) if panic.index.0 > applied.0 + 1 => Some(read_position(self.log(), panic.index.0 - 1).await?),
@@ -145,7 +146,8 @@ impl LogStore {
             failure.fail(NodeFailure::Log(error.to_string()));
             io::Error::other(error)
         };
-        // Raft is the only high-volume writer, so backpressure here leaves capacity for the others.
+        // Only Raft waits for room in the log's queue. It is the only heavy writer, so room remains for the others, such as the
+        // checkpointer.
         self.log().wait_for_capacity().await;
         let failed = stop.clone();
         self.log().append_with(records, move |result| done(result.map_err(failed))).map_err(stop)
@@ -221,7 +223,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        // This could exceed the last entry only if an acknowledged entry had been lost, which the log rules out.
+        // The commit position needs no clamping to the last entry, because the operation log never loses an acknowledged entry.
         Ok(self.bounds().committed.map(LogId::from))
     }
 
@@ -373,9 +375,9 @@ impl RaftLogReader<TypeConfig> for LogReader {
                 in_memory.or(self.log.stats().next_index).unwrap_or(0)
             }
         };
-        // At startup, Raft searches the retained entries for the boundaries of the terms, and uses only their positions. Return a
-        // blank entry with the position from the checkpoint, so that a damaged entry does not prevent the start. The blank is
-        // neither applied nor sent: the replay begins after the checkpoint, and there is no other member.
+        // At startup, Raft reads single retained entries to find where each term begins, and uses only their positions. The
+        // checkpoint knows these, so return a blank entry with that position, and a damaged entry cannot prevent the start. The
+        // blank is never applied or sent, because the replay begins after the checkpoint and there is no other member.
         if end == start + 1
             && let Some(position) = self.checkpointed.upgrade().and_then(|state| state.position_of(start))
         {

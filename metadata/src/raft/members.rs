@@ -149,7 +149,8 @@ impl Raft {
     }
 
     /// Completes a membership change that was interrupted in its joint configuration, and returns whether there was one. openraft
-    /// writes a change's second entry only from the call that wrote the first, and until then a quorum needs both majorities.
+    /// does not resume such a change by itself, and until it is complete a quorum needs a majority of both the old and the new
+    /// voters.
     pub(crate) async fn finish_joint_change(&self, is_alive: impl Fn(NodeId) -> bool) -> Result<bool, ChangeFailure> {
         let stored = self.raft.metrics().borrow_watched().membership_config.clone();
         let [old, new] = &stored.membership().get_joint_config()[..] else { return Ok(false) };

@@ -133,7 +133,6 @@ impl From<AppendReply> for AppendEntriesResponse<TypeConfig> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct VoteMessage {
-    /// See [`AppendMessage::to`].
     #[n(0)]
     pub to: u64,
     #[n(1)]
@@ -192,7 +191,6 @@ impl From<VoteReply> for VoteResponse<TypeConfig> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct TransferMessage {
-    /// See [`AppendMessage::to`].
     #[n(0)]
     pub to: u64,
     #[n(1)]
@@ -200,7 +198,7 @@ pub struct TransferMessage {
     /// The member that should become the leader.
     #[n(2)]
     successor: u64,
-    /// The last entry that it must have.
+    /// The last entry that the successor must have before it starts an election.
     #[n(3)]
     last: Option<Position>,
 }

@@ -44,9 +44,9 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Additional timeout per MiB of entries.
 const APPEND_TIMEOUT_PER_MIB: Duration = Duration::from_secs(1);
 
-/// The number of consecutive empty requests at which a replication stream counts as stuck. A healthy stream sends one now and
-/// then, a stuck stream every 10 ms. While a member receives a snapshot, each commit also causes an empty request. Failing it is
-/// harmless, because openraft does not report the failure to the transfer.
+/// After this many consecutive empty requests, a replication stream counts as stuck and its request is failed. A healthy stream
+/// sends one only now and then, a stuck stream every 10 ms. Commits also cause empty requests to a member that is receiving a
+/// snapshot, but failing those does not affect the transfer.
 const STALLED_REQUESTS_MAX: u32 = 32;
 
 /// Interval at which the leader polls the progress of a snapshot transfer.
@@ -97,7 +97,8 @@ pub(super) struct MemberClient {
     transfers: Arc<Transfers>,
     applied: Arc<Applied>,
     log: OpLog,
-    /// Distinguishes the client of a replication stream from that of the heartbeats.
+    /// Whether this client has ever sent entries. openraft uses separate clients for replication and for heartbeats, and only the
+    /// former can get stuck.
     has_sent_entries: bool,
     /// Consecutive replication requests that were empty although committed entries remained to be sent.
     stalled_requests: u32,
@@ -120,8 +121,8 @@ impl MemberClient {
         let failed = |reason: &str| {
             RPCError::from(Unreachable::from_string(format!("snapshot transfer to member {member} failed: {reason}")))
         };
-        // The most bytes that the member has reported, and when. Only a new maximum is progress, so repeated failed attempts do
-        // not count.
+        // The highest `bytes_done` that the member has reported, and when. Only a new maximum counts as progress, so a transfer
+        // that keeps failing and restarting is treated as stalled.
         let mut best: Option<(u64, Instant)> = None;
         loop {
             let error = match self.call(PeerCall::Install, body.clone(), RPCTypes::InstallSnapshot, timeout).await {
@@ -178,9 +179,9 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // openraft can keep a replication stream that a rollback of the member has made obsolete. Once the stream's next entry is
-        // purged, it sends empty requests until one fails. A stream that waits for an unreadable entry even prevents the purge of
-        // that entry.
+        // Work around openraft: after a member is restored from an older copy, its replication stream can wait for an entry that
+        // has been purged, and then sends empty requests forever. If the entry is unreadable instead, the stream also blocks its
+        // purge. Failing one request makes openraft restart the stream.
         let is_stalled = rpc.entries.is_empty()
             && rpc.prev_log_id < rpc.leader_commit
             && (self.has_sent_entries || self.log.unreadable_up_to().is_some());
@@ -213,7 +214,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         Ok(reply.into())
     }
 
-    // openraft's default implementation grants the pre-vote without contacting the peer.
+    // This must be overridden, because openraft's default implementation grants the pre-vote without contacting the peer.
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,

@@ -35,7 +35,7 @@ impl Message for PieceRequest {
     const WHAT: &'static str = "run piece request";
 }
 
-/// The payload is the piece.
+/// The header of a response. The piece itself follows as the message's payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct PieceResponse {
     /// Whether the sender has the run and the block.

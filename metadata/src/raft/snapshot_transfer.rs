@@ -86,7 +86,7 @@ impl Transfers {
                 *incoming = None;
                 return outcome;
             }
-            // A deposed leader must not interrupt the transfer from its successor.
+            // Refuse an offer from an earlier term: a deposed leader must not interrupt the transfer from the current one.
             Some(current) if current.offer.vote.term > new.offer.vote.term => {
                 return SnapshotOfferResponse::Failed("a leader of a later term has offered a snapshot".into());
             }
@@ -106,7 +106,7 @@ pub(crate) async fn handle_offer(node: &Arc<Node>, body: &Bytes) -> Result<Bytes
     let (checkpoint, set) = offer.decode().map_err(rejected)?;
     let named = checkpoint.applied.term_starts.iter().flatten().copied().chain(checkpoint.applied.last);
     node.raft.guard.check_leader(offer.vote.term, named).map_err(rejected)?;
-    // A snapshot that is not ahead of the local rows needs no transfer. Raft responds to it.
+    // If the local rows are already at the snapshot's index or later, fetch nothing, and let Raft produce the response.
     if set.index() <= node.applied.index() {
         return Ok(node.raft.install(&offer, &checkpoint).await?.to_body());
     }
@@ -140,7 +140,8 @@ impl SnapshotReceiver {
         let (stopping, mut applied) = (self.node.tasks.stopping(), self.node.applied.watch());
         loop {
             let expected = self.runs.expected_index();
-            // The expected index can be reached by installing the snapshot, or by applying the log of another leader.
+            // Release the fetched runs once the rows reach the snapshot's index, whether through the snapshot or through another
+            // leader's log.
             let reached = async { applied.wait_for(|applied| Some(*applied) >= expected).await.is_ok() };
             tokio::select! {
                 biased;
@@ -156,7 +157,8 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Deletes the runs that the snapshot has replaced or did not need, and has missing copies of the others restored.
+    /// Deletes the runs that the snapshot has replaced or did not need, and wakes the compactor to restore missing copies of the
+    /// rest.
     async fn release(&self) {
         let (runs, directories) = (self.runs.clone(), self.node.run_locations.borrow().all());
         self.node.config.blocking.run(move || runs.release(&directories)).await;
@@ -243,7 +245,8 @@ impl SnapshotReceiver {
         Ok(missing)
     }
 
-    /// Runs a call that protects run files from deletion. The lock waits out a cleanup that has already decided to delete them.
+    /// Runs a call that protects run files from deletion. It holds the checkpoint lock, so that no cleanup which has already
+    /// chosen to delete those files is still running.
     async fn protect<T: Send + 'static>(
         &self,
         call: impl FnOnce(&RunReceiver) -> Result<T, LsmError> + Send + 'static,

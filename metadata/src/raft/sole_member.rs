@@ -37,12 +37,13 @@ impl SoleMember {
         self.0.written.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Call before checking any condition of the proof.
+    /// Call this before checking that this is the only member, and pass the result to [`Self::prove`].
     pub fn generation(&self) -> Generation {
         Generation(self.0.written.load(Ordering::SeqCst))
     }
 
-    /// Records a proof. It is void if anything was written since `generation` was called.
+    /// Records that this is the only member. This has no effect if a vote or a membership was written since `generation` was
+    /// called.
     pub fn prove(&self, Generation(written): Generation) {
         self.0.proven.store(written + 1, Ordering::SeqCst);
     }

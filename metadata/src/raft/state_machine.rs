@@ -74,8 +74,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: RunSetSnapshot) -> Result<(), io::Error> {
-        // At startup the rows are already at the local checkpoint, so this snapshot is from a leader and its runs have
-        // been fetched.
+        // This is never the local checkpoint, because the rows already include that at startup. It is a leader's snapshot, whose
+        // runs have been fetched.
         let checkpoint = CheckpointRecord::from_bytes(&snapshot.checkpoint).map_err(io::Error::other)?;
         assert_eq!(
             checkpoint.applied.last.map(LogId::from),

@@ -99,8 +99,8 @@ pub enum ApplyError {
 /// `rows` must be the state after the preceding entry. It is not modified; the caller must publish the effects
 /// atomically.
 ///
-/// [`RowError::Busy`] fails the entry, but only after the remaining operations have run. `rows` thus sees as many of the
-/// entry's reads as can be known, and can prepare all of them for the next attempt.
+/// If a read returns [`RowError::Busy`], the entry fails, but only after the remaining operations have run. `rows` can thus
+/// record as many of the entry's reads as possible, and prefetch them all before the next attempt.
 pub fn apply(rows: &dyn RowSource, index: LogIndex, batch: &Batch) -> Result<Applied, ApplyError> {
     if !(STATE_MACHINE_VERSION_MIN..=STATE_MACHINE_VERSION).contains(&batch.machine_version) {
         return Err(ApplyError::UnsupportedVersion { index, found: batch.machine_version });
@@ -164,8 +164,9 @@ fn apply_operation(
         Err(Stop::Rows(error)) => {
             rows.defer_if_busy(error)?;
             look_ahead::request_rows(rows.base(), operation);
-            // Treat the skipped operation as `TooLarge`. Any read can cause that rejection, so the later operations still see a
-            // possible state.
+            // The rows were busy, so this attempt will be discarded, and continues only to find the reads of later operations.
+            // Treat the operation as rejected with `TooLarge`, which can happen to any operation, so that the later ones see a
+            // valid state.
             rows.roll_back();
             context.record_rejection(operation.unguarded());
             Ok(Outcome::Rejected(Rejection::TooLarge))

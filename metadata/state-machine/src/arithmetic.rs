@@ -17,7 +17,8 @@ pub(crate) enum OutOfRange {
     Underflow,
 }
 
-/// Uses only rejections that every release can decode, because outcomes are stored, even for entries of old versions.
+/// Maps only to rejections that every release can decode. Outcomes are stored in rows, and this can happen in an entry of any
+/// version.
 impl From<OutOfRange> for Rejection {
     fn from(error: OutOfRange) -> Self {
         match error {

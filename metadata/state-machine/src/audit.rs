@@ -52,7 +52,8 @@ use crate::rows::topology::{DriveLedgerRow, DriveRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId, UploadLedgerRow, UploadRow};
 use crate::source::{RowError, RowSource};
 
-/// More sums narrow the second pass, and cost 16 bytes each.
+/// The number of sums over which the items are spread. More sums leave fewer items to count in the second pass, but cost 16 bytes
+/// each.
 const SUMS: usize = 4096;
 
 /// Limits the second pass to a few MiB. Further items only mark the report as truncated.
@@ -372,7 +373,7 @@ impl Audit {
                 .bucket_uploads
                 .insert(BucketUploadsRow::parse_key(key)?, BucketUploadsRow::decode(key, value)?);
         } else if is(Table::UploadLedger) {
-            // `replaced` is not a counter.
+            // `replaced` is not a counter, so leave it out of the comparison.
             let row = UploadLedgerRow { replaced: None, ..UploadLedgerRow::decode(key, value)? };
             self.recorded.uploads.insert(UploadLedgerRow::parse_key(key)?, row);
         } else if is(Table::InlineLedger) {
@@ -479,7 +480,7 @@ impl Audit {
         self.content(&row.content);
         self.check_size(rows, &row.content, row.size, || format!("part {:?}", key))?;
         let (upload, _) = PartRow::parse_key(key)?;
-        // The parts of a retiring upload are not counted.
+        // The parts of a completed or aborted upload can remain for a while, but no longer count in any ledger.
         if self.is_summing()
             && let Some(ledger) = self.counted.uploads.get_mut(&upload)
         {

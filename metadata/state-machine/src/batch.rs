@@ -9,11 +9,11 @@ use crate::row::{read_cbor, write_cbor};
 
 /// The newest state machine version that this release supports.
 pub const STATE_MACHINE_VERSION: u8 = 12;
-/// The oldest version that this release applies: that of the release before it (ADR 0140).
+/// The oldest state machine version that this release can apply, which is the version of the previous release (ADR 0140).
 pub const STATE_MACHINE_VERSION_MIN: u8 = RELEASE_0_2_VERSION;
-/// The version of everything that release 0.3.0 adds. It can change until that release.
+/// The state machine version that enables the features of release 0.3.0. Its behavior may change until that release is published.
 pub const RELEASE_0_3_VERSION: u8 = 12;
-/// The version of everything that release 0.2.0 has. It is frozen: a change of behavior or format needs a new version.
+/// The state machine version of release 0.2.0. It is frozen: a change of behavior or format needs a new version.
 pub const RELEASE_0_2_VERSION: u8 = 11;
 
 /// Large enough for a DeleteObjects request plus the stripe operations around it.
@@ -56,10 +56,10 @@ pub struct Proposal {
 /// Large enough for any access key id.
 pub const AUTHOR_BYTES_MAX: usize = 128;
 
-/// The client that requested a run of operations in a proposal.
+/// The client that requested some consecutive operations of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Author {
-    /// The position of its first operation. The run ends where the next author's begins.
+    /// The position of this author's first operation. Its operations end where the next author's begin.
     #[n(0)]
     pub first: u16,
     /// The access key that signed the request. Empty for an anonymous request, `None` for an internal operation.

@@ -464,7 +464,7 @@ pub enum Operation {
         /// Must not span more extents than fit in one page.
         #[n(5)]
         range: ByteRange,
-        /// A readable index at which the version is looked up, instead of now.
+        /// If set, the version is looked up in the bucket's history at this index, which must still be readable.
         #[n(6)]
         at: Option<LogIndex>,
     },
@@ -612,7 +612,7 @@ pub enum Operation {
     /// Releases the quarantined chunks of a session for garbage collection, up to and including this write.
     #[n(91)]
     PurgeQuarantine(#[n(0)] WriteId),
-    /// Sets or removes the bucket limit of an owner; with the empty id, of every owner that has none.
+    /// Sets or removes an owner's limit on the number of buckets. The empty id means the default for all owners.
     #[n(92)]
     SetBucketLimit(#[n(0)] String, #[n(1)] Option<u64>),
     /// Changes users, groups, roles, policies, accounts and access keys, all or nothing.
@@ -633,7 +633,7 @@ pub enum Operation {
     FinishRecovery(#[n(0)] LogIndex),
     #[n(150)]
     History(#[n(0)] BucketId, #[n(1)] HistoryChange),
-    /// Sets the history that new buckets get.
+    /// Sets the default history settings for new buckets.
     #[n(151)]
     SetDefaultHistory(#[n(0)] Option<HistorySettings>),
     #[n(152)]
@@ -653,7 +653,7 @@ pub enum Operation {
     Migration(#[n(0)] BucketId, #[n(1)] MigrationChange),
     #[n(166)]
     Import(#[n(0)] Import, #[n(1)] Box<Operation>),
-    /// Corrects the dates of earlier entries. The leader adds it to an entry itself, and never repeats it.
+    /// Corrects the dates of earlier entries. The leader inserts this operation directly, and never retries it.
     #[n(170)]
     CorrectTime(#[n(0)] TimeChange),
     /// Compare-and-set: rejected with `PreconditionFailed` unless the stored marker's token equals the last argument.
@@ -662,20 +662,20 @@ pub enum Operation {
     /// Pauses or resumes the background job with this name.
     #[n(240)]
     PauseJob(#[n(0)] String, #[n(1)] bool),
-    /// An empty cursor removes the row. The proposer must hold the repair lease.
+    /// Stores the cursor of the named job, or removes it if it is empty. The proposer must hold the repair lease.
     #[n(241)]
     SaveJobCursor(#[n(0)] String, #[n(1)] ByteVec),
     /// Sets or clears the zone in which the Raft leader should be.
     #[n(280)]
     SetLeaderZone(#[n(0)] Option<String>),
-    /// Records that a start need not import MinIO's identities and buckets again.
+    /// Records that MinIO's identities and buckets were imported, so that later starts can skip the import.
     #[n(290)]
     RecordTakeover(#[n(0)] crate::rows::takeover::UsageDigests),
     /// With an operator's consent, removes a draining or lost drive although stripes still have chunks on it. The index must
     /// equal `since` in the drive's row.
     #[n(300)]
     AbandonDrive(#[n(0)] DriveId, #[n(1)] LogIndex),
-    /// Compare-and-set on the row's `changed`.
+    /// Replaces the alert settings, by compare-and-set on the row's `changed` field.
     #[n(301)]
     SetAlerts(#[n(0)] crate::rows::alert::AlertSettingsRow),
     #[n(310)]

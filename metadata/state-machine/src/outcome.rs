@@ -307,7 +307,7 @@ pub enum Rejection {
         #[n(2)]
         unit: QuotaUnit,
     },
-    /// The part would count against another user, or against none.
+    /// The uploading user has a quota but did not start the upload, so the part would not count against that quota.
     #[n(111)]
     #[error("a user with a storage quota can add parts only to uploads that this user started")]
     ForeignUpload,
@@ -353,7 +353,7 @@ pub enum Rejection {
     #[n(156)]
     #[error("the bucket is a fork that is not complete yet")]
     BucketFilling,
-    /// That member's outcome has the reason.
+    /// The outcome of the rejected member gives the reason.
     #[n(157)]
     #[error("member {member} of the atomic group was rejected")]
     MemberRejected {
@@ -370,14 +370,14 @@ pub enum Rejection {
         #[n(0)]
         name: String,
     },
-    /// A replica is older than the key's current state (invariant 27).
+    /// A replicated change is older than the key's current state (invariant 27).
     #[n(160)]
     #[error("the key has a more recent change")]
     Superseded,
     #[n(161)]
     #[error("a comparison that repairs the replica is running")]
     ComparisonRunning,
-    /// Only a bucket that may use the target gets this rejection.
+    /// Returned only if the bucket is permitted to use the target. Otherwise the rejection is `TargetUnavailable`.
     #[n(162)]
     #[error("this bucket cannot replicate to the target {name}: {reason}")]
     TargetUnsuitable {
@@ -408,7 +408,7 @@ pub enum Rejection {
     #[n(312)]
     #[error("the bucket has unfinished changes from another site; see `cairn standby status`")]
     BucketInRound,
-    /// The pairing with another site rules the operation out, for this reason.
+    /// The operation is not allowed because of the pairing with another site. The string gives the reason.
     #[n(313)]
     #[error("{0}")]
     Paired(#[n(0)] String),

@@ -54,7 +54,7 @@ pub fn is_placeholder(row: &ObjectRow) -> bool {
 pub struct AsOf {
     pub bucket: BucketId,
     pub index: LogIndex,
-    /// Whether disposed records are visible: versions that had an Object Lock and were removed (invariant 12).
+    /// Whether to show versions that were under Object Lock and have since been removed (invariant 12).
     pub administrator: bool,
 }
 
@@ -187,7 +187,7 @@ pub(crate) fn visible_from(prefix: &[u8], index: LogIndex) -> Vec<u8> {
 fn past_bound(bound: &[u8]) -> Vec<u8> {
     let mut past = past_prefix(bound);
     if bound[0] == Table::Object as u8 {
-        // Without the terminator and the version.
+        // Remove the terminator and the version that `past_prefix` appended, so that only the object key is the bound.
         past.truncate(past.len().saturating_sub(2 + POSITION_BYTES));
     }
     past

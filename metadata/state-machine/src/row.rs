@@ -89,7 +89,7 @@ pub enum Table {
     Usage = 0x64,
     /// Console logins that were logged out, and login links that were used.
     RevokedLogin = 0x65,
-    /// How much history each account and user pays for.
+    /// The bytes of history that are charged to each account and user.
     HistoryUsage = 0x66,
     /// The settings and progress of each metadata backup.
     Backup = 0x70,

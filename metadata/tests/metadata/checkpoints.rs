@@ -157,7 +157,7 @@ fn lost_run_copy_is_restored() {
 fn deleted_run_files_are_reported_and_restored_long_before_the_next_scrub() {
     world_with_run(17).run(async |world| {
         let node = world.start().await.unwrap();
-        // The first scrub is over.
+        // Wait until the first scrub is over, so that it cannot be what finds the deleted files.
         tokio::time::sleep(Duration::from_secs(300)).await;
         let (files, runs) = (world.files.shared(), dir(1).join("runs"));
         let before = files.list(&runs).unwrap();
@@ -222,7 +222,7 @@ fn scrub_repairs_corrupt_run_copy() {
         let before = bytes();
         world.files.flip_bit(&path, 4300, 3).unwrap();
         assert_ne!(bytes(), before);
-        // The first scrub starts after a minute, before another run replaces this one.
+        // Wait for the first scrub, which starts after a minute. No other run replaces this one before then.
         tokio::time::sleep(Duration::from_secs(90)).await;
         assert_eq!(bytes(), before);
         assert_eq!(node.status().run_error, None);

@@ -41,7 +41,7 @@ fn key() -> ObjectKey {
 #[derive(Debug, Clone, Copy)]
 struct Written {
     version: VersionId,
-    /// Its date minus the true time.
+    /// The version's date minus the true time, in milliseconds.
     error: i64,
 }
 
@@ -93,7 +93,7 @@ impl Site<'_> {
         self.set_all(0);
     }
 
-    /// Downtime, which counts toward all periods.
+    /// Lets `ms` pass while all machines are down. That time counts toward both the retention and the history window.
     async fn pass(&mut self, ms: i64) {
         let machines = 0..self.cluster.machines.len();
         for machine in machines.clone() {
@@ -361,8 +361,8 @@ fn clock_that_is_a_year_ahead_for_two_seconds_is_repaired_by_one_command() {
 fn held_dates_are_corrected_when_the_clock_reaches_them() {
     for error in [-YEAR, 3 * MINUTE] {
         run(1, 0, async |site| {
-            // The last entry before the date is held shares the held date. Write once first, so that this entry is not the one
-            // that began the history.
+            // After the clock goes back, the log holds its date at that of the last entry, and later corrects it. Write once
+            // first, so that this last entry is not the one that began the history.
             site.put().await;
             site.set_all(error);
             site.put().await;

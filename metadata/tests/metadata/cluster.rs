@@ -153,7 +153,7 @@ impl Peers for Endpoint {
                 return Err(PeerError::Rejected("no such method".into()));
             }
             if call == PeerCall::Compare && net.0.lock().unwrap().has_empty_comparisons {
-                // The version, the length of the header, and a fingerprint that has only the index 0.
+                // Fake the response: the format version, the length of the header, and a fingerprint that has only the index 0.
                 return Ok(Bytes::from(vec![body[0], 0, 0, 0, 2, 0x81, 0]));
             }
             let (reply, response) = oneshot::channel();
@@ -240,7 +240,7 @@ impl Cluster {
         };
         runtime.block_on(async {
             let result = body(&mut cluster).await;
-            // The nodes and the network refer to each other, which would keep the disks of every seed in memory.
+            // Break the reference cycle between the nodes and the network, which would keep the disks of every seed in memory.
             cluster.net.0.lock().unwrap().nodes.clear();
             result
         })
@@ -296,8 +296,8 @@ impl Cluster {
         Ok(started)
     }
 
-    /// Starts a wiped machine under its old member id with the log's own check disabled. Returns whether the node
-    /// detects the lost log.
+    /// Starts a wiped machine under its old member id, with the operation log's own check for lost data disabled. Returns whether
+    /// the metadata node still detects the loss.
     pub(super) async fn start_with_lost_log(&mut self, number: usize) -> bool {
         self.expect_empty_log = true;
         let started = self.start(number).await;

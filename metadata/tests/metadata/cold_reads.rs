@@ -63,7 +63,7 @@ impl Gate {
                 let mut state = passed.state.lock().unwrap();
                 state.reads.push(thread::current().id());
                 passed.changed.notify_all();
-                // After a timeout the test has failed, and its threads must be able to exit.
+                // If the wait times out, the test has failed. Open the gate then, so that its threads can exit.
                 passed.changed.wait_timeout_while(state, 2 * TIMEOUT, |state| !state.is_open).unwrap().0.is_open = true;
             }
         });
@@ -192,7 +192,7 @@ fn sole_voter_reports_when_a_read_finds_no_intact_copy() {
         let client = gateway(&node).await;
         flush_registers(73, &client, &node).await;
         read_damaged_block(&world.files, &client);
-        // The first scrub is due after a minute.
+        // Wait only five seconds, so that the report must come from the read: the first scrub is due only after a minute.
         tokio::time::sleep(Duration::from_secs(5)).await;
         let status = node.status();
         assert!(status.run_error.is_some_and(|error| error.contains("damaged in every copy")));
@@ -305,12 +305,12 @@ async fn flushed_objects() -> (FaultyFs, Member, BucketId) {
     (files, member, bucket)
 }
 
-/// Applies the entries with cold rows, and checks that their reads overlap, that none is left to the applier's thread, and
-/// that the result is the same as with cached rows.
+/// Applies the entries while no rows are cached. Checks that the device reads overlap, that the applier's own thread makes none
+/// of them, and that the result is the same as with cached rows.
 async fn assert_prefetched(entries: impl Fn(BucketId) -> Vec<Vec<Operation>>) {
     let (files, mut warm, bucket) = flushed_objects().await;
     let mut cold = warm.reopen(files.shared());
-    // Loads the rows that every operation needs first, such as the bucket.
+    // Apply one PUT first, to load the rows that every operation needs, such as the bucket's.
     let first = || vec![put(bucket, 0, 2 * OBJECTS).to_vec()];
     warm.apply(first()).await;
     cold.apply(first()).await;

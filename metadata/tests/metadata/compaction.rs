@@ -17,7 +17,8 @@ use super::world::{DRIVES, World, dir, gateway, until, value_of, write};
 /// Fails the sync of every compaction output that `fails` selects, until `stop_faults` is called.
 fn fail_compactions(world: &World, fails: fn(&Header) -> bool) {
     let files = world.files.clone();
-    // The first run that starts at an index is a flush. A later one that also covers more of the log is a compaction.
+    // Tell compactions from flushes by their headers: the first run that starts at a log index is a flush, and a later run with
+    // the same start and another end is a compaction.
     let flushed = Mutex::new(BTreeMap::new());
     world.files.before_each(move |operation, path| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();

@@ -142,7 +142,7 @@ fn crash_at_any_point_of_compaction_loses_nothing() {
     const SEED: u64 = 50;
     let (compacted, _) = World::new(SEED).run(async |world| write_until_compacted(world, None).await);
     let compacted = compacted.expect("no power failure was scheduled");
-    // Covers writing the output, checkpointing it and deleting the inputs.
+    // Cut the power at each disk change while the compaction writes its output, checkpoints it and deletes its inputs.
     for operations in compacted.saturating_sub(120)..compacted + 5 {
         let mut world = World::new(SEED);
         let (_, acknowledged) = world.run_and_crash(async |world| write_until_compacted(world, Some(operations)).await);

@@ -63,7 +63,8 @@ fn follower_refuses_reads_until_a_majority_decides() {
 /// With hash comparisons disabled, the log positions in the leader's messages must still reveal the divergence.
 #[test]
 fn rolled_back_majority_replaces_no_entry() {
-    // The new history is shorter, longer, or only available as a snapshot.
+    // After the rollback, the majority writes fewer entries than were lost, more entries, or so many that it can only send a
+    // snapshot.
     for (lost, new, history_bytes) in [(20, 2, 1 << 30), (20, 60, 1 << 30), (20, 1000, 0)] {
         Cluster::run(new, async |cluster| {
             cluster.history_bytes = history_bytes;

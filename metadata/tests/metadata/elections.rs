@@ -136,7 +136,7 @@ fn deposed_leader_serves_no_stale_reads() {
             remote.propose(vec![write("a", 1)]).await.unwrap();
             cluster.net.partition(&[old]);
             write_until_committed(cluster, &other, "a", 2).await;
-            // Its rows are stale, and it cannot confirm its leadership.
+            // The old leader's rows are stale. It cannot confirm its leadership, so it must refuse a linearizable read.
             assert_eq!(value_of(&remote.read_stale(), "a"), Some(1));
             let response = remote.read().await;
             assert!(matches!(response, Err(ReadError::Unavailable(_))), "seed {seed}: {response:?}");

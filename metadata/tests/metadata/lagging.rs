@@ -146,7 +146,7 @@ fn follower_whose_flushes_fail_stops_accepting_entries() {
                 files.fail_next(FileOperation::Sync, name);
             }
         });
-        // About 40 memtables.
+        // Write enough rows to fill about 40 memtables.
         for round in 0..80 {
             client.propose((0..56).map(|n| write(&format!("{round:04}-{n:0120}"), round)).collect()).await.unwrap();
             tokio::time::sleep(Duration::from_secs(2)).await;
@@ -184,7 +184,7 @@ fn snapshot_transfer_completes_while_the_leader_compacts_its_runs() {
             }
         })
         .await;
-        // A few rounds of overwrites replace every run, in less time than a transfer takes.
+        // Keep overwriting the rows. A few rounds replace every run of the leader, which takes less time than the transfer.
         for value in 1.. {
             overwrite(value).await;
             tokio::time::sleep(Duration::from_millis(15)).await;

@@ -70,7 +70,7 @@ pub(super) fn is_linearizable(events: &[Event]) -> bool {
             left().filter_map(|(_, event)| Some(event.completed?.0)).min().expect("a completed event remains");
         let next = left().filter(|(_, event)| event.called <= first_response);
         let mut steps: Vec<_> = next.filter_map(|(n, event)| Some((n, event, event.step(value)?))).collect();
-        // The stack pops the last one first: completed events, earliest response first.
+        // Sort so that the search, which pops from a stack, first tries the completed event with the earliest response.
         steps.sort_by_key(|(_, event, _)| {
             std::cmp::Reverse(event.completed.map_or((1, event.called), |(at, _)| (0, at)))
         });
@@ -123,7 +123,7 @@ mod tests {
             &[(Write(1), 5, None), (Read, 0, Some((4, Value(Some(1)))))],
             &[(Swap(None, 1), 0, Some((9, Done))), (Swap(None, 2), 0, Some((9, Done)))],
             &[(Write(1), 0, None), (Write(2), 1, Some((2, Done))), (Read, 3, Some((4, Value(Some(3)))))],
-            // The old value reappears, so the swap took effect twice.
+            // The value 1 reappears after the write of 2, which would require the swap to take effect twice.
             &[
                 (Swap(None, 1), 0, None),
                 (Read, 1, Some((2, Value(Some(1))))),

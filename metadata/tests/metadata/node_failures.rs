@@ -158,7 +158,8 @@ fn restart_applies_committed_entries_without_leader() {
         cluster.net.partition(&[follower]);
         let status = cluster.start(follower).await.unwrap().status();
         assert!(status.run_index.0 + 30 < last, "the entries must be replayed from the log: {status:?}");
-        // The commit index is stored with later entries, so the last few are not known to be committed.
+        // The commit index is stored only with later entries, so the restarted follower does not know that its last few entries
+        // are committed.
         assert!(status.applied_index.0 + 10 >= last, "{last} was the last: {status:?}");
     });
 }

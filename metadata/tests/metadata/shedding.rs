@@ -9,10 +9,10 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::world::{World, gateway, value_of, within, write};
 
-/// The number of proposals that may wait for a slot in the session's window.
+/// The number of proposals that may wait while the session already has the maximum number in flight.
 const WAITING: usize = 4096;
 
-/// The window plus the waiting proposals.
+/// The 1,024 proposals that a session may have in flight, plus the waiting ones.
 const CAPACITY: usize = 1024 + WAITING;
 
 #[test]

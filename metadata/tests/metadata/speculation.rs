@@ -79,12 +79,12 @@ async fn speculative_result_is_reused_only_for_same_entry() {
     yield_to_tasks().await;
     assert_eq!(apply(&mut applier, at(2, 2), &entry(at(2, 2), write("a", 1))).await, Outcome::Done);
 
-    // The preceding entry has not been applied yet.
+    // An entry is not executed speculatively while the entry before it has not been applied.
     speculator.submit(entry(at(2, 4), bootstrap()));
     yield_to_tasks().await;
     assert!(speculator.take(at(2, 4)).is_none());
 
-    // A pending result is not discarded for a later entry.
+    // Submitting a later entry does not discard the speculative result for entry 3, which has not been used yet.
     speculator.submit(entry(at(2, 3), bootstrap()));
     yield_to_tasks().await;
     speculator.submit(entry(at(2, 4), write("a", 2)));

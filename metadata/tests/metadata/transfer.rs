@@ -229,7 +229,8 @@ fn new_member_gets_a_snapshot_in_place_of_an_unreadable_entry() {
         let client = cluster.bootstrap(1).await;
         write_rows(&client, 1).await;
         sleep(Duration::from_secs(30)).await;
-        // A restart empties the cache of entries. The scrub that follows it finds nothing yet.
+        // Restart to empty the cache of log entries. Damage the log only after the scrub that follows the restart, so that the
+        // damage is still unknown.
         cluster.kill(0).await;
         cluster.start(0).await.unwrap().ready().await.unwrap();
         let client = cluster.node(0).client(SessionKind::Gateway).await.unwrap();
@@ -246,7 +247,7 @@ fn damage_all_copies_of_the_log(cluster: &Cluster) {
     for (drive, block) in (0..DRIVES).flat_map(|drive| (5..16).map(move |block| (drive, block))) {
         let segment = dir(drive).join("log/0000000001.segment");
         let files = &cluster.machines[0].files;
-        // Not every drive has a copy.
+        // Skip the drives whose segment is too short to hold a copy of the entries.
         if files.shared().open(&segment).unwrap().len().unwrap() > 16 * 4096 {
             files.flip_bit(&segment, block * 4096 + 100, 0).unwrap();
         }

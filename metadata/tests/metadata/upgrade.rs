@@ -125,7 +125,7 @@ fn newer_operation_is_not_forwarded_to_a_leader_that_cannot_decode_it() {
         let client = upgrade(cluster, follower).await.client(SessionKind::Gateway).await.unwrap();
         assert_ne!(cluster.leader().await, follower);
         let refusal = ProposeError::UnsupportedVersion { required: STATE_MACHINE_VERSION };
-        // The leader checks too.
+        // Bypass the client's check of the version, to show that the leader refuses the proposal too.
         assert_eq!(client.node().proposer.without_session(&newer()).await, Err(refusal.clone()));
         cluster.net.decline(PeerCall::Propose);
         assert_eq!(client.propose(newer()).await, Err(refusal));

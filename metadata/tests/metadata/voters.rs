@@ -49,7 +49,8 @@ fn sole_member_reads_locally_until_another_joins() {
         let immediate = client.read().now_or_never().expect("a sole member reads without waiting").unwrap();
         assert_eq!(value_of(&immediate, "a"), Some(1));
         let second = cluster.join(&client).await;
-        // A learner also serves reads, and may have applied entries that this node has not.
+        // With a learner, a read must wait too: the learner serves reads, and may already have shown entries that this node has
+        // not applied.
         client.read().await.unwrap();
         assert!(client.read().now_or_never().is_none(), "a learner has joined");
         client.promote(cluster.machines[second].member).await.unwrap();

@@ -43,7 +43,7 @@ impl Handle {
     }
 }
 
-/// Starts an audit, or joins the running one if it covers the request.
+/// Starts an audit, or returns the one that is running. Fails if that one is metadata-only and `physical` is requested.
 pub(super) async fn start(audits: Arc<Audits>, StartAuditRequest { physical }: StartAuditRequest) -> Result<Audit> {
     let mut latest = audits.latest.lock();
     if let Some(running) = latest.as_ref().filter(|handle| !handle.poll().progress.is_finished()) {

@@ -100,7 +100,7 @@ pub(super) fn find(view: &View, name: &str) -> Result<(BucketId, BucketRow)> {
     query::bucket_by_name(view, &name)?.ok_or_else(|| not_found(format_args!("there is no bucket {name}")))
 }
 
-/// The owner id of the account with this name or id, or without one, the id under which the default limit is stored.
+/// The key of the account's [`OwnerRow`], given its name or id. Without an account, the key of the default limit.
 fn owner_id(view: &View, account: Option<&str>) -> Result<String> {
     let Some(name) = account else { return Ok(EVERY_OWNER.to_owned()) };
     match find_account(view, name)? {

@@ -35,7 +35,7 @@ const GROUPS_MAX: usize = 10_000;
 /// The most groups, and the most running requests, that a node returns.
 const ROWS_MAX: usize = 100;
 
-/// The most concurrent `GET usage/clients` samples. Operators and all other callers each have this limit.
+/// The limit on concurrent `GET usage/clients` requests. It applies once to operators, and once to all other callers together.
 pub(super) const SAMPLES_MAX: usize = 8;
 
 /// Whose requests a caller may see.
@@ -90,7 +90,7 @@ fn keep_busiest(clients: &mut Clients) {
     clients.running.truncate(ROWS_MAX);
 }
 
-/// Also returns whether the node has missed requests.
+/// Samples this node's requests for a few seconds. The flag is set if the trace buffer dropped some of them.
 pub(super) async fn sample_locally(tracer: &Tracer, sample: &Sample) -> Result<(Clients, bool)> {
     let slots = if sample.visible == Visible::All { &tracer.operator_samples } else { &tracer.other_samples };
     let _slot = slots.try_acquire().map_err(|_| unavailable("too many callers are watching the requests"))?;
@@ -145,7 +145,8 @@ pub(super) async fn get(tracer: Arc<Tracer>, caller: Caller, ClientsRequest { by
         _ if is_operator => Visible::All,
         (PrincipalKind::Account, Some(id)) if principal.is_unrestricted() => Visible::Account(id.to_owned()),
         (PrincipalKind::User, _) if principal.is_unrestricted() => Visible::Arn(principal.arn().to_owned()),
-        // These credentials share their name with other callers, whose requests may name objects that this caller cannot list.
+        // These credentials share their ARN with other callers. Filtering by ARN would show those callers' requests, and so the
+        // names of objects that this caller may not list.
         _ => {
             let reason = "roles, single sign-on and keys with a policy of their own need cairn:GetTrace";
             return Err(AdminError(ApiError::new(ErrorCode::AccessDenied, reason)));

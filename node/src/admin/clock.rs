@@ -1,4 +1,4 @@
-//! Confirms the clocks on the leader.
+//! `cairn raft confirm-clock`: an operator confirms that the clocks are right. The request runs on the Raft leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,8 +44,8 @@ pub(super) async fn confirm_locally(node: &MetadataNode, request: ConfirmClockRe
         (false, since) => since.map(|since| Gap::WasBehind { since: WallTime(since) }),
     };
     let plan = node.plan_clock().await?;
-    // Require the cause of a gap, unless the date must be set back. That works without the cause, and the status keeps reporting
-    // the gap afterwards.
+    // If the clock has jumped forward, the operator must say why. Setting the log's date back needs no such reason, and
+    // `cairn status` keeps reporting the jump afterwards.
     if gap.is_none() && plan.gap_ms > CLOCK_TOLERANCE_MS && plan.ahead_ms == 0 {
         return Err(conflict(format_args!(
             "the server was off for {}, or its clock jumped. Object locks would end early if that time has not really passed. Run `cairn raft \

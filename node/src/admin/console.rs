@@ -10,7 +10,7 @@ use cairn_identity::{Caller, Directory};
 
 use crate::api_error::{Result, conflict};
 
-/// Needs no permission: the link gives the rights that the caller already has, and ends with the caller's credentials.
+/// Needs no permission: the link grants only the caller's own rights, and becomes invalid with the caller's credentials.
 pub(super) async fn link(
     (directory, console): (Arc<Directory>, Option<ConsoleAddress>),
     caller: Caller,

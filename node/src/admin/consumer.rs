@@ -1,4 +1,5 @@
-//! Handlers that report consumers and their failures. A request for a consumer's worker is stored in the consumer's row.
+//! Handlers that list consumers and their failures, and request retries and comparisons. Such a request is stored in the
+//! consumer's row, where the worker finds it.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ const VERIFY_BATCH: usize = 16;
 
 const PAGE_MAX: usize = 200;
 
-/// A page also ends when this many pending changes have been counted.
+/// Counting each consumer's undelivered changes is costly, so a page also ends once this many have been counted.
 const PAGE_CHANGES_MAX: u64 = 10 * LAG_CHANGES_MAX;
 
 type Deps = (Client, Arc<dyn Clock>);
@@ -147,7 +148,7 @@ async fn change((client, clock): Deps, request: ConsumerRequest, change: Consume
     let (id, before) = find(&view, &request)?;
     let is_repairing = query::needs_comparison(&view, (id.0, &id.1), &before)?
         || before.running_comparison().is_some_and(|it| it.repair);
-    // Retrying unlisted failures needs a comparison of the whole replica, which requires a finalized upgrade.
+    // Failures that have no row can be retried only by repairing the whole replica, which requires a finalized upgrade.
     if change == ConsumerChange::RetryFailures && before.is_replication() && before.unlisted_failures > 0 {
         require_finalized(&view)?;
     }

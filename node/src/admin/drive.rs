@@ -108,7 +108,7 @@ pub(super) async fn clear(
     ((client, local, cluster), metadata): (Owners, MetadataNode),
     request: DriveRequest,
 ) -> Result<ClearedDrive> {
-    // Keep the error counts while a run is damaged, because they make the next start look for the damage at once.
+    // Do not clear a drive's error counts while a metadata run is damaged: they make the next start check the runs at once.
     if let Some(error) = metadata.unrepairable_run() {
         return Err(conflict(format_args!(
             "the metadata is still damaged: {error}. If you have removed the cause, restart the server"
@@ -157,7 +157,7 @@ fn find(client: &Client, name: &str) -> Result<(DriveId, NodeId)> {
     Ok(Names::read(&client.read_stale())?.find_drive(name, None).map(|(drive, row)| (drive, row.node))?)
 }
 
-/// Runs a command on this node and on all others, or `only` on one of the others.
+/// Runs a command on this node and on all other nodes. If `only` is set, no other node but that one is called.
 async fn broadcast(
     (client, local, cluster): Owners,
     command: DriveCommand,

@@ -75,7 +75,7 @@ pub(super) async fn set_default(deps: Deps, caller: Caller, change: SettingsChan
     get_default(deps, Empty {}).await
 }
 
-/// `subject` names the bucket in the command that an error suggests.
+/// Applies `change` to the current settings. `subject` is the bucket name to show in a command that an error suggests.
 fn merge(
     current: Option<stored::HistorySettings>,
     change: SettingsChange,
@@ -192,7 +192,7 @@ pub(super) async fn create_snapshot(
         let (id, row) = scope.bucket(action::CREATE_SNAPSHOT, &bucket)?;
         let index = at.as_ref().map(|at| scope.resolve((id, &row), at)).transpose()?.map(|at| LogIndex(at.index));
         if index.is_none() {
-            // Resolve the current index too, so that a snapshot of the present is refused during a migration.
+            // The result is unused: this call only refuses a snapshot of the present while the bucket is being migrated.
             scope.resolve((id, &row), &Moment::Index(scope.view.index()).to_string())?;
         }
         let (name, administrator) = (name.clone(), scope.is_administrator());

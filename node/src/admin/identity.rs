@@ -173,7 +173,7 @@ fn new_detail(access: &mut Access<'_>, request: &CreateRequest) -> Attempt<Detai
 }
 
 pub(super) async fn change(directory: Arc<Directory>, caller: Caller, request: ChangeRequest) -> Result<Changed> {
-    // Only the changes authorize the request.
+    // Each change is authorized separately, so a request without changes would not be authorized at all.
     if request.changes.is_empty() {
         return Err(invalid("the request has no changes"));
     }
@@ -233,7 +233,7 @@ fn apply_all(access: &mut Access<'_>, (kind, name): (Kind, &str), arn: String, c
     Ok(changed)
 }
 
-/// Returns a warning if the grant does not give access yet. Anyone may learn whether a bucket exists.
+/// Sets the access to a bucket. Returns a warning if the bucket is missing or belongs to another account, which is no secret.
 fn grant(
     access: &mut Access<'_>,
     (kind, name): (EntityKind, &str),

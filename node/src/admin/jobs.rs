@@ -59,7 +59,7 @@ fn report(spec: &JobSpec, statuses: &[NodeJobStatus], is_paused: bool) -> JobRep
     for node in &nodes {
         status.merge(node.status.clone());
     }
-    // A pause must also show while no node holds the job's lease.
+    // Report a paused job as paused even if no node is currently running it.
     if is_paused {
         status.state = status.state.max(JobState::Paused);
     }

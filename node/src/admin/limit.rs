@@ -81,7 +81,7 @@ fn list_entities(view: &View, after: &str) -> Result<LimitsPage> {
     Ok(LimitsPage { limits, next: Some(next) })
 }
 
-/// If `after` is empty, the listing skips only the row of [`EVERY_OWNER`].
+/// Lists the accounts that have only a bucket limit. With an empty `after`, it starts after the row of [`EVERY_OWNER`].
 fn list_owners(view: &View, after: &str) -> Result<LimitsPage> {
     let from = [OwnerRow::lookup_key(&after.to_owned()), vec![0]].concat();
     let mut keys = Vec::new();

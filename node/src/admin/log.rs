@@ -185,7 +185,8 @@ impl<'a> PageBuilder<'a> {
         Ok(())
     }
 
-    /// A bucket's name. That of a deleted bucket is read from the entry that created it, while the log retains that entry.
+    /// A bucket's name. If the bucket has no row any more, the name is read from the log entry that created it, if that still
+    /// exists.
     async fn bucket(&mut self, id: BucketId) -> Result<Option<String>> {
         if let Some(known) = self.buckets.get(&id) {
             return Ok(known.clone());

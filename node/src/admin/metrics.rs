@@ -81,7 +81,8 @@ fn merge(range: Range, histories: &[NodeHistory]) -> MetricsHistory {
     MetricsHistory { step_seconds: range.step, points, total, latest, space, nodes: Vec::new() }
 }
 
-/// Adds up the growth of the nodes and not their rates, so that data that moves to a new node does not count as growth.
+/// Sums the nodes' growth in bytes, not their growth rates. The nodes have been observed for different periods, so with rates,
+/// data that moved to a new node would count as growth.
 fn space(histories: &[NodeHistory]) -> Space {
     let (mut space, mut filesystems) = (Space::default(), BTreeMap::new());
     for history in histories {

@@ -82,7 +82,7 @@ async fn open_bucket(deps: &Deps, target: &String, name: &str) -> Result<Source>
     Ok(bucket)
 }
 
-/// A failure of the source is never reported as a server error, which the client would retry on every node.
+/// Awaits a request to the source, with a timeout. Failures become 409, because the client would retry a 5xx on every node.
 pub(super) async fn from_source<T>(request: impl Future<Output = Result<T, S3Error>>) -> Result<T> {
     let result = timeout(SOURCE_TIMEOUT, request).await.map_err(|_| conflict("the source does not respond"))?;
     result.map_err(|error| conflict(format_args!("the source cannot be read: {error}")))
@@ -164,7 +164,7 @@ async fn s3_configuration(source: &RemoteBucket, name: &str) -> Result<Migration
     Ok(plan)
 }
 
-/// A migration needs no access to MinIO's admin API, so a failure is only reported in the plan.
+/// Reads the bucket's quota from MinIO's admin API. The migration does not need it, so a failure is only noted in the plan.
 async fn minio_quota(source: &S3Client, bucket: &str) -> SourceDocument {
     let request = Request::new(Method::GET, format!("{MINIO_ADMIN_PREFIX}get-bucket-quota")).query("bucket", bucket);
     match timeout(QUOTA_TIMEOUT, Box::pin(source.send(request))).await {

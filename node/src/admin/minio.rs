@@ -45,7 +45,8 @@ enum Input {
     Like(&'static endpoints::Route),
     /// The handler authorizes.
     Plain,
-    /// The handler authorizes, but only a caller that may have one of these actions gets its body decrypted.
+    /// The body is encrypted. The handler authorizes the request, but decryption is costly, so callers that cannot have any of
+    /// these actions are refused first.
     Encrypted(&'static [&'static str]),
 }
 

@@ -11,7 +11,7 @@ use crate::status::nodes::NodeDirectory;
 /// The longest zone name. Node configuration files have the same limit.
 const ZONE_BYTES_MAX: usize = 64;
 
-/// The zone in a node's configuration file applies only when the node joins. A change made here applies to new writes at once.
+/// Changes a node's zone, which affects new writes at once. The zone in its configuration file is used only when it joins.
 pub(super) async fn set_zone(nodes: Arc<NodeDirectory>, SetZoneRequest { node, zone }: SetZoneRequest) -> Result<Node> {
     if zone.len() > ZONE_BYTES_MAX || zone.contains(char::is_control) {
         return Err(invalid(format_args!("zone: at most {ZONE_BYTES_MAX} bytes, without control characters")));

@@ -32,7 +32,7 @@ use crate::maintenance::bucket_profile::{self, by_class};
 
 const BUCKETS_MAX: usize = 1000;
 
-/// The drives of one request, which become one proposal.
+/// The limit on the drives in one request, because all their changes are committed as one proposal.
 const DRIVES_MAX: usize = 1024;
 
 pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<Profiles> {
@@ -91,7 +91,7 @@ pub(super) async fn add_remote(
                 "{class} is already a storage class on the drives: choose another name"
             )));
         }
-        // Refuse these names, because any bucket may already have a lifecycle rule that uses them.
+        // Lifecycle rules may name these classes without a profile, so existing rules would start to move data off the drives.
         None if INSTANT_ACCESS_CLASSES.contains(&class.as_str()) => {
             return Err(conflict(format_args!("clients use {class} for ordinary objects: choose another name")));
         }

@@ -24,14 +24,14 @@ use crate::drives::names::Names;
 use crate::status::StatusService;
 use crate::status::recovery::purged_writes;
 
-/// The most failed drives that a cursor names, which keeps it short enough for a query string.
+/// A salvage cursor lists the drives that have failed. This limit keeps it short enough for a query string.
 const CURSOR_DRIVES_MAX: usize = 64;
 
 pub(super) async fn get(status: Arc<StatusService>, _: Empty) -> Result<Recovery> {
     status.cluster().await?.recovery.ok_or_else(|| not_found("this cluster has never been recovered"))
 }
 
-/// The purge and the end of the recovery are one proposal, so an interrupted request has either all its effects or none.
+/// Purges the quarantine and ends the recovery in one proposal, so an interrupted request does both or neither.
 pub(super) async fn finish(status: Arc<StatusService>, request: FinishRecoveryRequest) -> Result<Recovery> {
     let recovery = get(status.clone(), Empty {}).await?;
     if recovery.finished.is_some() {

@@ -37,7 +37,7 @@ use crate::maintenance::{drain, node_removal, secret_rotation};
 use crate::metrics_history::History;
 use crate::status::{can_stop, for_operator, node_check};
 
-/// Builds the router. The second argument of each line is all that the handler can access.
+/// Builds the router. The second argument of each `add` is the only state that the handler receives.
 #[expect(clippy::too_many_lines, reason = "a table with one line for each endpoint")]
 pub(super) fn build(
     deps: &AdminDeps,
@@ -217,7 +217,7 @@ pub(super) fn build(
     routes.finish()
 }
 
-/// The action of a request that no endpoint serves. It lets only operators see whether a path exists.
+/// The action that is required for a request that matches no endpoint, so that only operators can probe for paths.
 const UNKNOWN_ROUTE_ACTION: &str = "cairn:GetOpenApi";
 
 /// What a request requires of its caller.
@@ -234,7 +234,8 @@ pub(super) fn may_change(method: &Method, path: &str) -> bool {
     method != Method::GET && !find_route(method, path).is_some_and(is_harmless)
 }
 
-/// The endpoint that the router selects: the path decides first, a fixed path before one with a parameter, and then the method.
+/// Finds the endpoint that the router will select. The path is matched first, preferring a fixed path to one with a parameter;
+/// the method is matched only among the endpoints with that path.
 fn find_route(method: &Method, path: &str) -> Option<&'static Route> {
     let (method, path) = (if method == Method::HEAD { &Method::GET } else { method }, path.strip_prefix(PREFIX)?);
     let specificity = |route: &Route| match route.input() {
@@ -357,7 +358,7 @@ fn decode<Q: Serialize + DeserializeOwned>(route: &Route, uri: &Uri, body: &[u8]
         }
         Input::Body => serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(bad_body)?,
     };
-    // `deny_unknown_fields` does not cover enum variants without fields, so compare with what was decoded.
+    // `deny_unknown_fields` does not cover enum variants without fields, so check that the decoded request has each parameter.
     let decoded = serde_json::to_value(&request).map_err(bad_body)?;
     match in_query.iter().map(|(name, _)| name).chain(in_body.keys()).find(|name| decoded.get(name).is_none()) {
         Some(name) => Err(invalid(format_args!("unknown parameter `{name}`"))),
@@ -387,7 +388,7 @@ mod tests {
     use super::*;
     use crate::api_error::not_found;
 
-    /// The status and the error, from handlers that fail with `not_found` and their decoded request.
+    /// Sends a request to handlers that fail with `not_found` and echo the decoded request. Returns the status and the error.
     async fn error(method: &str, target: &str, body: &'static str) -> (u16, ErrorCode, String) {
         async fn echo<Q: Serialize, R>((): (), request: Q) -> Result<R> {
             Err(not_found(serde_json::json!(request)))

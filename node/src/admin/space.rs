@@ -1,7 +1,7 @@
 //! `GET usage/space`: scans the metadata in pages, and keeps no state between them.
 //!
-//! The four tables of a bucket are merged by object key. The rows of a folder are therefore consecutive, and a page can leave out
-//! the small folders that begin and end within it.
+//! The four tables that account for a bucket's space are merged by object key, so the rows of a folder are consecutive. A folder
+//! that begins and ends within one page is thus complete, and the page can leave it out if it is small.
 
 use core::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use super::history::scope::{Deps, Scope};
 use super::{bucket, user_names};
 use crate::api_error::{Result, invalid};
 
-/// A page takes some tens of milliseconds, and its names at most 10 MiB.
+/// With this many rows, a page takes some tens of milliseconds, and its keys total at most 10 MiB.
 const PAGE_ROWS: usize = 10_000;
 const PAGE_BUCKETS: usize = 200;
 
@@ -41,7 +41,7 @@ pub(super) struct Turns {
     others: Arc<Mutex<()>>,
 }
 
-/// Where a page begins: a bucket, and the key of a row in it, or nothing for its start.
+/// Where a page begins: a bucket, and a row key in it. An empty row key means the start of the bucket.
 type Position = (BucketId, Vec<u8>);
 
 struct Scan {
@@ -89,7 +89,7 @@ impl Scan {
         };
         self.page.next = next.map(|(bucket, row)| format!("{}.{}", bucket.0, hex::encode(row)));
 
-        // Always keep the first and the last entry: each may be part of a large entry that continues on an adjacent page.
+        // Keep only the largest entries, plus the first and the last: those two may continue on an adjacent page and be large.
         let entries = &mut self.page.entries;
         if let Some(last) = entries.pop() {
             entries.get_mut(1..).unwrap_or_default().sort_by_key(|entry| Reverse(entry.usage.bytes()));

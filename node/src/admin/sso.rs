@@ -90,7 +90,7 @@ async fn save(
     if !skip_test {
         // The dry run authorizes the caller and validates the address before any connection is made.
         let provider = directory.run(caller, |access| access.dry_run(put)).await?;
-        // A failed test is never reported as a server error, which the client would retry on every node.
+        // Report a failed test as 409, because the client would retry a 5xx on every node.
         Box::pin(directory.test_provider(settings(&provider))).await.map_err(|error| {
             conflict(format_args!("the provider {} does not work, and was not saved: {error}. To save it anyway, skip the test (--skip-test)", provider.name))
         })?;

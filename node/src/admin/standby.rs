@@ -40,7 +40,8 @@ pub(super) fn require_site_key(caller: &Caller, action: &str) -> Result<()> {
     )
 }
 
-/// Checks a request that may change something. The gateway has just brought the local rows up to date.
+/// For a request that may change something: requires a site key if this site is not the primary. A stale `view` suffices, because
+/// the gateway has just waited for the local rows to catch up.
 pub(super) fn check_role(view: &View, caller: &Caller) -> Result<()> {
     match Site::write_refusal(view)? {
         Some(refusal) => require_site_key(caller, &format!("administer this site ({refusal})")),
@@ -48,11 +49,11 @@ pub(super) fn check_role(view: &View, caller: &Caller) -> Result<()> {
     }
 }
 
-/// Authorizes a pairing. Returns the site's key, and a response that shows its secret only if it is new.
+/// Authorizes a pairing. Returns the site key, generated if there is none, and a response with its secret only if it is new.
 async fn site_key(standby: &Standby, caller: &Caller) -> Result<(Credentials, PairingResult)> {
     require(caller.principal.is_root(), "pairing gives another site access to everything, and needs a root key")?;
     let view = standby.deps.client.read().await?;
-    // Require the site key, so that other keys cannot shorten the history received from another site by pairing again.
+    // Pairing again can shorten how long received history is kept, so only the site key may do it while there is such history.
     if HistoryRow::all(&view)?.iter().any(|(_, history)| history.keeps_received()) {
         require_site_key(caller, "pair a site that keeps received history")?;
     }

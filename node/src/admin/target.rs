@@ -139,7 +139,7 @@ pub(super) async fn remove(
     apply(&client, name, TargetChange::Remove).await.map(|()| Empty {})
 }
 
-/// An unusable target is never reported as a server error, which the client would retry on every node.
+/// Reports an unusable target as a 4xx error, because the client would retry a 5xx on every node.
 fn unusable(name: &str, error: &TargetError) -> AdminError {
     let code = if matches!(error, TargetError::Invalid(_)) { invalid } else { conflict };
     code(format!("the target {name} does not work: {error}"))

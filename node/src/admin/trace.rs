@@ -1,7 +1,7 @@
 //! `GET trace`: collects the new request records of all nodes.
 //!
-//! The cursor holds a position for each node, so any node can serve the next poll. Only the serving node waits; the others filter
-//! their buffer and reply at once.
+//! The cursor holds a position in each node's trace buffer, so any node can serve the next poll. Only that node waits for new
+//! records; the nodes that it asks filter their buffers and reply at once.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -38,7 +38,7 @@ const READ_INTERVAL: Duration = Duration::from_millis(100);
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The weight of a page's records. Even if JSON escapes every byte, the page fits the limits of the RPC and of the client.
+/// The limit on the size of a page's records. Even if JSON escapes every byte, the page fits the RPC's and the client's limits.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
 const FILTER_BYTES_MAX: usize = 1024;

@@ -105,7 +105,7 @@ fn page(
     }
 }
 
-/// Ends the last page with the unfinished multipart uploads, whose lost parts count in the verdict too.
+/// Appends the unreadable multipart uploads to the last page, because their lost parts also count in the verdict.
 fn add_uploads(
     view: &View,
     unavailable: &Unavailable,

@@ -1,7 +1,7 @@
 //! Finalizes an upgrade.
 //!
-//! The metadata checks only Raft members. Storage-only nodes are checked here, because they also decode rows, and chunks whose
-//! format depends on the state machine version.
+//! The metadata crate checks only that the Raft members support the new version. This handler also checks storage-only nodes,
+//! because they too decode rows and chunks whose format depends on that version.
 
 use std::sync::Arc;
 

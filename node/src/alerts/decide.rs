@@ -99,7 +99,8 @@ impl Checks {
         self.current.iter().all(|problem| *problem == Problem::Unknown) && self.confirmed().next().is_none()
     }
 
-    /// The message that is due, and the state after its delivery. A problem that ends while others remain causes no message.
+    /// Returns the message that is due, if any, and the record to keep once it is delivered. No message is due when one problem
+    /// ends while others remain.
     pub fn decide(&self, sent: &Sent, now_ms: u64) -> (Option<Event>, Sent) {
         let quiet = CHECKS_TO_END << sent.recent.min(DOUBLINGS_MAX);
         let lasts = |problem: &Problem| self.clock - self.seen.get(problem).map_or(0, |(_, last)| *last) < quiet;

@@ -40,10 +40,10 @@ const LOCK_SECONDS_MIN: u64 = 60;
 /// The lowest rate, in bytes per second. A lower value was probably given without its unit.
 const RATE_MIN: u64 = 16 * 1024;
 
-/// Leaves room for a recovery, whose log indexes must be above every timeline and fit in 48 bits.
+/// The limit on timeline ids. A recovery continues the log above every timeline, and log indexes must fit in 48 bits.
 const TIMELINE_MAX: LogIndex = LogIndex(3 << 46);
 
-/// Below the timeout of the client.
+/// Shorter than the admin client's timeout, so that the client receives the error.
 const METADATA_CHECK_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// How long one node may take to check the backup directory.
@@ -121,7 +121,7 @@ struct Change {
 }
 
 impl Change {
-    /// Does not access the location.
+    /// Validates the request against the metadata, without any I/O at the location.
     async fn prepare(service: &BackupService, request: EnableExternalRequest) -> Result<Self> {
         let view = service.nodes.client.read().await?.into_rows_only();
         let before = BackupRow::of(&view, rows::BackupTarget::External)?;
@@ -134,7 +134,8 @@ impl Change {
         if s3.as_ref().is_some_and(|s3| s3.session_token.is_some()) {
             return Err(invalid("temporary credentials expire: give the backup an access key without a session token"));
         }
-        // Allow this change during a restore: the server reads its objects from the location, and may need new credentials.
+        // An unfinished recovery normally forbids this change. Allow it if objects are being restored from the external backup,
+        // because the server may need new credentials to read them.
         let is_restoring = RecoveryRow::unfinished(&view)?.is_some() && CopyLedgerRow::read(&view)?.totals.packs > 0;
         refuse_in_drill(&view)?;
         if !is_restoring {
@@ -166,15 +167,15 @@ impl Change {
             Location::S3(bucket) => require_other_cluster(service, bucket).await?,
         }
         let catalog = repository.catalog().await.map_err(conflict)?;
-        // A restore with --as-of ignores later files, which may be forged. Refuse a new location that could have those files: a
-        // copy of the old location, or another spelling of its URL.
+        // A restore with --as-of ignores the files written after that time, because they may be forged. That filter is dropped at
+        // a new location, so refuse one that may have those files: a copy of the old location, or another spelling of its URL.
         if before.options().as_of.is_some() && !self.is_same_place && catalog.file_count() > 1 {
             return Err(conflict(
                 "after a restore with --as-of, a new location must have no files of the old backup, other than packs/",
             ));
         }
-        // Refuse a new key while there is remote data. A location that has only packs would get a label for the new key, and
-        // would then refuse the key that those packs need.
+        // Refuse a new key while there is remote data. If only the packs were copied to the location, its new label would name
+        // the new key, and the old key, which those packs need, would then be refused.
         let previous = before.destination.as_ref().and_then(|destination| access.settings(destination));
         let changes_key = previous.is_some_and(|it| !it.key.eq_ignore_ascii_case(&settings.key));
         if changes_key && CopyLedgerRow::read(view)?.totals.remote_bytes > 0 {
@@ -203,8 +204,8 @@ impl Change {
     /// If the backup may have the only copy of some data, checks that the location has that data intact.
     async fn require_data(&self, service: &BackupService, view: &View, relocation: &mut RelocationCheck) -> Result<()> {
         let Some(reason) = service.sole_copy().await? else { return Ok(()) };
-        // Take the saved check, and put it back only if it is still incomplete. After a refusal the operator may replace any
-        // file, so the check must start over.
+        // Verifying a new location can take several requests, and `relocation` holds the progress. Keep it only while the check
+        // is unfinished: after a failure the operator may replace any file, so the check must start over.
         let mut check = std::mem::take(relocation);
         let needs_all = self.is_same_place || service.drives_may_lack_data().await?;
         let missing = cairn_offsite::missing_packs(&self.repository, view).await;
@@ -231,8 +232,8 @@ impl Change {
     async fn commit(&self, service: &BackupService, checked: &View) -> Result<()> {
         let drops_lock = self.before.is_locked() && self.options.lock_seconds.is_none();
         if !self.is_same_place || drops_lock {
-            // `options` checked in `self.view` that no data is remote. If the lock is dropped, pass that earlier index, so that
-            // the change is rejected if data has become remote since.
+            // The change is rejected if data has become remote after the given index. Dropping the lock requires that no data is
+            // remote, which was checked in the earlier `self.view`, so pass that index in this case.
             let change = BackupChange::ReplaceExternal(
                 self.destination.clone(),
                 if drops_lock { self.view.index() } else { checked.index() },
@@ -287,7 +288,7 @@ fn options(view: &View, before: BackupOptions, request: &EnableExternalRequest) 
     Ok(options)
 }
 
-/// Verifies the metadata files at a new location, because the shipper builds on existing files without reading them.
+/// Verifies any metadata files at a new location, because later backups will build on them without reading them.
 async fn require_intact_metadata(repository: &Repository) -> Result<()> {
     let problem = match tokio::time::timeout(METADATA_CHECK_TIMEOUT, repository.verify(&|_| ())).await {
         Ok(found) => found.map_err(conflict)?.first_damaged().map(|name| format!("{name} is damaged")),

@@ -1,4 +1,4 @@
-//! What the requests that change or verify a backup share, and the rule for disabling one.
+//! The state that is shared by the requests that change or verify a backup, and the check before a backup is disabled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +62,8 @@ impl BackupService {
         Ok(self.drives_may_lack_data().await?.then_some("it may have the only copy of some data: wait until `cairn status` shows that the drives have it all, and see `cairn unreadable`"))
     }
 
-    /// Waits for a reconciliation scan to finish, because only that shows that the drives have all data. True after a timeout.
+    /// Whether some data may be unreadable from the drives. Only a finished reconciliation scan can rule that out, so this waits
+    /// for one, and returns `true` if none finishes in time.
     pub async fn drives_may_lack_data(&self) -> Result<bool> {
         let deadline = Instant::now() + SCAN_TIMEOUT;
         loop {

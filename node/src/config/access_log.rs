@@ -26,7 +26,7 @@ impl AccessLogConfig {
         self.path.as_deref().map(open).transpose()
     }
 
-    /// Adds these settings, and the result of [`Self::open`], to a gateway's.
+    /// Applies these settings to a gateway's configuration. `log` is the result of [`Self::open`].
     pub fn apply(&self, log: Option<&AccessLog>, gateway: &mut GatewayConfig) {
         gateway.observers.extend(log.map(AccessLog::observer));
         if let Some(seconds) = self.bucket_logging_seconds {

@@ -3,8 +3,8 @@
 //! The checksum is encoded as a last line of tabs and spaces, which JSON parsers skip. It cannot be a field: release 0.2.0
 //! refuses unknown fields in `cluster.json`, and `drive-paths.json` is an array.
 //!
-//! A file without that line is accepted, because 0.2.0 wrote none. A flipped bit cannot hide the line: it either leaves one of the two
-//! leading tabs in the trailing whitespace, or puts a character after the document that the parser refuses.
+//! A file without that line is accepted, because 0.2.0 wrote none. A flipped bit cannot make a file with a checksum look like one
+//! without: either a tab remains in the trailing whitespace, or the parser finds a stray character after the document.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +20,7 @@ fn line_for(document: &[u8]) -> Vec<u8> {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    // Room for any cluster file, so that no reallocation leaves a copy of its secret.
+    // Allocate enough for any cluster file at once, because a reallocation would leave a copy of its secret in freed memory.
     let mut text = Vec::with_capacity(4096);
     serde_json::to_writer_pretty(&mut text, value)?;
     text.extend(line_for(&text));

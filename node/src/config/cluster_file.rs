@@ -38,22 +38,18 @@ pub enum ClusterFileError {
         "{path} is not a valid cluster file: {reason}. Restore it from your backup of the keys (docs/how-to/keys.md)"
     )]
     Malformed { path: PathBuf, reason: String },
-    /// A node cannot start without it.
     #[error(
         "{path} is missing. Set the cluster secret, restore the file from a backup, or run `cairn secret renew --token TOKEN` \
          (TOKEN is the output of `cairn node token` on another node). If no node has it any more, see `cairn init --recover`"
     )]
     Missing { path: PathBuf },
-    /// The file belongs to a different cluster than the drives.
     #[error(
         "{path} belongs to cluster {found}, but the drives belong to cluster {expected}. Restore the right file, or move this \
          one away to continue without the existing access keys"
     )]
     OtherCluster {
         path: PathBuf,
-        /// The cluster in the file.
         found: ClusterId,
-        /// The cluster of the drives.
         expected: ClusterId,
     },
     #[error(
@@ -74,7 +70,7 @@ struct Json {
     /// The accepted peer secrets, newest first. Absent in format 1, where `secret` is the peer secret.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     node_secrets: Vec<String>,
-    /// Handshake keys that recognize peer secrets that are no longer accepted.
+    /// Handshake keys derived from former peer secrets, with which a node that still uses one of those can be recognized.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     retired: Vec<String>,
     /// The fingerprint of `secret`, in format 2, where the handshake no longer verifies `secret`. Without the fingerprint, a node

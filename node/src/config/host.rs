@@ -1,4 +1,4 @@
-//! The machine or container in which the process runs, and what its mounts cannot promise (ADR 0149).
+//! Detects the machine or container in which the process runs, and mounts on which data would not be durable (ADR 0149).
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::config::node::NodeConfig;
 /// Facts about the machine on which the node runs. Simulations use the default value.
 #[derive(Debug, Clone, Default)]
 pub struct Host {
-    /// The name of a cluster node.
+    /// The name that this node has in the cluster: the configured one, or else the host name if that is suitable.
     pub name: Option<String>,
     /// Whether the root filesystem is deleted with the container.
     has_transient_root: bool,
@@ -26,7 +26,7 @@ pub fn is_image() -> bool {
     std::env::var_os("CAIRN_COMMAND").is_some()
 }
 
-/// A name has no colon, which separates it from the path of a drive, and cannot be taken for an address.
+/// A name may contain no colon, because of the form `NODE:PATH` for drives, and needs a letter so that it is no IP address.
 pub fn is_node_name(name: &str) -> bool {
     name.len() <= 63
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -52,7 +52,7 @@ pub fn require_volume(path: &Path) -> Result<(), NoVolume> {
     if is_image() && !is_exempt && is_on_no_volume(path) { Err(NoVolume(resolve(path))) } else { Ok(()) }
 }
 
-/// The end of a startup banner in the image.
+/// The last lines of the startup banner when running in the container image.
 pub fn image_hints(state: &Path) -> Vec<String> {
     let dir = quote(&state.to_string_lossy());
     let hint =

@@ -13,7 +13,7 @@ use crate::config::secret::Secret;
 
 const KMS_VARIABLE: &str = "MINIO_KMS_SECRET_KEY";
 
-/// The variables of MinIO's root key, each with its former name.
+/// The environment variables for MinIO's root user and password: the current name of each, and then the deprecated one.
 pub(super) const ROOT_USER: [&str; 2] = ["MINIO_ROOT_USER", "MINIO_ACCESS_KEY"];
 pub(super) const ROOT_PASSWORD: [&str; 2] = ["MINIO_ROOT_PASSWORD", "MINIO_SECRET_KEY"];
 
@@ -44,7 +44,7 @@ impl ImportSettings {
     }
 }
 
-/// Whether MinIO is set to refuse its root key, which may be weak or widely known, and root's service accounts.
+/// Whether MinIO's environment disables its root key, which may be weak or widely known, and root's service accounts.
 pub fn is_minio_root_disabled() -> bool {
     std::env::var("MINIO_API_ROOT_ACCESS").is_ok_and(|value| !matches!(value.as_str(), "" | "on"))
 }
@@ -77,7 +77,7 @@ fn kms_key() -> anyhow::Result<Option<KmsKey>> {
     text.map(|text| text.parse()).transpose().map_err(|error| anyhow::anyhow!("{KMS_VARIABLE}: {error}"))
 }
 
-/// MinIO's KMS key, under a name that a master key can have.
+/// MinIO's KMS key. It is renamed to `minio` if its name is not valid for a master key.
 pub fn master_key() -> anyhow::Result<Option<KmsKey>> {
     Ok(kms_key()?.map(|key| if is_valid_name(&key.name) { key } else { KmsKey { name: "minio".to_owned(), ..key } }))
 }

@@ -16,7 +16,7 @@ use crate::config::credentials::Credentials;
 use crate::config::join_token::SharedSecret;
 use crate::config::state_dir::CLUSTER_FILE;
 
-/// A key file or its directory would be stolen together with a drive.
+/// A key file or its directory is on a data drive, so a stolen drive would carry its own keys.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{path} is inside the drive {drive}: keys must not be stored on a data drive. Choose a location outside it, preferably on another disk",
@@ -28,7 +28,7 @@ pub struct InsideDrive {
     pub drive: PathBuf,
 }
 
-/// Refuses a path that is inside one of these drives, or inside any other formatted drive. Neither has to exist yet.
+/// Refuses a path that is inside one of `drives`, or inside any other formatted drive. `path` and `drives` need not exist yet.
 pub fn require_outside_drives(path: &Path, drives: &[PathBuf]) -> Result<(), InsideDrive> {
     let real = resolve(path);
     let named = drives.iter().map(PathBuf::as_path).find(|drive| real.starts_with(resolve(drive)));
@@ -38,7 +38,7 @@ pub fn require_outside_drives(path: &Path, drives: &[PathBuf]) -> Result<(), Ins
     }
 }
 
-/// The same check for a state directory and the key files in it, which may be symbolic links.
+/// Applies [`require_outside_drives`] to a state directory and to its key files, which may be symbolic links.
 pub fn require_state_outside_drives(dir: &Path, drives: &[PathBuf]) -> Result<(), InsideDrive> {
     let paths = [dir.to_owned(), dir.join(CLUSTER_FILE), Credentials::path_in(dir)];
     paths.iter().try_for_each(|path| require_outside_drives(path, drives))

@@ -69,12 +69,12 @@ pub fn read(path: Option<&Path>, drives: &[PathBuf]) -> Result<MasterKeys, KeyFi
 
 /// Creates the file with a random key unless it exists, atomically and with mode 0600.
 ///
-/// The key's name is random too. Objects refer to keys by name, so if a lost file is found after a new one was created,
-/// the two can be merged.
+/// The key's name is random too. If a lost file turns up after a new one was created, the two files can then be merged without a
+/// clash of the names by which objects refer to their keys.
 pub fn create_if_missing(dir: &Path, entropy: &dyn Entropy) -> Result<PathBuf, KeyFileError> {
     let path = path_in(dir);
     match path.symlink_metadata() {
-        // This includes a dangling link, which `read` reports.
+        // A dangling symbolic link also counts as existing. It is not replaced, and `read` reports the error.
         Ok(_) => return Ok(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(source) => return Err(KeyFileError::File { path, source }),

@@ -34,7 +34,7 @@ pub const DEFAULT_STATE_DIR: &str = "/var/lib/cairn";
 /// The value of `CAIRN_STATE` in the container image.
 pub const IMAGE_STATE_DIR: &str = "/data/state";
 
-/// The default secret key of a temporary server's root.
+/// The root secret key that a temporary server uses by default, and that is therefore publicly known.
 pub(crate) const PUBLIC_SECRET_KEY: &str = "cairn-secret";
 
 const DEFAULT_S3_PORT: u16 = 9000;
@@ -188,7 +188,7 @@ fn is_region(name: &str) -> bool {
     (1..=64).contains(&name.len()) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
 
-/// Rejects what the `Origin` header of a browser would never match.
+/// Whether this is a valid pattern for `cors_origins`. Patterns that no browser's `Origin` header could match are invalid.
 fn is_origin_pattern(pattern: &str) -> bool {
     let is_origin = pattern.split_once("://").is_some_and(|(_, host)| !host.is_empty() && !host.contains('/'));
     let is_plain = pattern.bytes().all(|byte| byte.is_ascii_graphic() && !byte.is_ascii_uppercase());
@@ -260,7 +260,7 @@ pub struct MetadataDriveSettings {
     pub cache_only: bool,
 }
 
-/// A setting that a server needs, but other commands do not, is missing.
+/// A setting is missing that is required to run a server, though not for other commands.
 #[derive(Debug, thiserror::Error)]
 pub enum Incomplete {
     #[error(
@@ -375,7 +375,7 @@ impl NodeConfig {
         if ports_differ && !has_own_port { Err(Incomplete::NoPeerPort) } else { Ok(()) }
     }
 
-    /// Refuses settings that show that a cluster node was intended.
+    /// Fails if a setting that applies only to cluster nodes is given, because the user has probably forgotten `--peers`.
     pub fn require_standalone(&self) -> Result<(), Incomplete> {
         let given = [
             ("peer-listen", self.peer_listen.is_some()),
@@ -467,7 +467,7 @@ impl NodeConfig {
         }
     }
 
-    /// A development cluster uses shorter intervals throughout.
+    /// The repair settings. A very short grace period indicates a development cluster, which gets shorter intervals throughout.
     pub fn repair(&self) -> RepairConfig {
         let timeouts = &self.timeouts;
         let default = if timeouts.grace() < DEV_GRACE_MAX { RepairConfig::for_dev() } else { RepairConfig::default() };

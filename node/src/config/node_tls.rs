@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 pub struct NodeTlsConfig {
     /// This node's certificate chain.
     pub certificate: PathBuf,
-    /// The private key.
     pub key: PathBuf,
     /// The trusted CA certificates.
     pub authorities: PathBuf,
@@ -27,7 +26,6 @@ pub struct NodeTlsConfig {
 }
 
 impl NodeTlsConfig {
-    /// Loads the files.
     pub fn open(&self) -> Result<Arc<NodeTls>, TlsError> {
         let (identity, loaded) = self.read()?;
         let network = Arc::new(TlsNetwork::new(TcpNetwork::shared(), identity, self.allow_plaintext));

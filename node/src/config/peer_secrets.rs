@@ -21,8 +21,8 @@ use crate::config::cluster_secret::ClusterSecret;
 /// Two secrets are accepted during a rotation.
 const ACCEPTED_MAX: usize = 2;
 
-/// The number of retired secrets that are recognized. A node that missed more rotations is ignored like any unknown
-/// client.
+/// How many retired secrets are remembered, in order to tell a node that its secret is outdated. A node that has missed more
+/// rotations is ignored like any unknown client.
 const RETIRED_MAX: usize = 8;
 
 /// Identifies a secret and is safe to display.
@@ -89,8 +89,8 @@ impl PeerSecrets {
         self.accepted.iter().map(Fingerprint::of).collect()
     }
 
-    /// Accepts another secret. If two rotations run concurrently, every node picks the secret with the lower
-    /// fingerprint.
+    /// Starts accepting `next` in addition to the current secret. If two rotations run concurrently, every node keeps the new
+    /// secret with the lower fingerprint.
     pub fn accept(&mut self, next: ClusterSecret) {
         let new = Fingerprint::of(&next);
         let accepted = self.fingerprints();

@@ -42,7 +42,7 @@ pub fn maintain(dir: PathBuf, mut members: watch::Receiver<Arc<Members>>) -> Abo
     })))
 }
 
-/// Where to send a command that reached a node without a gateway.
+/// Advice for a user whose command reached a node without a gateway: where to send it instead.
 pub fn advice(endpoints: &[String]) -> String {
     let known = if endpoints.is_empty() { "URL".to_owned() } else { endpoints[..endpoints.len().min(3)].join(" or ") };
     format!("run the command on a node that has the role `gateway`, or use --endpoint {known}")
@@ -58,7 +58,7 @@ pub fn endpoints(members: &Members) -> Vec<String> {
 }
 
 fn write(dir: &Path, endpoints: &[String]) -> io::Result<()> {
-    // Several nodes may share the directory.
+    // The temporary name includes the process id, because several nodes may share the directory.
     let temporary = dir.join(format!(".{FILE}.{}", std::process::id()));
     std::fs::write(&temporary, serde_json::to_vec_pretty(endpoints)?)?;
     std::fs::rename(&temporary, dir.join(FILE))

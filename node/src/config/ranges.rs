@@ -1,6 +1,6 @@
 //! Expands ranges in lists of drives and peers: `disk-{1..4}`, and `node{01..12}` with leading zeros.
 
-/// More than any list may hold.
+/// Bounds the expansion. It exceeds the limits on drives and peers, so no valid list reaches it.
 const ITEMS_MAX: usize = 1024;
 
 /// Expands every range in `text`. Three dots are accepted too, as in MinIO.

@@ -20,13 +20,13 @@ pub enum Kind {
     /// Paths separated by commas, with ranges expanded.
     Paths,
     Secret,
-    /// A file that holds the secret whose key is this one without `_file`.
+    /// The path of a file that holds a secret setting. The key of that setting is this key without `_file`.
     SecretFile,
 }
 
 #[derive(Debug)]
 pub struct Setting {
-    /// A dot separates the name of a table.
+    /// The key in the configuration file: `name`, or `table.name` for a key in a TOML table.
     pub key: &'static str,
     pub flag: &'static str,
     pub kind: Kind,

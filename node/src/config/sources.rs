@@ -87,8 +87,8 @@ impl<S: Scope> Settings<S> {
         self.file.is_none() && !self.values.contains_key("state") && !self.values.contains_key("peers")
     }
 
-    /// Whether the user chose a state directory. The container image's default does not count: that directory would be one of
-    /// MinIO's buckets, or on no volume.
+    /// Whether the user chose a state directory. The container image's default does not count, because in a takeover that
+    /// directory would either appear as one of MinIO's buckets or not be on a volume.
     pub fn names_state(&self) -> bool {
         let is_from_image =
             |given: &Given| given.origin == "CAIRN_STATE" && given.value.as_str() == Some(IMAGE_STATE_DIR);
@@ -215,7 +215,7 @@ impl<S: Scope> FromArgMatches for Settings<S> {
                 (_, Kind::Drives) => setting.key.to_owned(),
                 _ => format!("--{}", setting.flag),
             };
-            // Text of the wrong type is reported when it is deserialized.
+            // A number or boolean that does not parse is kept as a string, so that deserialization reports the error.
             let value = match setting.kind {
                 Kind::List | Kind::Paths => texts.into(),
                 Kind::Drives => {

@@ -103,7 +103,7 @@ pub fn write_nodes(dir: &Path, nodes: &[RunningNode]) -> io::Result<()> {
     let temporary = spare_nodes_path(dir);
     let mut text = serde_json::to_vec_pretty(nodes)?;
     text.push(b'\n');
-    // Not truncated first: on a full disk, the block that a file already has is the only one that it can get.
+    // Do not truncate before writing: on a full disk, the file could not get its block back.
     let overwrite = |path: &Path, create: bool| {
         let file = std::fs::OpenOptions::new().write(true).create(create).truncate(false).open(path)?;
         std::os::unix::fs::FileExt::write_all_at(&file, &text, 0)?;
@@ -115,7 +115,8 @@ pub fn write_nodes(dir: &Path, nodes: &[RunningNode]) -> io::Result<()> {
     }
 }
 
-/// Where `nodes.json` is written before it is renamed. A server that stops moves it back there, to keep its block.
+/// The temporary file for `nodes.json`. A server that stops renames `nodes.json` to this instead of deleting it, so that the next
+/// start has a block to write to even on a full disk.
 pub fn spare_nodes_path(dir: &Path) -> PathBuf {
     dir.join(".nodes.json.new")
 }

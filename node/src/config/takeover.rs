@@ -82,8 +82,8 @@ fn state_in(dir: &Path) -> PathBuf {
     dir.join(CAIRN_DIRECTORY).join("state")
 }
 
-/// Refuses a path inside a drive or inside a directory that was taken over. Such a directory is on the same disk as its drive,
-/// and the files beside the drive get deleted.
+/// Refuses a path inside a drive, or inside a MinIO directory that was taken over. Such a directory is on the same disk as the
+/// drive in it, and its other files will eventually be deleted.
 pub fn require_outside_data(path: &Path) -> Result<(), super::key_files::InsideDrive> {
     let real = super::key_files::resolve(path);
     let taken_over = real.ancestors().filter(|dir| drive_in(dir).is_dir()).map(Path::to_owned);
@@ -112,7 +112,7 @@ fn inspect(dir: &Path) -> Contents {
     }
 }
 
-/// Inspects the directories in parallel. A directory that does not respond is marked `hangs`, for the start to handle.
+/// Inspects the directories in parallel. One that does not respond in time is marked `hangs`, and is handled later in startup.
 fn inspect_all(dirs: &[PathBuf]) -> Vec<Contents> {
     let (sender, receiver) = mpsc::channel();
     for (position, dir) in dirs.iter().cloned().enumerate() {
@@ -137,8 +137,8 @@ pub fn locate(config: &mut NodeConfig, names_state: bool) -> Result<bool, Takeov
     let can_begin =
         first(|it| it.has_minio).is_some() && first(|it| it.is_drive).is_none() && !config.is_cluster_node();
     if !has_begun && !can_begin {
-        // MinIO's command line must also work in the image with a new volume. That volume contains the state directory, so use
-        // the image's default drive instead of the whole volume.
+        // MinIO's usual command, `server /data`, must also work in the container image with a new volume. That volume holds the
+        // state directory and so cannot be a drive itself. Use the image's default drive inside it.
         if let [(dir, contents)] = &found[..]
             && !names_state
             && config.state == Path::new(IMAGE_STATE_DIR)
@@ -205,7 +205,7 @@ pub fn has_keys_on_drive(config: &NodeConfig) -> bool {
     config.taken_over.iter().any(is_inside)
 }
 
-/// Moves the keys from a drive to the state directory that the settings name now. The server does this itself, because the
+/// Moves the key files from a taken-over drive to a newly configured state directory. The server does this itself, because the
 /// container image has no tool for moving files.
 #[derive(Debug)]
 pub struct KeyMove {
@@ -233,7 +233,7 @@ impl KeyMove {
     fn files(&self) -> io::Result<Vec<PathBuf>> {
         let mut files: Vec<PathBuf> =
             self.from.read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
-        // Skip the witness file, because a copy of it would not be valid.
+        // Skip `nodes.json` and the witness file, because copies of them would not be valid.
         files.retain(|file| file.is_file() && *file != nodes_path(&self.from) && !file.ends_with(WITNESS_FILE));
         files.sort_by_key(|file| file.ends_with(CLUSTER_FILE));
         Ok(files)
@@ -277,7 +277,7 @@ impl KeyMove {
     }
 }
 
-/// Also true through a bind mount.
+/// Whether both paths name the same file, even through a bind mount.
 fn is_same_file(one: &Path, other: &Path) -> bool {
     let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
     identity(one).is_some_and(|one| Some(one) == identity(other))

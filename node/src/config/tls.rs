@@ -10,20 +10,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
-    /// The certificate chain.
     pub certificate: PathBuf,
-    /// The private key.
     pub key: PathBuf,
 }
 
 impl TlsConfig {
-    /// Loads the files.
     pub fn open(&self) -> Result<Arc<Tls>, TlsError> {
         Tls::open(TlsFiles { certificate: self.certificate.clone(), key: self.key.clone() })
     }
 }
 
-/// The URL of a listener. One on all interfaces is reached over loopback.
+/// The URL of a listener. If it listens on all interfaces, the URL names the loopback address.
 pub fn endpoint(mut address: std::net::SocketAddr, tls: bool) -> String {
     if address.ip().is_unspecified() {
         address.set_ip(std::net::Ipv4Addr::LOCALHOST.into());

@@ -1,6 +1,6 @@
 //! The `[vault]` section, and the client for the transit secrets engine of Vault or OpenBao.
 //!
-//! The client calls only `datakey/plaintext` and `decrypt`. It never calls `encrypt`, which creates a key that does not exist.
+//! The client calls only `datakey/plaintext` and `decrypt`. It avoids `encrypt`, with which Vault creates any unknown key.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -132,7 +132,7 @@ fn unavailable(reason: impl ToString) -> KeyServiceError {
 impl Vault {
     /// Returns the `data` of a successful response.
     async fn call(&self, operation: &str, key: &str, body: Value) -> Result<Value, KeyServiceError> {
-        // The name may come from an S3 client.
+        // Validate the key name before it goes into the URL, because an S3 client may have chosen it.
         if !is_path_segment(key) {
             return Err(KeyServiceError::NoKey("the name is not valid in Vault".to_owned()));
         }

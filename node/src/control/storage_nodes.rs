@@ -30,7 +30,7 @@ use crate::peers::rpc::{COMMIT_DRIVES, REGISTER_STORAGE, RELAY_DAMAGE, SELECT_DR
 use crate::peers::view::ClusterView;
 use cairn_admin_api::format::counted;
 
-/// Longer than a member waits for a quorum.
+/// Longer than a member waits for a quorum, so that the member's own error arrives before this timeout.
 const TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The members that one request tries.
@@ -44,7 +44,7 @@ const REQUEST_BYTES_MAX: usize = 64 * 1024;
 pub struct RemoteRegistry {
     pool: Arc<Pool>,
     members: watch::Receiver<Arc<Members>>,
-    /// Selects among the live members. It starts at the node id, which spreads the storage-only nodes over them.
+    /// The member to call, as an index modulo the live members. It starts at the node id, so that nodes choose different ones.
     current: AtomicUsize,
 }
 
@@ -97,7 +97,7 @@ impl DriveRegistry for RemoteRegistry {
         Ok(MapRows(rows.into_iter().map(|(key, value)| (Vec::from(key).into(), Vec::from(value).into())).collect()))
     }
 
-    /// Tries only one member, because a repeated change of state would be rejected as a conflict.
+    /// Tries only one member. If the first attempt was committed but its reply lost, a retry would be rejected as a conflict.
     async fn commit(&self, operations: Vec<Operation>) -> Result<(), RegistryError> {
         self.call(COMMIT_DRIVES, encode(operations), 1).await
     }
@@ -129,7 +129,7 @@ impl StorageNodeService {
     /// Removes the node's Raft learners, and returns an error so that the node retries. Succeeds only once a linearizable read
     /// shows that the node has no member left.
     ///
-    /// A voter is left to the voter reconciler, which counts a storage-only node as dead and so promotes a replacement first.
+    /// A voter is not removed here. The voter reconciler counts a storage-only node as dead, and promotes a replacement first.
     async fn remove_members(&self, node: NodeId) -> Result<(), RegistryError> {
         let view = self.client.read().await.map_err(RegistryError::unavailable)?;
         let mut ids = voters::member_ids(&view, node).map_err(RegistryError::unavailable)?;
@@ -179,7 +179,8 @@ impl StorageNodeService {
     }
 }
 
-/// Whether the operations register a drive that is new. A replacement drive takes the class of the old one.
+/// Whether `operations` register `drive` as a new drive. A node may set the class only of such a drive, which lets a replacement
+/// drive take the class of the old one.
 fn is_added(rows: &impl RowSource, operations: &[Operation], drive: DriveId) -> Result<bool, RowError> {
     let registers = |operation: &Operation| match operation {
         Operation::RegisterDrives { drives, .. } => drives.iter().any(|new| new.id == drive),

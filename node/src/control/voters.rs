@@ -83,7 +83,8 @@ fn read_topology(client: &Client) -> Result<Option<(usize, RegisteredNodes)>, Ro
     Ok(Some((standard.geometry.tolerance(), registered_nodes(&view)?)))
 }
 
-/// Reconciles the voters whenever this node is the leader, until `stop` is cancelled. `grace` is that of the failure detector.
+/// Reconciles the voters whenever this node is the leader, until `stop` is cancelled. A voter that gossip has not listed for
+/// `grace` counts as dead.
 pub async fn reconcile(
     node: MetadataNode,
     client: Client,
@@ -146,8 +147,8 @@ pub async fn reconcile(
                 Step::TransferLeadership(member) => node.transfer_leadership(member, TRANSFER_TIMEOUT).await,
             }
         };
-        // Abandon the step when leadership is lost, or the client would forward it to the next leader. The step may be wrong: a
-        // leader that was cut off takes the other voters for dead, and does not know its successor's changes.
+        // Abandon the step if this node loses the leadership, because `client` would forward it to the new leader. The step may
+        // then be wrong: an isolated leader considers the other voters dead, and has not seen its successor's changes.
         let result = tokio::select! {
             biased;
             () = stop.cancelled() => return,

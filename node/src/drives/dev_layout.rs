@@ -44,9 +44,7 @@ pub enum DevLayoutError {
     )]
     TooManyMissing {
         missing: Vec<PathBuf>,
-        /// The total number of drives.
         total: u16,
-        /// The number that may be missing.
         tolerated: usize,
     },
     /// A cluster existed here, but all its drives are missing.
@@ -58,7 +56,6 @@ pub enum DevLayoutError {
         /// The file that shows that a cluster existed.
         credentials: PathBuf,
     },
-    /// `--drives` differs from the existing number of drives.
     #[error("{dir} was created with {total} drives; --drives {requested} cannot change that")]
     DriveCountMismatch { dir: PathBuf, total: u16, requested: u16 },
 }
@@ -72,7 +69,7 @@ pub struct Plan {
     pub to_format: Vec<u16>,
     /// The numbers of the unreadable drives, with their errors. Together with `to_format` there are at most m.
     pub failing: Vec<(u16, Fault)>,
-    /// Whether the cluster exists. If so, an empty log means that it was lost.
+    /// Whether the cluster was already created. If so, an empty operation log means that the log was lost, not that it is new.
     pub bootstrapped: bool,
 }
 
@@ -85,7 +82,8 @@ pub fn plan(files: &dyn FileSystem, dir: &Path, requested: Option<u16>) -> Resul
     plan_with_added(files, dir, requested, Vec::new())
 }
 
-/// Once the user has `added` drives, missing ones are no longer created again, and the metadata decides whether enough are left.
+/// Like [`plan`], with the drives from `cairn drive add`. If there are any, missing drives are not replaced automatically, and
+/// the check that enough drives remain is left to the metadata.
 pub fn plan_with_added(
     files: &dyn FileSystem,
     dir: &Path,

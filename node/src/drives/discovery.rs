@@ -41,10 +41,8 @@ pub enum DiscoveryError {
         list(.0)
     )]
     NoDrives(Vec<PathBuf>),
-    /// `--form` was given, but a cluster exists.
     #[error("{path} is a drive of an existing cluster: start without --form")]
     AlreadyBootstrapped { path: PathBuf },
-    /// An earlier bootstrap was interrupted.
     #[error("the creation of a cluster on these directories was interrupted: start again with --form")]
     BootstrapInterrupted,
 }
@@ -59,7 +57,7 @@ pub struct Discovery {
     pub to_format: Vec<PathBuf>,
     /// The directories that the server starts without.
     pub skipped: Vec<SkippedDir>,
-    /// Whether the cluster exists. If so, an empty log means that it was lost.
+    /// Whether the cluster was already created. If so, an empty operation log means that the log was lost, not that it is new.
     pub bootstrapped: bool,
 }
 
@@ -106,7 +104,8 @@ pub fn discover(files: &dyn FileSystem, paths: &[PathBuf], form: bool) -> Result
     }
     require_one_node(&discovery.present)?;
     let bootstrapped = discovery.present.iter().find(|(_, identity)| identity.state == Formation::Formed);
-    // Only an existing server may skip a damaged drive. A new server might replace the cluster that the drive belongs to.
+    // Skip a damaged drive only if another drive shows that the cluster exists. Otherwise it may be the last drive of a cluster,
+    // and a new cluster must not be created in its place.
     if let Some(error) = damaged.filter(|_| bootstrapped.is_none()) {
         return Err(error.into());
     }

@@ -17,10 +17,10 @@ use cairn_storage_node::{DirError, DriveDir, MemberRecord};
 
 use crate::drives::locked::{AddedDirs, LockedDrives};
 
-/// A drive that takes longer to write its member record is considered to hang.
+/// If writing the member records takes longer than this, a drive is assumed to hang.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Combines the records of a node's drives. A drive that was missing for a while holds an older one.
+/// Combines the member records of a node's drives, which differ if a drive was missing while the others were updated.
 fn newest(records: &[MemberRecord]) -> MemberRecord {
     let age = |record: &MemberRecord| (record.generation, record.starts);
     // `max_by_key` returns the last of equal elements, hence the reversal.
@@ -30,7 +30,7 @@ fn newest(records: &[MemberRecord]) -> MemberRecord {
     MemberRecord {
         starts: records.iter().map(|record| record.starts).max().unwrap_or(0),
         superseded_by: records.iter().filter_map(|record| record.superseded_by).max().filter(is_newer),
-        // Ignore the consent in older records, because it may have been withdrawn since.
+        // Take the consent to join a newer generation only from the newest records, because it may have been withdrawn since.
         consent: current.filter_map(|record| record.consent).max().filter(is_newer),
         ..newest
     }
@@ -86,8 +86,8 @@ fn select(locked: &LockedDrives, generation: u64) -> anyhow::Result<()> {
 
 /// Applies `act` to every drive, tolerating I/O errors as long as one drive succeeds.
 ///
-/// A drive that misses an update is harmless. Its record is older and its log belongs to the older member id. If it is ever the
-/// only drive left, its log must still cover everything acknowledged under that id.
+/// It is safe for a drive to miss an update of the member record: it keeps the older member id, together with that id's log. If
+/// it is ever the only drive left, that log must still cover everything that was acknowledged under that id.
 pub fn on_working_drives(
     dirs: &[Arc<DriveDir>],
     mut act: impl FnMut(&Arc<DriveDir>) -> Result<(), DirError>,

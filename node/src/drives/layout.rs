@@ -50,7 +50,8 @@ impl LogLocation {
     }
 }
 
-/// How many metadata drives it takes to hold the durable copies: as many as the data drives would keep, and never only one.
+/// How many metadata drives are required before the log and the runs move to them: as many as the copies that the data drives
+/// would keep, and at least two.
 pub fn metadata_drives_needed(copies_wanted: u8, data_drives: usize) -> usize {
     usize::from(copies_wanted).min(data_drives).max(2)
 }
@@ -60,13 +61,13 @@ pub fn durable_bytes_needed(run_bytes: u64) -> u64 {
     run_bytes.saturating_mul(4).saturating_add(64 * MIB)
 }
 
-/// The class of the drives that hold the log. A drive set with both counts as one of data drives.
+/// The class of the drives that hold the log. If the drive set mixes both classes, the result is `Data`.
 pub fn class_of(quorum: &Quorum, drives: &[LogLocation]) -> DriveClass {
     let has = |class| drives.iter().any(|drive| drive.class == class && quorum.contains(drive.id));
     if has(DriveClass::Metadata) && !has(DriveClass::Data) { DriveClass::Metadata } else { DriveClass::Data }
 }
 
-/// Where the durable copies of the runs belong while the log has this quorum, and the directories for disposable ones.
+/// Given the log's drive set, returns where the durable copies of the runs belong, and the directories for disposable copies.
 pub fn run_locations(quorum: &Quorum, drives: &[LogLocation]) -> (RunLocations, Vec<PathBuf>) {
     let class = class_of(quorum, drives);
     let (mut current, former): (Vec<_>, Vec<_>) =

@@ -48,13 +48,13 @@ use crate::file_limit;
 /// How often each drive checks that its path still names its files.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A drive counts as hung if a log write has waited this long for it, while another drive has finished. On an idle server, a
-/// status request waits a little longer than this, so that it can name the hung drive.
+/// A drive counts as hung if a log write has waited this long for it, although another drive has finished the same write. On an
+/// idle server, a status request waits a little longer than this, so that it can name the hung drive.
 pub const LOG_HANG_TIMEOUT: Duration = Duration::from_secs(18);
 
 const READS_PER_DRIVE_MAX: usize = 64;
 
-/// The rate of the scrub that finds the damage again after the fault record was lost.
+/// The rate of the scrub that runs at once if the stored record of drive faults was lost, to find the damage again.
 const URGENT_SCRUB_BYTES_PER_SECOND: u64 = 50 << 20;
 
 /// Before the drives are reopened, they are checked by reading a chunk. This is the timeout of that check.
@@ -92,7 +92,8 @@ type FailureTimes = Arc<Mutex<BTreeMap<DriveId, Instant>>>;
 #[derive(Debug)]
 struct OpenDrive {
     drive: Arc<Drive>,
-    /// This drive's entry in each `Drives` set: the drive itself, or a placeholder if it was replaced and could resume.
+    /// The store that readers and writers get for this drive. Normally it is the drive itself. A replaced drive that might start
+    /// working again is hidden behind a placeholder.
     published: Arc<dyn ChunkStore>,
     scrub: Option<Scrub>,
     added: bool,
@@ -105,7 +106,6 @@ struct OpenDrive {
 pub struct TooManyFailed {
     /// The path and the error of each drive.
     pub failed: Vec<String>,
-    /// The number that may fail.
     pub tolerated: usize,
 }
 
@@ -233,8 +233,8 @@ impl LocalDrives {
         }
         let disks = self.disks.lock().clone();
         let mut log = metadata.map(|node| LogReport::new(node, &faults));
-        // The log leaves a detached drive before the runs do. Report the runs as having deleted files until they have moved,
-        // because a restart would lose them.
+        // The log moves off a detached drive before the runs do. Until the runs have moved too, report them as having deleted
+        // files, because a restart would lose their copies on that drive.
         if let Some((log, location)) = log.as_mut().zip(self.metadata.location())
             && location.moving
             && self.opened().iter().any(|drive| drive.is_detached())
@@ -325,7 +325,7 @@ impl LocalDrives {
         self.failed.iter().map(|drive| (drive.drive(), drive.path().to_owned())).collect()
     }
 
-    /// The drives that have returned damaged chunks, and how many, for nodes of release 0.2.0.
+    /// The number of damaged chunks on each drive that has any. Nodes of release 0.2.0 expect the errors in this form.
     pub fn damaged(&self) -> BTreeMap<DriveId, u64> {
         let counts = self.faults.errors().into_iter().map(|(drive, errors)| (drive, errors.checksum));
         counts.filter(|(_, damaged)| *damaged > 0).collect()
@@ -478,8 +478,8 @@ impl LocalDrives {
         self.publish(store);
     }
 
-    /// Whether `drive` may still be attached at `path` although this process does not read it. A drive that was given up may
-    /// hang, so only the next start opens it again.
+    /// Whether `drive` may still be attached at `path` although this process does not read it. That happens to a replaced drive:
+    /// it may hang, so it is not opened again until the next start.
     pub async fn is_attached_but_unread(&self, drive: DriveId, path: &Path) -> bool {
         if self.entries.lock().iter().any(|entry| entry.drive.drive() == drive && !entry.replaced) {
             return false;
@@ -570,7 +570,7 @@ pub fn drive_options(env: &Environment, drives: usize) -> DriveOptions {
         initial_segment_bytes,
         open_segments_max,
         page_cache_bytes: env.memory.page_cache_bytes() / drives.max(1) as u64,
-        // Flash is fastest with a deep queue, but the cores must process the data, so scale the depth with their number.
+        // Flash is fastest with many concurrent reads, but the CPU must keep up with them, so scale with the coding threads.
         reads_max: (2 * env.coding_pool().width()).clamp(default.reads_max, READS_PER_DRIVE_MAX),
         ..default
     }

@@ -39,7 +39,8 @@ pub struct LockedDrives {
     moved: Vec<Arc<DriveDir>>,
     added: AddedDirs,
     metadata: Arc<MetadataDrives>,
-    /// Set only for a standalone server that is going to serve. An offline command may be working on copies of the drives.
+    /// Set only when a standalone server starts to serve. Offline commands use none, because they may run on copies of the
+    /// drives.
     witness: Option<Arc<WitnessFile>>,
     read_only: Option<ReadOnlyMode>,
     unusable: Vec<UnusableDir>,
@@ -57,7 +58,7 @@ pub struct UnusableDir {
     pub reason: Fault,
 }
 
-/// To print it, convert it to an [`anyhow::Error`].
+/// A failure to open the drives. It does not implement `Display`; convert it to an [`anyhow::Error`] to print it.
 #[derive(Debug)]
 pub enum LockError {
     Dir(DirError),
@@ -172,8 +173,7 @@ impl LockedDrives {
             let identity = DriveIdentity { slot, ..env.new_drive_identity(cluster, node, Formation::Forming) };
             dirs.push(Arc::new(DriveDir::format(env.files.clone(), path, identity)?));
         }
-        // The total is the count recorded when the drives were formatted or the number present now, whichever is
-        // larger.
+        // Missing drives still count, so use the number recorded at formatting, unless more drives are present now.
         let recorded = dirs.iter().filter_map(|dir| dir.identity().slot).map(|slot| slot.of).max().unwrap_or(0);
         let unidentified = discovery.skipped.iter().filter(|dir| dir.io_error).map(|dir| UnusableDir {
             path: dir.path.clone(),
@@ -414,7 +414,7 @@ impl NodeDirs {
                     return Err(DirError::MetadataDrive(path.clone()));
                 }
                 Ok(DirState::Drive { identity, .. }) => Ok(Some(identity.drive)),
-                // Opening the directory reports the precise error.
+                // For any other state, go on to open the directory, which fails with a more precise error.
                 Ok(_) | Err(DirError::Io { .. }) => Ok(None),
                 Err(error) => return Err(error),
             };
@@ -425,8 +425,8 @@ impl NodeDirs {
                     continue;
                 }
             };
-            // A corrupt member record makes the drive unusable. Ignore an I/O error here, because later readers skip such a
-            // record.
+            // A corrupt member record makes the drive unusable. An I/O error in reading it does not, because the code that uses
+            // the record later skips such a drive.
             let opened = DriveDir::open(env.files.clone(), path).and_then(|dir| match dir.member_record() {
                 Err(error @ DirError::Corrupt { .. }) => Err(error),
                 _ => Ok(dir),

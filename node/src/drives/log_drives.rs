@@ -113,8 +113,8 @@ impl Plan {
     fn compute(snapshot: Snapshot<'_>) -> Self {
         let is_retired = |drive: &DriveId, row: &DriveRow| match row.state {
             DriveState::Removed => true,
-            // In a cluster, keep the log on a lost drive that is present and working. When a node returns after its drives were
-            // declared lost, they stay lost until repair has scanned them.
+            // In a cluster, keep the log on a lost drive that is present and working. After a long outage of the node, all its
+            // drives may be in that state, because they stay lost until repair has scanned them.
             DriveState::Lost => {
                 snapshot.standalone || !snapshot.local.contains(drive) || snapshot.failed.contains(drive)
             }
@@ -251,7 +251,8 @@ impl LogDrives {
         let Plan { mut leaving, staying, copies } = {
             let view = self.client.read_stale();
             let mut drives = drive_states(&view)?;
-            // Treat a dropped drive as removed, so that the log leaves it at once. Only its chunks get a grace period.
+            // A drive that was dropped for failing repeatedly counts as removed here, so the log leaves it without a grace
+            // period.
             drives
                 .iter_mut()
                 .filter(|(drive, _)| self.dropped.contains(drive))

@@ -1,4 +1,5 @@
-//! Empty files whose names record what the operation log cannot. A start reads them; a stop or a recovery writes them.
+//! Marker files: empty files whose names record facts that cannot be stored in the operation log. They are read at startup, and
+//! written at shutdown or by a recovery.
 //!
 //! `docs/design/start.md` lists them all. The witness is not among them, because the running log reads and writes it.
 
@@ -13,8 +14,8 @@ use std::path::Path;
 
 use cairn_journal::FileSystem;
 
-/// Whether a marker file exists. If opening it fails, the directory listing decides, because a dead disk returns an error for any
-/// name. If listing fails too, the directory is not opened as a drive anyway.
+/// Whether a marker file exists. A dead disk fails to open any name, so after such an error the directory listing decides. If
+/// listing fails too, `false` is harmless, because the directory cannot be opened as a drive anyway.
 pub(crate) fn is_present(files: &dyn FileSystem, dir: &Path, name: &str) -> bool {
     match files.open_read_only(&dir.join(name)) {
         Ok(_) => true,

@@ -59,7 +59,6 @@ pub enum MetadataDriveError {
     LogMissing,
 }
 
-/// One configured directory.
 #[derive(Debug)]
 struct Slot {
     /// A drive that has a problem stays locked until nothing refers to it.
@@ -176,7 +175,7 @@ impl MetadataDrives {
     /// Unlocks all drives. Call it after the log is closed.
     pub fn close(&self) {
         let dirs = std::mem::take(&mut *self.slots.lock()).into_values().filter_map(|slot| slot.dir);
-        // Check the detached drives once more, because a copy may have appeared at the path of one since the last check.
+        // A drive that is detached gets a last check, because a copy of it may have appeared at its path in the meantime.
         dirs.filter(|dir| dir.detached().is_some()).for_each(|dir| dir.check());
     }
 
@@ -215,7 +214,7 @@ fn with_remedy(problem: &str, path: &Path) -> String {
 
 pub fn format(env: &Environment, path: &Path, cluster: ClusterId, node: NodeId) -> Result<DriveDir, DirError> {
     require_capacity(&*env.files, path)?;
-    // A metadata drive can be `Formed` from the start, because only data drives decide whether a cluster exists.
+    // Unlike a data drive, this one skips the state `Forming`: only data drives decide whether a cluster exists.
     let identity = env.new_drive_identity(cluster, node, Formation::Formed);
     DriveDir::format(env.files.clone(), path, DriveIdentity { class: DriveClass::Metadata, ..identity })
 }

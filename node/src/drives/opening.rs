@@ -31,7 +31,7 @@ pub async fn open_all(env: &Environment, dirs: &[Arc<DriveDir>], options: &Drive
     join_all(dirs.iter().map(|dir| open_on_thread(env, dir, options))).await
 }
 
-/// Uses a thread of its own, because the runtime would wait for a blocking task at shutdown.
+/// Opens the drive on a thread of its own. With `spawn_blocking`, a hung disk would block the runtime's shutdown.
 async fn open_on_thread(env: &Environment, dir: &Arc<DriveDir>, options: &DriveOptions) -> Opened {
     let drive = dir.identity().drive;
     let failed = |reason: String| OpenError::Directory { drive, reason: Fault::new(FaultKind::Failed, reason) };

@@ -10,7 +10,8 @@ use crate::drives::generation::{self, on_working_drives};
 use crate::drives::locked::LockedDrives;
 use crate::environment::Environment;
 
-/// The start counter rises by a random step, so that a restored node does not repeat a value, and can tell that it is behind.
+/// Each start adds a random step of at most this size to the start counter. A node whose drives were restored from a snapshot
+/// thus does not repeat a count, and can detect that its peers have seen a higher one.
 const START_STEP_MAX: u64 = 1024;
 
 /// The member id of the first voter. An id is the log index at which the member joined, and the first voter exists
@@ -51,12 +52,12 @@ impl RaftIdentity {
         generation::switch(locked, self.record)
     }
 
-    /// The member record as of this start. Consent to a recovery, or a newer generation, may have been stored since.
+    /// The member record as this start wrote it. The drives may have a newer one, with a later generation or with the consent to
+    /// a recovery.
     pub fn record(&self) -> MemberRecord {
         self.record
     }
 
-    /// The member id and the progress of joining.
     pub fn membership(&self) -> Option<RaftMember> {
         self.record.membership
     }
@@ -90,7 +91,7 @@ impl RaftIdentity {
         if self.record.membership.take().is_some() { self.save(locked) } else { Ok(()) }
     }
 
-    /// Records that the node has caught up. From now on an empty log means that it was lost.
+    /// Records that the node has caught up with the leader. From now on, an empty log means that the log was lost.
     pub fn mark_joined(&mut self, locked: &LockedDrives) -> anyhow::Result<()> {
         if let Some(membership) = self.record.membership.filter(|member| member.stage != MemberStage::Member) {
             self.set_membership(locked, RaftMember { stage: MemberStage::Member, ..membership })?;

@@ -66,7 +66,7 @@ impl ReadOnlyMode {
     }
 }
 
-/// As `--without` takes them.
+/// Formats drive ids as the value of `--without`.
 pub fn id_list<'a>(drives: impl IntoIterator<Item = &'a DriveId>) -> String {
     drives.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }

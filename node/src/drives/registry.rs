@@ -52,12 +52,13 @@ pub trait DriveRegistry: Debug + Send + Sync {
     /// Commits the operations in one proposal, and returns the first rejection.
     async fn commit(&self, operations: Vec<Operation>) -> Result<(), RegistryError>;
 
-    /// Whether a stripe on this drive cannot be decoded from the `working` drives. A storage-only node must assume so.
+    /// Whether a stripe with a chunk on this drive cannot be decoded from the `working` drives alone. The default is for a
+    /// storage-only node, which cannot read the stripe rows and so assumes that the drive is needed.
     async fn is_needed(&self, _drive: DriveId, _working: BTreeSet<DriveId>) -> Result<bool, RegistryError> {
         Ok(true)
     }
 
-    /// Why nothing can be committed until the next start, if that is so.
+    /// If the metadata is read-only until the next start, the reason.
     fn read_only_reason(&self) -> Option<String> {
         None
     }

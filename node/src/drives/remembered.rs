@@ -1,8 +1,9 @@
 //! `drives.json` in the state directory: the drives that were added or retired while the node ran, so that its settings need not
 //! change (ADR 0116).
 //!
-//! A record applies only to a start that lists one of its paths. Copies of the drives at other paths therefore never lead to the
-//! originals, even with a copy of the state directory. The file decides only where to look: a drive is identified by its contents.
+//! A record is used only if the settings list one of its paths. A node that is started on copies of the drives at other paths
+//! therefore never opens the originals, even with a copy of the state directory. The file says only where to look: a drive is
+//! identified by its contents.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -79,7 +80,7 @@ pub fn paths(state: &Path) -> Vec<PathBuf> {
     read(state).unwrap_or_default().iter().flat_map(Record::paths).cloned().collect()
 }
 
-/// Follows symbolic links.
+/// Whether `path` is one of `paths`, after symbolic links are resolved.
 pub fn contains<'a>(paths: impl IntoIterator<Item = &'a PathBuf>, path: &Path) -> bool {
     let path = key_files::resolve(path);
     paths.into_iter().any(|other| key_files::resolve(other) == path)
@@ -88,7 +89,7 @@ pub fn contains<'a>(paths: impl IntoIterator<Item = &'a PathBuf>, path: &Path) -
 pub fn identity(files: &dyn FileSystem, path: &Path) -> Option<DriveIdentity> {
     match DriveDir::inspect(files, path) {
         Ok(DirState::Drive { identity, .. }) => Some(identity),
-        // Reported when the directory is opened.
+        // An error is ignored here, because it is reported when the directory is opened.
         _ => None,
     }
 }

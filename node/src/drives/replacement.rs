@@ -5,7 +5,8 @@
 //!                                                                                        -> the log moves to it
 //! ```
 //!
-//! The path is remembered first. If a crash leaves a formatted drive that is not registered, the next start finds and registers it.
+//! The path is first written to `drives.json`. If a crash leaves a formatted drive that is not registered, the next start
+//! therefore finds and registers it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
@@ -229,8 +230,9 @@ impl DriveAdder {
         }
         let standard = ProfileRow::get(view, &ProfileId::STANDARD).map_err(unavailable)?;
         let tolerated = standard.map_or(0, |row| Geometry::tolerance(row.geometry));
-        // With a complete data backup, allow more lost drives: stripes are fetched from the backup only once they are lost. A
-        // lost drive that returns is still used for the newest data.
+        // If the external backup has a copy of all data, more drives may be declared lost than the geometry tolerates, because
+        // repair fetches a stripe from the backup only once its drives are lost. For data that is newer than the backup, a lost
+        // drive that returns is still read.
         let copies = CopyLedgerRow::read(view).map_err(unavailable)?;
         // The stripes on this drive may have more parity than STANDARD, so refuse only if a stripe really needs the drive.
         if lost > tolerated
@@ -266,7 +268,8 @@ impl DriveAdder {
             operations.extend(match row.state {
                 // A storage-only node is not allowed to return a drive to service, so it skips the two state changes below.
                 DriveState::Lost if self.log_drives.is_none() => Vec::new(),
-                // A drive counts as replaced only if the entry that adds the new drive declares it lost, so do that again.
+                // The old drive is already lost, but it counts as replaced only if it is declared lost in the entry that
+                // registers the new drive. So make it active, and declare it lost again.
                 DriveState::Lost => vec![change(row.state, DriveState::Active), change(DriveState::Active, row.state)],
                 state => vec![change(state, DriveState::Lost)],
             });
@@ -299,7 +302,7 @@ impl DriveAdder {
         match DriveDir::inspect(&*self.env.files, path)? {
             DirState::Missing => return Err(AddDriveError::MissingDirectory(path.to_owned())),
             DirState::Empty => log_drives.retire_metadata_drive(path).await,
-            // Formatting refuses it, with the reason.
+            // In any other state, `format` below refuses the directory and gives the reason.
             _ => {}
         }
         let dir = Arc::new(metadata_drives::format(&self.env, path, self.cluster, self.node)?);

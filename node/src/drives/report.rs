@@ -29,20 +29,20 @@ pub struct StorageReport {
     /// mean the same disk, even on different nodes.
     #[n(0)]
     pub disks: BTreeMap<DriveId, Vec<String>>,
-    /// The faults in the words of release 0.2.0.
+    /// The same faults as `faults`, as the messages that release 0.2.0 sends and parses.
     #[n(1)]
     pub fault_texts: BTreeMap<DriveId, String>,
     /// `None` if the node has no open log.
     #[n(2)]
     pub log: Option<LogReport>,
-    /// For how many milliseconds drives have not accepted writes, if that began while the node ran.
+    /// For each drive that stopped accepting writes while the node was running, the milliseconds since then.
     #[n(3)]
     pub failed_for_ms: BTreeMap<DriveId, u64>,
     /// Release 0.2.0 does not send this field, so read faults with [`Self::fault`].
     #[n(4)]
     #[cbor(default)]
     pub faults: BTreeMap<DriveId, Fault>,
-    /// Nor does it send these.
+    /// Release 0.2.0 does not send this field or the following ones.
     #[n(5)]
     #[cbor(default)]
     pub errors: BTreeMap<DriveId, DriveErrors>,
@@ -73,15 +73,15 @@ pub struct LogReport {
     /// The drives whose copies of the log are missing or unreadable. A full drive keeps its copies.
     #[n(2)]
     pub failed: BTreeSet<DriveId>,
-    /// Why the log has stopped using drives.
+    /// The drives that the log has stopped using, each with the reason.
     #[n(3)]
     pub excluded: BTreeMap<DriveId, String>,
     #[n(4)]
     pub under_replicated_parts: u64,
     #[n(5)]
     pub runs_with_deleted_files: u64,
-    /// The fewest copies of any run, if less than `copies`. When the log gets a new drive, runs are copied there in the
-    /// background.
+    /// The lowest number of copies that any run has, or `None` if all have at least `copies`. It can be lower for a while after
+    /// the log gets a new drive, because runs are copied there in the background.
     #[n(6)]
     pub run_copies: Option<u8>,
     /// On the leader, the voters that acknowledge no entries. A voter with a hung log still responds to other requests.
@@ -94,7 +94,7 @@ pub struct LogReport {
 }
 
 impl LogReport {
-    /// `faults` are those of the chunk stores, which may notice a failure before the log does.
+    /// `faults` are the faults that the chunk stores report. A chunk store may notice a failed drive before the log does.
     pub(super) fn new(node: &MetadataNode, faults: &BTreeMap<DriveId, Fault>) -> Self {
         let status = node.status();
         let (log, quorum) = (&status.log, &status.log.epoch.quorum);

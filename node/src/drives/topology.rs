@@ -46,7 +46,7 @@ pub enum TopologyError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MissingDrive {
     pub drive: DriveId,
-    /// Its path.
+    /// The drive's path.
     pub label: String,
     /// Whether the drive's absence counts as a failure. False if the drive holds no chunks, or during a recovery.
     pub is_needed: bool,
@@ -204,7 +204,7 @@ pub fn new_drive(dir: &DriveDir) -> NewDrive {
     NewDrive { id: dir.identity().drive, weight: weight(dir), label: label(dir) }
 }
 
-/// The absolute path of the directory; its end, if the metadata cannot store all of it.
+/// The absolute path of the directory. If it is longer than `PATH_BYTES_MAX`, its beginning is cut off.
 pub fn label(dir: &DriveDir) -> String {
     let path = std::path::absolute(dir.path()).unwrap_or_else(|_| dir.path().to_owned());
     let path = path.components().as_path().to_string_lossy();

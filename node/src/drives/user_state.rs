@@ -1,7 +1,8 @@
 //! Chooses the state directory of a standalone server whose settings name none (ADR 0120).
 //!
-//! A user who cannot use `/var/lib/cairn` has one directory for each server. It is found by the cluster id on the drives, so they can
-//! move. It also records their paths, to recognize a copy of a drive, and an empty directory that has been a drive.
+//! For a user who cannot use `/var/lib/cairn`, each server gets a state directory of its own. It is found by the cluster id on
+//! the drives, so the drives can be moved. It also records their paths, so that a start can recognize a copy of a drive, or an
+//! empty directory where a drive used to be.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -55,7 +56,7 @@ fn root() -> Option<PathBuf> {
     configured.into_iter().chain(default).find(|dir| dir.is_absolute()).map(|dir| dir.join("cairn"))
 }
 
-/// This user's state directories, beginning with the one whose paths were recorded last.
+/// This user's state directories, ordered by when their drive paths were last written, newest first.
 pub fn list() -> Result<Vec<PathBuf>, StateFileError> {
     let Some(root) = root().filter(|root| root.is_dir()) else { return Ok(Vec::new()) };
     let listed = root.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
@@ -66,7 +67,8 @@ pub fn list() -> Result<Vec<PathBuf>, StateFileError> {
     Ok(states)
 }
 
-/// The state directories whose server is running. `nodes.json` is no proof, because a killed server leaves it.
+/// The state directories whose server is running. The process ids in `nodes.json` are checked, because a killed server leaves
+/// that file behind.
 pub fn running() -> Vec<PathBuf> {
     let is_alive = |node: &RunningNode| !has_exited(node.pid);
     let states = list().into_iter().flatten().map(|state| state.read_link().unwrap_or(state));
@@ -133,22 +135,23 @@ pub fn choose(drives: &[PathBuf], form: bool) -> Result<PathBuf, UserStateError>
     }
 }
 
-/// Whether another user may have this drive's keys, which a start with `sudo` would replace. Checks the owner of the files,
-/// because the mount point often has a different owner.
+/// Whether this drive's keys may be in another user's state directory. A start with `sudo` would not find them, and would create
+/// new ones. Checks the owner of the files, because the mount point often has a different owner.
 fn may_have_keys_of_another_user(drive: &Path) -> bool {
     let entries = drive.read_dir().into_iter().flatten().filter_map(|entry| entry.ok()?.metadata().ok());
     let is_foreign = entries.filter(std::fs::Metadata::is_file).any(|file| file.uid() != geteuid().as_raw());
     is_foreign && !Path::new(DEFAULT_STATE_DIR).join(CLUSTER_FILE).exists()
 }
 
-/// Whether this user should use the state directory `dir`, even if it is read-only now or links to an unmounted disk. With
-/// another state directory, a server would format the mount points of its missing drives.
+/// Whether this user should use the state directory `dir`. The user's own directory qualifies even if it is read-only or links to
+/// an unmounted disk: a server that switched to a new one would format the mount points of its missing drives.
 fn is_for_this_user(dir: &Path) -> bool {
     let is_owned = dir.metadata().map_or(dir.is_symlink(), |dir| dir.uid() == geteuid().as_raw());
     is_owned || geteuid().is_root() || key_files::require_writable(dir).is_ok()
 }
 
-/// The name depends on the whole path of a drive, so servers that start at the same time get different ones.
+/// A path for a new state directory. Its name includes a hash of a drive's full path, so that two servers that start at the same
+/// time do not choose the same one.
 fn unused_directory(root: &Path, drives: &[PathBuf]) -> PathBuf {
     let drive = drives.iter().map(|path| key_files::resolve(path)).min().unwrap_or_default();
     let name = drive.file_name().unwrap_or_default().to_string_lossy();

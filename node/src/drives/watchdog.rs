@@ -42,7 +42,7 @@ const CHECKS: u32 = 11;
 /// A log on more drives than this keeps its write quorum while a drive hangs, and so does not need the watchdog.
 const LOG_DRIVES_MAX: usize = 4;
 
-/// Further workers exit after their call.
+/// The number of idle worker threads kept for reuse. Any others exit after their call.
 const IDLE_WORKERS_MAX: usize = 64;
 
 type Worker = SyncSender<Box<dyn FnOnce() + Send>>;
@@ -52,7 +52,7 @@ pub struct Watchdog {
     files: Arc<dyn FileSystem>,
     check_interval: Duration,
     drives: Mutex<BTreeMap<PathBuf, Arc<WatchedDrive>>>,
-    /// `None` if the witness would not allow a failover.
+    /// The latest record in the witness file. `None` if the witness would not allow a failover.
     witness: Mutex<Option<WitnessRecord>>,
     /// Whether the server is starting. A start waits for every drive; a running log waits only for its write quorum.
     is_starting: AtomicBool,
@@ -72,7 +72,7 @@ struct DriveCalls {
     /// The files of an abandoned drive, which are closed when its last call has returned.
     to_close: Vec<Box<dyn Any + Send>>,
     probing_since: Option<Instant>,
-    /// The drive that the last probe found, if it could write to it in time.
+    /// The identity that the last probe read from the drive. `None` if that probe failed or was too slow.
     probed: Option<DriveIdentity>,
 }
 
@@ -202,7 +202,7 @@ impl Watchdog {
         result
     }
 
-    /// Closing a file can block too.
+    /// Closes a file through the watchdog, because closing can block too.
     fn close(&self, drive: &Arc<WatchedDrive>, file: Box<dyn Any + Send>) {
         let mut calls = drive.0.lock();
         if calls.is_abandoned && calls.running > 0 {
@@ -218,8 +218,8 @@ impl Watchdog {
         }
     }
 
-    /// The drives that do not work and may be abandoned. `None` unless they block the server and the working drives have the
-    /// complete log.
+    /// The drives that do not respond to probes. Returns `None` unless they may be abandoned, which requires that they block the
+    /// server and that the working drives hold the complete log.
     fn dispensable(&self) -> Option<BTreeMap<PathBuf, Arc<WatchedDrive>>> {
         let log = self.witness.lock().clone()?;
         let mut drives = self.drives.lock().clone();
@@ -233,8 +233,9 @@ impl Watchdog {
         let copies = usize::from(log.copies);
         let data = working.iter().filter(|found| found.class == DriveClass::Data).count();
         let slow = drives.values().filter(|drive| drive.0.lock().slow > 0).count();
-        // A log on metadata drives can work while data writes are blocked: at least half of the data drives work, but a stripe
-        // needs as many drives as the log has copies.
+        // A log on metadata drives may be intact while hung data drives block the writes of stripes. That is the case if fewer
+        // data drives work than the log has copies, which is how many a stripe needs. Count it only if the working data drives
+        // are at least as many as the slow drives.
         let is_data_blocked = members == log.drives.len() && (slow..copies).contains(&data);
         let is_waiting = members < copies || is_data_blocked || self.is_starting.load(Ordering::Relaxed);
         let is_complete = members > log.drives.len().saturating_sub(copies);

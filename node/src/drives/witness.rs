@@ -46,8 +46,8 @@ struct Contents {
     state: LogState,
     /// Unused, and written empty. Release 0.2.0 requires the field.
     exact_ends: Vec<EpochId>,
-    /// False if this file would fail together with only some of the drives. A stale witness could then reappear together with a
-    /// stale drive.
+    /// False if this file shares a disk with some of the drives, but not with all. That disk could fail and later return with
+    /// both a stale drive and a stale witness that confirms it.
     independent: bool,
     /// The inode of the witness file itself, so that a copy restored from a backup is invalid.
     inode: u64,
@@ -153,7 +153,8 @@ impl WitnessFile {
         self.problem.lock().clone()
     }
 
-    /// Whether the witness can prove that drives are current. To prove them stale, it only needs to be valid.
+    /// Whether the witness is valid, and does not share a disk with only some of the drives. Only such a witness can prove that
+    /// drives are current, whereas any valid witness can prove that they are stale.
     pub fn is_independent(&self) -> bool {
         self.load().is_ok_and(|contents| contents.independent)
     }
@@ -256,7 +257,8 @@ impl Witness for WitnessFile {
             let Err(error) = self.store(record) else { return Ok(()) };
             tracing::warn!(%error, path = %self.path().display(), "cannot update the witness; removing it");
         }
-        // Removing the witness serves as a vote: the other drives cannot start without it. A removal needs no space.
+        // If the vote cannot be stored, remove the witness instead, which needs no space. That has the same effect: without a
+        // witness, the other half of the drives cannot start on its own.
         self.remove_if_present(&self.path())?;
         self.files.sync_dir(&self.dir)
     }

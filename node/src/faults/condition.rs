@@ -12,7 +12,7 @@ pub(crate) struct Evidence {
     pub errors: DriveErrors,
     /// The drive is unavailable, or the log or the chunk store has stopped writing to it. Being full does not count.
     pub has_fault: bool,
-    /// The drive is being opened, and the other drives of its node can continue without it.
+    /// The node is opening the drive, and could continue on its other drives instead.
     pub can_be_dropped: bool,
     /// The metadata has declared it lost.
     pub is_lost: bool,

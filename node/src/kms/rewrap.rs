@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use super::{Kms, NodeRequest, usage};
 use crate::api_error::{Result, conflict, invalid, not_found, unavailable};
 
-/// Clients that keep writing with the old key must not keep a rewrap running.
+/// Bounds the passes, because clients that keep writing with the old key would otherwise keep a rewrap running forever.
 const PASSES_MAX: usize = 3;
 
 /// Keeps a proposal below 512 KiB.
@@ -115,7 +115,8 @@ impl Rotation {
         if from == to && target.version.is_none() {
             return Err(invalid(format_args!("{to} is in the key file and has no versions: name a different new key")));
         }
-        // A misspelled name must not be reported as unused either. Any other error is left to the rewrap, which needs only to decrypt.
+        // Refuse an unknown old key too: a misspelled name would be reported as unused. Ignore any other failure to generate a
+        // data key, because the rewrap needs the old key only to decrypt.
         let old = kms.keys.generate(&EncryptionMode::Named(Some(from.clone()))).await;
         if let Err(
             EncryptionError::UnknownMasterKey(_)
@@ -136,7 +137,8 @@ impl Rotation {
     /// Finds everything that depends on the old key, in one view.
     async fn plan(&self) -> Result<RewrapPlan> {
         let mut plan = RewrapPlan { vault_version: self.to.version, ..RewrapPlan::default() };
-        // A default always uses the latest version of its key, so defaults matter only if the key's name changes.
+        // A node or bucket whose default is the old key always uses its latest version. So defaults need no change if the
+        // rotation is only between versions of one key.
         let changes_name = self.from != self.to.name;
         if changes_name {
             for node in self.kms.broadcast(&NodeRequest::Describe).await?.nodes {

@@ -22,7 +22,8 @@ use crate::api_error::Result;
 
 const STEP_ROWS: usize = 4096;
 
-/// The longest pause. On a busy machine, the duration of a step overstates its cost.
+/// Bounds the pause after a step, which otherwise lasts as long as the step did. On a busy machine, most of that time was spent
+/// waiting, not working.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 const BUCKETS_LISTED_MAX: usize = 100;
@@ -70,7 +71,7 @@ pub(super) async fn step(scan: &mut KeyScan, view: View, clock: &dyn Clock) -> R
     Ok(found?)
 }
 
-/// The names of the first buckets whose default encryption names a master key.
+/// The names of the buckets whose default encryption uses the key `master`, at most `BUCKETS_LISTED_MAX`.
 pub(super) fn buckets_with_default(view: &View, master: &str) -> Result<Vec<String>, RowError> {
     let mut buckets = Vec::new();
     BucketConfigRow::scan(view, &[Table::BucketConfig as u8], |(bucket, _), row| {

@@ -48,7 +48,7 @@ pub async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<Drain
     Ok(plan)
 }
 
-/// Removes a drive although it has chunks, if none of them belongs to anything that can be read now.
+/// Removes a drive that still has chunks, provided that all extents in their stripes are already unreadable.
 pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<DrainPlan> {
     let view = drainer.nodes.client.read().await?;
     require_release_0_3(&view, "abandoning a drive")?;
@@ -164,8 +164,8 @@ impl Drainer {
         Ok((plan, operations))
     }
 
-    /// Fails if `dir` may hold uncopied MinIO files or the keys. A drain moves neither, and ends with the advice to unplug the
-    /// disk.
+    /// Fails if `dir` may hold MinIO files that are not yet copied, or the server's keys. A drain moves neither, so they would be
+    /// lost when the operator unplugs the drained disk.
     fn require_complete_takeover(&self, view: &View, dir: &Path) -> Result<()> {
         if transfers::summarize(view, self.status.clock.wall())?.buckets_in_files > 0 {
             return Err(conflict(format_args!(
@@ -188,7 +188,8 @@ impl Drainer {
     }
 }
 
-/// If STANDARD fits the remaining drives, only existing stripes are too wide, and re-encoding them is a second remedy.
+/// The message for a refused drain, with a remedy. If STANDARD fits on the remaining drives, only existing stripes are too wide,
+/// so it suggests re-encoding them. Otherwise it suggests a narrower STANDARD.
 fn refusal(error: &DrainPlanError, standard: Option<Geometry>) -> String {
     match (error, standard) {
         (DrainPlanError::TooFewDrives { geometry, left }, Some(standard)) if standard.positions() <= *left => format!(

@@ -20,7 +20,8 @@ use crate::api_error::{Result, commit, conflict, unavailable};
 use crate::control::voters;
 use crate::status::nodes::NodeDirectory;
 
-/// Performs as many steps as are possible now. A refusal is reported as unavailable, because a retry may succeed.
+/// Performs as many steps as are possible now. If the metadata refuses a step, the error is `unavailable`, because a retry may
+/// succeed.
 pub async fn remove(nodes: Arc<NodeDirectory>, request: RemoveNodeRequest) -> Result<NodeRemoval> {
     let (id, node) = nodes.find(&request.node).await?;
     let (client, name) = (&nodes.client, node.name().to_owned());

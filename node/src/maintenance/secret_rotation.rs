@@ -145,7 +145,8 @@ fn summarize(replies: &[NodeReply<'_>]) -> SecretStatus {
     SecretStatus { nodes: nodes.collect(), converged }
 }
 
-/// Of concurrent rotations, every node chooses the one with the lowest fingerprint.
+/// The new secret of a rotation that some node has begun, with the request that makes a node accept it. If there are several, the
+/// one with the lowest fingerprint is chosen, so that all nodes agree.
 fn rotation_in_progress(replies: &[NodeReply<'_>]) -> Option<(Fingerprint, SecretRequest)> {
     let rotations = replies.iter().filter_map(|reply| {
         let accepts = reply.result.as_ref().ok()?;

@@ -47,7 +47,7 @@ pub async fn remove(
 ) -> Result<()> {
     let cluster = cluster.as_ref().ok_or_else(|| conflict("a standalone server is its own only voter"))?;
     let Some(known) = find(raft, member) else {
-        // Completes an earlier removal that may have been interrupted.
+        // The member has already left the Raft group. Remove it again, in case an earlier removal was interrupted.
         return Ok(client.remove_member(member).await?);
     };
     let dead = is_dead(cluster, known.node).await;
@@ -65,7 +65,8 @@ pub async fn remove(
         )));
     }
     match client.set_voter_eligibility(known.node, false).await {
-        // A dead member is removed regardless: it may be the one that blocks the upgrade to a version with exclusions.
+        // The state machine version does not support exclusions yet. Remove a dead member regardless, because it may be what
+        // prevents the upgrade to such a version.
         Err(MembershipError::Propose(ProposeError::UnsupportedVersion { .. })) if dead => {}
         result => result?,
     }

@@ -10,7 +10,7 @@ pub enum StoreError {
     /// The log was opened, but the rows or Raft could not start on it.
     #[error(transparent)]
     Metadata(#[from] StartError),
-    /// No caller looks inside it.
+    /// Any other failure. Callers only report it.
     #[error(transparent)]
     Other(#[from] anyhow::Error),
 }
@@ -52,8 +52,8 @@ impl StoreError {
         }
     }
 
-    /// Whether `--accept-loss` may find something to copy. If there are several histories, the operator must first choose one, by
-    /// detaching the drives of the others.
+    /// Whether some of the log remains, so that `--accept-loss` may recover part of the metadata. False if the drives hold
+    /// divergent logs: the operator must first choose one, by detaching the drives of the others.
     pub fn has_remainder(&self) -> bool {
         !matches!(
             self.rejection(),
@@ -65,8 +65,8 @@ impl StoreError {
     /// A member can then no longer honor its votes and acknowledgments, so its id must not be used again.
     pub fn is_unusable(&self) -> bool {
         match self {
-            // The record of an epoch is corrupt on every drive that has it. Or a drive returned wrong data at an earlier start,
-            // which therefore missed an epoch and began another.
+            // `UnknownEpoch`: the record of an epoch is corrupt on every drive that has it. `DivergentHistories`: a drive
+            // returned wrong data at an earlier start, so that start missed an epoch and began a conflicting one.
             Self::Log(OpLogError::Rejected {
                 rejection: RecoveryRejection::UnknownEpoch { .. } | RecoveryRejection::DivergentHistories { .. },
                 ..

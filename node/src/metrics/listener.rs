@@ -19,7 +19,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-/// What the listener serves.
 pub trait MetricsSource: Clone + Send + Sync + 'static {
     /// Collects all metrics in the OpenMetrics text format.
     fn text(&self) -> impl Future<Output = String> + Send;
@@ -27,13 +26,13 @@ pub trait MetricsSource: Clone + Send + Sync + 'static {
     /// The result of a load balancer's readiness probe.
     fn probe_ready(&self) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// The error for an admin request, if this listener is the only HTTP address of the node.
+    /// The error message for an admin request that was sent to this listener, if the node has no other HTTP address.
     fn admin_api_advice(&self) -> Option<String> {
         None
     }
 }
 
-/// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
+/// The limit on open connections. At the limit, a new one closes the oldest connection of the IP address that has the most.
 const CONNECTIONS_MAX: usize = 64;
 
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);

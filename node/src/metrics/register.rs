@@ -37,7 +37,6 @@ pub fn counters(registry: &mut Registry, name: &str, help: &str, rows: impl Into
     registry.register(name, help, family);
 }
 
-/// Registers one floating-point gauge for each set of labels.
 pub fn float_gauges(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, f64)>) {
     let family: Family<Labels, Gauge<f64, AtomicU64>> = Family::default();
     for (labels, value) in rows {
@@ -46,7 +45,7 @@ pub fn float_gauges(registry: &mut Registry, name: &str, help: &str, rows: impl 
     registry.register(name, help, family);
 }
 
-/// Gauges are signed. No real value reaches the limit.
+/// Converts to the signed type of a gauge. Saturating is harmless, because no real value reaches `i64::MAX`.
 fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }

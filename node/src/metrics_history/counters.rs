@@ -6,7 +6,7 @@ use cairn_gateway::{CompletedRequest, TrafficCounter};
 
 use super::sample::{COUNTS, Count, LATENCY_BUCKETS, Sample, latency_bucket};
 
-/// The latency of a larger upload depends on the client and says little about the server.
+/// The latency of a request with a larger body is not recorded, because it depends mostly on the client.
 const TIMED_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug)]

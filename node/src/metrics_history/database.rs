@@ -20,7 +20,8 @@ const DISK_BYTES_MAX: u64 = 64 * MIB;
 /// With less free space nothing is written: sled does not handle a full disk, and a drive may need the space.
 const FREE_BYTES_MIN: u64 = 64 * MIB;
 
-/// How many records may expire for each new one. A clock that is wrong for an hour therefore costs only two hours of history.
+/// The number of expired records that are deleted for each new record. If the clock jumps far ahead for an hour, everything seems
+/// expired, but only two hours of history are lost.
 const EXPIRED_PER_RECORD: usize = 2;
 
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +86,7 @@ impl Database {
     pub fn open(directory: &Path) -> Result<Self> {
         require_space(directory)?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        // sled reads whole files into memory.
+        // Refuse an oversized file before opening the database, because sled reads whole files into memory.
         for file in std::fs::read_dir(directory)? {
             if file?.metadata()?.len() > 2 * DISK_BYTES_MAX {
                 return Err(DatabaseError::Damaged("it is too large".to_owned()));

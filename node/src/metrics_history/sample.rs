@@ -1,4 +1,5 @@
-//! The record of one interval. Samples can be merged over time and over nodes, which percentiles cannot, so latency is a histogram.
+//! The metrics of one interval. Latency is kept as a histogram, because samples are merged over time and over nodes, and
+//! percentiles cannot be merged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use cairn_admin_api::api::metrics::Traffic;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-/// The indexes of [`Sample::counts`]. They are stored and sent to peers.
+/// The indexes of [`Sample::counts`]. Their order must not change, because samples are stored and sent to peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Count {
     Reads,

@@ -45,7 +45,7 @@ impl Store {
         Self { directory, ..Self::default() }
     }
 
-    /// The next [`Self::record`] saves it.
+    /// Adds a sample without touching the disk. The next [`Self::record`] writes it to the database.
     pub fn record_in_memory(&mut self, now: u64, sample: Sample) {
         for tier in Tier::ALL {
             self.unsaved.entry((tier, now - now % tier.step())).or_default().append(&sample);
@@ -87,7 +87,7 @@ impl Store {
         Ok(())
     }
 
-    /// Keeps samples in memory until the next attempt to open the database, which starts empty if it was damaged.
+    /// Closes the database after an error, and deletes it if it is damaged. Samples stay in memory until it is opened again.
     fn close(&mut self, error: &DatabaseError) {
         let database = self.database.take();
         let closed = catch_panic(move || {

@@ -36,7 +36,7 @@ impl Tier {
     }
 }
 
-/// `points` consecutive steps.
+/// A time range of `points` steps, each of `step` seconds, that begins at `start`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
     pub start: u64,
@@ -47,7 +47,7 @@ pub struct Range {
 impl Range {
     /// The finest range that covers the `seconds` before `until`. `seconds` is at most [`RANGE_SECONDS_MAX`].
     pub fn covering(seconds: u64, until: u64, now: u64) -> Self {
-        // Leave out the interval that some nodes may not have recorded yet.
+        // End the range before the current interval, which some nodes may not have recorded yet.
         let recorded = now.saturating_sub(1) / Tier::Raw.step() * Tier::Raw.step();
         let age = now.saturating_sub(until) + seconds;
         let fits = |step: &u64| seconds.div_ceil(*step) <= POINTS_MAX && age <= Tier::for_step(*step).retention();

@@ -42,7 +42,7 @@ enum ExportError {
 }
 
 impl ExportError {
-    /// As the OTLP specification defines it.
+    /// Whether the OTLP specification allows a retry after this error.
     fn is_retryable(&self) -> bool {
         match self {
             Self::Http(error) => !matches!(error, HttpError::TooLarge(_)),
@@ -114,7 +114,7 @@ impl Collector {
     }
 }
 
-/// Dropping it exports the queued traces, so it must be kept until the gateway has stopped.
+/// The exporter's thread. Dropping this exports the queued traces and ends the thread, so keep it until the gateway has stopped.
 #[derive(Debug)]
 pub struct Exporter {
     sampler: Arc<Sampler>,

@@ -1,8 +1,8 @@
 //! Decides which requests are traced, and queues their traces when they end.
 //!
-//! The sampled flag of a `traceparent` arrives before the request is authenticated. Such a request is therefore recorded, but
-//! unless it turns out to be signed, its trace is kept only if the percentage selects it as well. That choice does not depend on the
-//! trace id, which the client controls.
+//! A client asks for a trace with the sampled flag of `traceparent`, which is read before the request is authenticated. Such a
+//! request is always recorded. If it turns out to be anonymous, its trace is kept only if the sampling percentage selected it
+//! too. That selection is random, and ignores the trace id, which the client controls.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl TraceSampler for Sampler {
 struct Sampled {
     queue: Arc<Queue>,
     context: SpanContext,
-    /// Whether the percentage selected the request.
+    /// Whether random sampling selected the request, regardless of its `traceparent`.
     is_selected: bool,
     secure: bool,
     started: WallTime,

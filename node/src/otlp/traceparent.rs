@@ -24,7 +24,7 @@ impl TraceParent {
             u128::from_str_radix(fields.next().filter(|field| field.len() == digits && is_hex(field))?, 16).ok()
         };
         let (version, trace, span, flags) = (next(2)?, next(32)?, next(16)?, next(2)?);
-        // Later versions may add fields.
+        // Version 0 has exactly four fields, but later versions may have more.
         let is_valid = version != 0xff && (version != 0 || fields.next().is_none()) && trace != 0 && span != 0;
         is_valid.then_some(Self { trace, span: span as u64, sampled: flags & 1 == 1 })
     }

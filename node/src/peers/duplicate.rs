@@ -1,8 +1,8 @@
 //! Prevents a copy of a running node, such as a cloned VM, from starting.
 //!
-//! Gossip would take the copy for a restart at a new address. The cluster would move its chunks and its vote there, and lose them
-//! when the copy is deleted. A refusal is recorded in the state directory, because a supervisor that keeps starting the copy
-//! would succeed during the original's next restart.
+//! Gossip would take the copy for a restart at a new address. The cluster would then send the node's chunks and log entries to
+//! the copy, and lose them when the copy is deleted. A refusal is recorded in the state directory, because otherwise a supervisor
+//! that keeps restarting the copy would succeed while the original is briefly down.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -72,8 +72,8 @@ pub(crate) fn require_not_refused(env: &Environment, node: NodeId) -> anyhow::Re
     }
 }
 
-/// Looks for `node` at the seeds, and at the addresses that they know for it. Call it before this process listens. The pool
-/// needs a temporary id, because a node refuses connections from its own.
+/// Fails if `node` is already running at one of the seeds, or at an address that a seed knows for it. Call it before this process
+/// listens. `pool` must have a temporary id, because a node refuses connections from its own id.
 pub(super) async fn check(pool: &Pool, node: NodeId, seeds: BTreeSet<SocketAddr>) -> Result<(), AlreadyRunning> {
     let mut lists = known_nodes(pool, &seeds).await;
     let entries = lists.iter().flatten().filter(|known| known.node == node && known.alive);

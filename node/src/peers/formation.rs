@@ -6,9 +6,9 @@
 //!                       -> otherwise                                          -> ask again
 //! ```
 //!
-//! A member never reports that it is empty, and a peer that does not respond prevents the creation. So a second cluster
-//! is not created while any listed peer has data. An empty node writes nothing until it has decided. A storage-only node
-//! takes part, but is skipped as the creator.
+//! No second cluster is created while any listed peer has data: a member never reports that it is empty, and a peer that does not
+//! respond prevents the creation. An empty node writes nothing until it has decided. A storage-only node takes part, but is never
+//! the one that creates the cluster.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A problem is printed after it has lasted this many polls, because a starting or stopping peer causes brief problems.
 const REPORT_AFTER_ROUNDS: u32 = 8;
 
-/// The most peers that one message names.
+/// The limit on the peers that one message names.
 const NAMES_SHOWN_MAX: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -63,7 +63,8 @@ pub struct EmptyNode {
     /// The beginning of the node's peer list as text, for messages.
     #[n(1)]
     list_text: String,
-    /// A hash of the processes that the node found under the names in its peer list, once all of them were empty.
+    /// A hash of the process ids that responded to the node, in the order of its peer list. `None` until all peers have responded
+    /// as empty. Equal hashes show that two nodes reach the same processes.
     #[n(2)]
     view: Option<u64>,
     /// The cluster for which its drives were formatted in an interrupted attempt.
@@ -190,7 +191,7 @@ pub struct Applicant<'a> {
 pub enum History {
     /// The id is that of an interrupted attempt to join or create a cluster.
     New(Option<ClusterId>),
-    /// It never creates a cluster.
+    /// The node once belonged to a cluster, so it may join one but never creates one.
     Returning,
 }
 

@@ -1,8 +1,8 @@
-//! Shutdown notifications. Peers mark the sender as suspect at once, without waiting for the failure detector, so reads
-//! and writes avoid its drives before they disappear. The mark ends when the node restarts with a higher generation.
+//! Shutdown notifications. Peers mark the sender as suspect at once, without waiting for the failure detector, so reads and
+//! writes avoid its drives before they disappear. The mark ends when the node restarts.
 //!
-//! A node that is still opening its drives is marked in the same way. It cannot serve, but it is not dead while it
-//! gossips, so its drives are not declared lost. Its flag `loading` is cleared when its heartbeats stop.
+//! A node that is still opening its drives (`loading`) is marked as suspect too, because it cannot serve. Its drives are not
+//! declared lost as long as it gossips. If its heartbeats stop, `loading` is cleared, so that it counts as down.
 //!
 //! ```text
 //! members from gossip ----+
@@ -33,12 +33,12 @@ const NODES_MAX: usize = 4096;
 
 #[derive(Debug, Encode, Decode)]
 struct LeaveRequest {
-    /// The generation that is shutting down.
+    /// The start counter of the process that is shutting down. Gossip calls it the generation.
     #[n(0)]
     generation: u64,
 }
 
-/// The last generation of each node that announced its shutdown.
+/// For each node, the highest start counter with which it has announced a shutdown.
 #[derive(Debug, Default)]
 pub struct Departures(watch::Sender<BTreeMap<NodeId, u64>>);
 

@@ -123,13 +123,13 @@ async fn send<T>(
 #[derive(Debug)]
 pub struct MoveService {
     pub worker: Arc<MoveWorker>,
-    /// Set on a storage-only node, which learns of other nodes' drives only from the tasks.
+    /// Set only on a storage-only node. It has no metadata, so it learns where other nodes' drives are from the tasks.
     pub sources: Option<SourceDrives>,
 }
 
 #[derive(Debug)]
 pub struct SourceDrives {
-    /// The worker's set.
+    /// The drives that the worker can use, local and remote.
     pub drives: Arc<Drives>,
     pub local: Arc<Drives>,
     pub pool: Arc<Pool>,

@@ -26,7 +26,7 @@ use crate::peers::rpc::NODE_INFO;
 /// Short, because the response needs no I/O.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most nodes listed in one response.
+/// The limit on the nodes listed in one response.
 const NODES_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -46,7 +46,7 @@ impl RaftClient {
 fn class(call: PeerCall) -> Class {
     match call {
         PeerCall::Append | PeerCall::Heartbeat | PeerCall::Vote | PeerCall::PreVote | PeerCall::Transfer => Class::Raft,
-        // A vote or a heartbeat may be waiting for the comparison.
+        // `Compare` is urgent too, because the handling of a vote or a heartbeat may wait for its result.
         PeerCall::Compare => Class::Raft,
         PeerCall::Install | PeerCall::Run => Class::Bulk,
         _ => Class::Control,

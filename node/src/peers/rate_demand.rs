@@ -16,7 +16,7 @@ use futures::future::{BoxFuture, join, join_all};
 use crate::peers::PeerNetwork;
 use crate::peers::rpc::RATE_DEMAND;
 
-/// Also the timeout of a report, which the next one replaces.
+/// The interval between reports. It is also their timeout, because the next report supersedes a late one.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Receives and sends reports until the peer network stops.

@@ -7,7 +7,7 @@
 //! recovered node  --handshake--> recorded on the drives: the node's generation is superseded -> the node restarts
 //! ```
 //!
-//! The repair leader uses the same metadata exports for the base (the full copy of the rows) of a backup.
+//! The repair leader also uses these exports, to fetch the base of a backup: a full copy of the rows.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ pub enum LogState {
     Unusable {
         #[n(0)]
         reason: String,
-        /// Release 0.2.0 does not send it, so read it with [`Self::is_withheld`].
+        /// Release 0.2.0 does not send this field, so read it with [`Self::is_withheld`].
         #[n(1)]
         is_withheld: Option<bool>,
     },
@@ -176,18 +176,19 @@ impl RecoveryService {
             is_without_log: false.into(),
             inactive_log: watch::Sender::new(InactiveLog::Absent),
             exports: Default::default(),
-            // Begin at the start counter, so that export numbers from an earlier start are not valid.
+            // Put the start counter into the upper bits, so that no export gets a number that an earlier start has handed out.
             exports_opened: (record.starts << 32).into(),
             recorded: watch::Sender::new(None),
         })
     }
 
-    /// Declares that the node has opened its drives, and will have no log unless a quorum admits it.
+    /// Records that the node has opened its drives and has no log, and gets one only if a quorum admits it. A recovery then no
+    /// longer waits for that log to open.
     pub fn set_without_log(&self) {
         self.is_without_log.store(true, Ordering::Release);
     }
 
-    /// Also drops the export of the previous log.
+    /// Sets the log that a recovery may read while the node takes no part in Raft, and drops any export of the previous log.
     pub fn set_inactive_log(&self, log: InactiveLog) {
         self.inactive_log.replace(log);
         self.exports[0].replace(None);
@@ -202,7 +203,7 @@ impl RecoveryService {
         self.inactive_log.borrow().clone()
     }
 
-    /// Records a newer generation when a peer shows one, and drops idle exports.
+    /// Drops idle exports until a peer's handshake shows a newer generation, and then records that generation on the drives.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let expiry = select_all(self.exports.each_ref().map(|slot| Box::pin(Self::expire_exports(slot))));
         let newer = tokio::select! {
@@ -348,7 +349,7 @@ impl RecoveryService {
         Ok((number, base))
     }
 
-    /// Also restarts the idle timeout.
+    /// Finds an open export by its number, and restarts its idle timeout.
     fn export(&self, number: u64) -> Result<Arc<Export>, SourceError> {
         let mut found = None;
         for slot in &self.exports {

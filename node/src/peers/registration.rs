@@ -179,7 +179,8 @@ pub async fn register_node(client: &Client, registration: RegistrationRequest) -
     if let Some(reason) = drives.iter().find_map(|drive| ownership_conflict(node, drive.id, known.get(&drive.id)?)) {
         return Err(RegistryError::Rejected(reason));
     }
-    // Drives that were declared lost while the node was down are returned to service by the repair leader.
+    // Register only the new drives. If a known drive was declared lost while the node was down, the repair leader returns it to
+    // service.
     let drives = drives.into_iter().filter(|drive| !known.contains_key(&drive.id)).collect();
     client.commit(vec![Operation::RegisterNode { node, zone, drives }]).await
 }

@@ -1,8 +1,8 @@
 //! RPCs between the repair leader and the other nodes.
 //!
-//! The repair leader polls every node for its clients, so that repair yields to the clients of the whole cluster. Nodes
-//! report the damaged chunks that they find to the repair leader. A storage-only node does not know the leader, so any
-//! member relays its reports.
+//! The repair leader asks every node whether it is serving client requests, so that repair slows down for clients anywhere in the
+//! cluster. Nodes report the damaged chunks that they find to the repair leader. A storage-only node does not know the leader, so
+//! any member relays its reports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ use crate::peers::move_chunks;
 use crate::peers::rpc::{CLIENT_LATENCY, NODE_INFO, RELAY_DAMAGE, REPORT_DAMAGE};
 use crate::peers::view::ClusterView;
 
-/// Latency histograms of reads and writes, as release 0.2.0 expects them. This release only takes any entry to mean that the node
-/// has clients.
+/// Whether a node is serving client requests, in the form that release 0.2.0 expects: latency histograms of reads and writes.
+/// This release ignores the values, and takes any entry to mean yes.
 type ClientReport = [BTreeMap<u16, u64>; 2];
 
 fn client_report(has_clients: bool) -> ClientReport {
@@ -43,7 +43,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A damaged chunk on the wire: its stripe and position, its write, and the log index at which it was referenced.
 pub type DamagedChunk = (StripeId, u8, WriteId, LogIndex);
 
-/// The most chunks in one report to relay. Each costs a read of its stripe's row.
+/// The limit on the chunks in one relayed report. Each costs a read of its stripe's row.
 pub const RELAY_CHUNKS_MAX: usize = 256;
 
 #[derive(Debug)]
@@ -71,7 +71,8 @@ impl RepairService {
         Ok(Reply::head(Bytes::new()))
     }
 
-    /// Records the damaged chunks that the rows still reference, and returns them. The damage reporter forwards them.
+    /// Takes a storage-only node's report. Adds the chunks that the rows still reference to this node's damage set, from which
+    /// they are reported to the repair leader, and returns those chunks.
     async fn relay_damage(&self, mut damaged: Vec<DamagedChunk>) -> Result<Vec<DamagedChunk>, RegistryError> {
         let reported = DamageSet::default();
         for &(stripe, position, write, index) in &damaged {

@@ -20,7 +20,7 @@ pub const REGISTER: Method = Method(1);
 
 // Method 2 is retired.
 
-/// Returns the status without a verdict, and the damage that the repair leader knows.
+/// Returns the repair leader's status, without the verdict, and the damaged chunks that it knows of.
 pub const REPAIR_REPORT: Method = Method(70);
 
 /// Returns the status of a node's background jobs.
@@ -62,7 +62,7 @@ pub const REPORT: Method = Method(75);
 /// Returns a range of a node's metrics history.
 pub const METRICS_HISTORY: Method = Method(22);
 
-/// Confirms the clocks, on the Raft leader.
+/// Tells the Raft leader that an operator has confirmed the clocks.
 pub const CONFIRM_CLOCK: Method = Method(23);
 
 /// Reports a gateway's demand for rate limits.
@@ -86,7 +86,7 @@ pub const ADD_DRIVE: Method = Method(44);
 /// Resets the error counts of one of the node's own drives.
 pub const CLEAR_DRIVE: Method = Method(47);
 
-/// Returns whether a drive that the receiving node does not read is still attached to that node.
+/// Returns whether a drive is still attached to the receiving node, although that node does not read from it.
 pub const FIND_UNREAD_DRIVE: Method = Method(73);
 
 /// Returns which alerts the receiving node knows to have been sent.

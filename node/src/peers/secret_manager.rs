@@ -99,8 +99,8 @@ impl PeerSecretManager {
         Ok(())
     }
 
-    /// Starts a rotation by generating a new secret, if `after` is the only accepted one. Otherwise another rotation
-    /// has progressed further than the caller saw, and some nodes may not have finished it.
+    /// Starts a rotation by generating a new secret. Does nothing unless `after` is the only accepted secret, because another
+    /// rotation has then begun since the caller looked, and some nodes may not have finished it.
     pub fn start_rotation(&self, after: Fingerprint) -> Result<(), ClusterFileError> {
         let next = ClusterSecret::generate(&*self.entropy);
         self.update(|secrets| {

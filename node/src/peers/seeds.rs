@@ -21,7 +21,7 @@ const INTERVAL_PER_NAME: Duration = Duration::from_millis(100);
 /// How long a start waits for the first lookups. Slower ones continue in the background.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The most addresses that are used for one name.
+/// The limit on the addresses that are used for one name.
 const ADDRESSES_PER_NAME_MAX: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,7 +77,8 @@ impl Seeds {
     }
 }
 
-/// Resolves one name forever. A lookup cannot be cancelled, so there is never more than one for each name.
+/// Resolves one name again and again. It waits for each lookup without a timeout: a lookup cannot be cancelled, so abandoned ones
+/// would pile up.
 async fn refresh(
     at: usize,
     name: Address,
@@ -151,7 +152,8 @@ impl Advertised {
         }
     }
 
-    /// Returns the new address once `current` is outdated. Ignores loopback addresses, which a failed lookup may leave.
+    /// Waits until this node should advertise another address than `current`, and returns it. Never switches to a loopback
+    /// address, which may be all that remains after a failed lookup.
     pub async fn changed(&self, current: SocketAddr) -> SocketAddr {
         loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;

@@ -40,7 +40,8 @@ pub(super) fn record(process: &Process, node: NodeId) -> anyhow::Result<()> {
     ignore_disk_full(state, written).with_context(|| nodes_path(state).display().to_string())
 }
 
-/// Prints a line if the handle is not dropped within a second. A task of its own, because opening drives blocks the caller.
+/// Prints that the server is starting, unless the handle is dropped within a second. This runs in a task of its own, because
+/// opening the drives blocks the caller.
 pub fn print_if_slow() -> AbortOnDropHandle<()> {
     service_manager::status("Opening the drives and replaying the log");
     AbortOnDropHandle::new(tokio::spawn(async {
@@ -51,7 +52,7 @@ pub fn print_if_slow() -> AbortOnDropHandle<()> {
 
 #[derive(Default)]
 pub(super) struct Banner {
-    /// Follows the number of drives.
+    /// Text that is printed right after the number of drives.
     pub drives: String,
     /// Whether the banner has a link that logs in to the console as root. A production server must not log such a link.
     pub login_link: bool,

@@ -43,7 +43,8 @@ pub struct ConsoleListener {
 }
 
 impl ConsoleListener {
-    /// Returns `None` if there is to be no console. Call it after binding S3 and metrics, so that the default port does not take theirs.
+    /// Returns `None` if there is to be no console. Call it after binding the S3 and metrics addresses, so that the console's
+    /// default port cannot take one of those ports.
     pub async fn bind(
         settings: &ConsoleSettings,
         region: Option<String>,

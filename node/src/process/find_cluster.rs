@@ -27,7 +27,7 @@ pub struct FoundCluster {
     pub file: ClusterFile,
     /// Whether the cluster file exists. If not, it is written after the start, so that a wrong secret is never saved.
     pub is_saved: bool,
-    /// The nodes that are joining together with this one, or are members already.
+    /// How many of the listed peers were seen running, either as members or waiting to join with this node.
     pub expected_nodes: usize,
 }
 
@@ -61,7 +61,7 @@ pub async fn run(
     let applicant = |secret| Applicant { secret, peers, network, entropy: &env.entropy, storage_only };
     let decide = async |secret: ClusterSecret, history| {
         startup.enter(Phase::Peers);
-        // Wait until the node knows its own address. It must not form or join a cluster before it can announce one.
+        // A node must not form or join a cluster before it has an address to announce, so wait until that is known.
         own_address.current().await;
         let decided = applicant(secret).decide(config.peer_listen_address(), history).await;
         startup.enter(Phase::Opening);
@@ -70,7 +70,8 @@ pub async fn run(
     let is_self_forming = configured.is_some();
     let secret = match (saved, configured) {
         (Some(file), _) | (None, Some(SharedSecret::Token(file))) => {
-            // Nothing is formatted before a member confirms that the cluster still exists.
+            // The node knows its cluster, but its drives are empty. Format nothing until a member confirms that the cluster still
+            // exists.
             if drives == Drives::Blank && is_self_forming {
                 let (decision, _) = decide(file.peer_secrets.newest().clone(), History::Returning).await?;
                 if let Decision::Join(other) = decision
@@ -116,7 +117,8 @@ pub async fn run(
 
 fn inspect(env: &Environment, config: &NodeConfig) -> Result<Drives, LockError> {
     discovery::require_distinct(&config.drives).map_err(anyhow::Error::from)?;
-    // A directory without an identity is reported below if there is no drive at all, and otherwise when the drives are opened.
+    // Skip a directory without an identity. If no directory has one, `require_usable` checks them below; otherwise the problem is
+    // reported when the drives are opened.
     let identity = |path: &Path| remembered::identity(&*env.files, path);
     let present: Vec<(&Path, DriveIdentity)> =
         config.drives.iter().filter_map(|path| Some((&**path, identity(path)?))).collect();
@@ -125,7 +127,8 @@ fn inspect(env: &Environment, config: &NodeConfig) -> Result<Drives, LockError> 
         return Ok(Drives::Blank);
     };
     for (path, identity) in &present {
-        // A storage-only node has no Raft membership, so recognize it by its drives, which are formed once it is registered.
+        // A node is a member if its record has a Raft membership. A storage-only node never has one, so it counts as a member if
+        // its drives are `Formed`, which they become when it is registered, or are in a later generation.
         let is_formed = identity.state == Formation::Formed;
         match DriveDir::open(env.files.clone(), path).and_then(|dir| dir.member_record()) {
             Ok(record)

@@ -16,12 +16,12 @@ pub(super) struct Interrupt {
     sigterm: Signal,
     /// Whether to stop when standard input closes. It must be a pipe: a blocking read on a thread would delay the exit.
     pub on_stdin_close: bool,
-    /// Its exit counts as a signal.
+    /// If set, the exit of this parent process is treated like a signal.
     pub parent: Option<Parent>,
 }
 
 impl Interrupt {
-    /// From now on a signal is kept until it is awaited, and no longer kills the process.
+    /// Installs the signal handlers. From then on a signal no longer kills the process, but is kept until it is awaited.
     pub fn install() -> io::Result<Self> {
         Ok(Self {
             sigint: signal(SignalKind::interrupt())?,
@@ -39,7 +39,7 @@ impl Interrupt {
         }
     }
 
-    /// Waits for either kind of request.
+    /// Waits for a signal or, with `on_stdin_close`, for the end of standard input.
     pub async fn received(&mut self) -> anyhow::Result<()> {
         let on_stdin_close = self.on_stdin_close;
         tokio::select! {

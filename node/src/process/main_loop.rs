@@ -63,7 +63,8 @@ pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> Result<
     let mut started = Box::pin(mode.start_and_serve(process)).await?;
     while let Some((components, reason)) = started {
         let added = components.added_drives();
-        // The drives that caused the previous restart were dropped, so reset the limit on repeated restarts.
+        // This start had to drop drives from the log. Those drives caused the previous restart, so a further failure is a new
+        // problem: reset the limit on repeated restarts.
         if matches!(&components, Components::Full(runtime) if runtime.store.was_forced()) {
             policy = RestartPolicy::default();
         }
@@ -103,7 +104,8 @@ pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> Result<
     Ok(())
 }
 
-/// Repeats a start during which a write to a drive has failed.
+/// Starts again after a stop. If that start fails because of a write error on a drive, it is retried, at most
+/// `START_ATTEMPTS_MAX` times.
 async fn start_again<M: Mode>(
     process: &mut Process,
     mode: &mut M,

@@ -11,9 +11,10 @@ use crate::start::failure::StartFailure;
 use crate::start::halted::{self, ANNOUNCEMENT};
 use crate::terminal;
 
-/// If an entry's panic has caused `failure`, a standalone server responds with 503 until a shutdown signal. Otherwise returns the failure.
+/// Returns `failure`, unless its cause is a log entry that panics when applied. In that case the standalone server stays up, and
+/// responds with 503 until a shutdown signal.
 ///
-/// `settings` are the arguments that `cairn recover` needs, if they are not those of the server.
+/// `settings` are the arguments that the operator must give to `cairn recover`, if they differ from those of the server.
 async fn wait_if_halted(
     process: &mut Process,
     node: NodeId,

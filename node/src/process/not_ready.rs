@@ -32,7 +32,7 @@ use crate::metrics::listener::scrape_response;
 use crate::start::phase::{Phase, StartingNode, Startup};
 use crate::status::quorum::{LocalState, report_body};
 
-/// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
+/// The limit on open connections. At the limit, a new one closes the oldest connection of the IP address that has the most.
 const CONNECTIONS_MAX: usize = 256;
 
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -127,7 +127,8 @@ async fn serve_connection(
     Ok(())
 }
 
-/// The response to a diagnostic request; none if the cluster probably has a leader, because then other nodes know more.
+/// The response to a diagnostic request. Returns `None`, so that the client gets the usual 503, if the cluster probably has a
+/// leader: other nodes can then give a better report.
 async fn diagnose(
     starting_node: &StartingNode,
     head: &request::Parts,
@@ -150,7 +151,7 @@ async fn diagnose(
     }
 }
 
-/// Whether the local rows contain the cluster, and with it a root key. Those of a node that is joining do not yet.
+/// Whether the local rows contain the cluster, and with it a root key. A node that is still joining does not have them yet.
 fn is_bootstrapped(node: &MetadataNode) -> bool {
     matches!(ClusterRow::get(&node.local_rows(), &()), Ok(Some(_)))
 }

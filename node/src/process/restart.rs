@@ -6,8 +6,8 @@
 //!     cluster node: the log is unusable -> rejoin under a new member id
 //! ```
 //!
-//! The process keeps its listening socket, so connections wait meanwhile. If it fails again soon, and not because of a new write error, it exits and leaves
-//! the restart to the service manager.
+//! The process keeps its listening socket, so connections wait meanwhile. If the node fails again soon after a restart, the
+//! process exits and leaves the restart to the service manager, unless the cause is a new write error on a drive.
 
 use std::future::Future;
 use std::io;
@@ -33,7 +33,7 @@ pub enum StopReason {
     Restart(String),
     /// [`RestartPolicy`] decides whether the node starts again.
     Failed(NodeFailure),
-    /// The node starts again under a new member id, unless it has just restarted.
+    /// The node was removed from the Raft group. It restarts to get a new member id, unless it has just restarted.
     Removed(Removal),
 }
 
@@ -72,8 +72,8 @@ impl RestartPolicy {
     }
 }
 
-/// Waits for the components to stop, ignoring errors caused by the original failure. Returns false if one was
-/// abandoned: it may hold the directory locks forever, so the process must exit.
+/// Waits for the components to stop, ignoring errors caused by the original failure. Returns false if one did not stop in time:
+/// it may hold the directory locks forever, so the process must exit.
 pub async fn stopped_completely(stopping: impl Future<Output = Result<(), StopError>>) -> bool {
     let Err(error) = stopping.await else { return true };
     tracing::info!(error = format!("{error:#}"), "errors while stopping for a restart");

@@ -84,7 +84,8 @@ pub async fn apply(
     Ok(None)
 }
 
-/// A server that cannot write starts without the setup, because it must serve reads, and the deletes that free space.
+/// Applies the setup, and retries while the cluster is unavailable. A server that is full or read-only starts without the setup,
+/// because it must still serve reads, and the deletes that free space.
 async fn apply_with_retries(runtime: &NodeRuntime, setup: &Setup) -> anyhow::Result<()> {
     let mut attempts = 1;
     while !setup.is_empty() {

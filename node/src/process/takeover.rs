@@ -33,7 +33,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Changes nothing.
+    /// Reads the plan from MinIO's drives, and changes nothing.
     pub fn read(imports: &Imports, now: WallTime) -> anyhow::Result<Self> {
         let drives = imports.open(TAKEOVER_ADDRESS)?;
         let root_user = (!is_minio_root_disabled()).then(minio_root_user).transpose()?;
@@ -63,7 +63,8 @@ impl Plan {
             counted(self.buckets.len(), "bucket")
         ));
         let digests = UsageDigests(self.drives.usage_digests()?);
-        // The store is new, so adopt any identity in it: an interrupted takeover has left it, unmarked in release 0.2.0.
+        // Let the import overwrite any identity that already exists. The store is new, so only an interrupted takeover can have
+        // created one, and release 0.2.0 did not mark those as imported.
         self.identities.setup.adopt_identities();
         let report = self.identities.setup.apply(runtime, false).await.context("cannot import the identities")?;
         print(format!("  identities   {}", report.summary()));

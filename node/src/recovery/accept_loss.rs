@@ -19,7 +19,7 @@ use crate::peers::recovery::PAGE_BYTES;
 use crate::recovery::new_generation::NewGeneration;
 use crate::terminal;
 
-/// Commits the new generation, and stops `remainder`, which is the log of the `old` generation.
+/// Copies `remainder`, the store of the `old` generation, into a new generation, stops it, and commits the new generation.
 pub(crate) async fn copy(
     env: &Environment,
     locked: &LockedDrives,
@@ -46,7 +46,7 @@ pub(crate) async fn copy(
 
 /// The drives that the log or the rows of `store` have in use, and that are missing or unreadable.
 pub(crate) async fn absent_drives(store: &MetadataStore, locked: &LockedDrives) -> anyhow::Result<BTreeSet<DriveId>> {
-    // A read-only client has no session to close.
+    // The store is read-only, so this client registers no session and need not be closed.
     let view = store.node.client(SessionKind::Gateway).await?.read().await?;
     let mut absent: BTreeSet<DriveId> = store.failed_at_start.iter().map(|failure| failure.drive).collect();
     let attached: Vec<_> = locked.log_dirs().iter().map(|dir| dir.identity().drive).collect();

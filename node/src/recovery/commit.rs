@@ -89,7 +89,8 @@ impl Prepared {
             node.delete_attempt();
             return Err(error);
         }
-        // Request consent before the commit. Afterwards an interrupted command could not be repeated to request it.
+        // Request the peers' consent before the commit. If the command were interrupted between a commit and a later request, it
+        // could not be run again, and the peers would never be asked.
         let (pool, generation) = (attempt.surveyor.pool(&attempt.survey), attempt.generation);
         let consents = attempt.survey.answers.iter().map(async |(peer, answer)| {
             let error = request_consent(&pool, *peer, generation).await.err()?;
@@ -100,7 +101,8 @@ impl Prepared {
         let membership = RaftMember { member: generation, stage: MemberStage::Member };
         let membership = node.record.is_cluster_node().then_some(membership);
         let record = MemberRecord { starts: node.record.starts, membership, ..MemberRecord::default() };
-        // Only a standalone server needs the marker. A cluster node learns of a newer generation from its peers.
+        // Record in the state directory that a new generation has begun, so that the server cannot later start on old drives that
+        // missed it. A cluster node needs no such marker, because it learns of a newer generation from its peers.
         if plan.standalone && !plan.drill {
             abandoned::mark_recovered(&node.env, &node.locked, generation);
         }

@@ -26,8 +26,8 @@ pub struct Dropped {
     pub files: Vec<PathBuf>,
 }
 
-/// The reasons why a member may have applied, and so acknowledged, the entry at `index`. `rows` are from before that entry. A
-/// member that is not in them can have joined only after another member applied the entry.
+/// The reasons why a member may have applied, and so acknowledged, the entry at `index`. `rows` are from before that entry.
+/// Members that are not in `rows` need no check: they can have joined only after a listed member applied the entry.
 pub(super) fn doubts(
     own: &StoppedNode,
     attempt: &Attempt,
@@ -41,8 +41,9 @@ pub(super) fn doubts(
         }
     }
     let nodes = registered_nodes(rows)?;
-    // Match members by node too, because a failed admission leaves a row whose id was never used. Count only nodes that had their
-    // member id, which is a log index, before the entry.
+    // Every member in `rows` must have responded. A response also counts for any other member row of the same node, because a
+    // failed admission leaves a row whose id was never used. It counts only if the node has had its member id since before the
+    // entry; a member id is the log index of the admission.
     let local = attempt.local.log.copy().map(|copy| (own.locked.node(), copy));
     let copies = attempt.survey.copies().map(|(node, _, copy)| (node, copy)).chain(local);
     let earlier_ids = own.record.generation..index.0;
@@ -57,7 +58,7 @@ pub(super) fn doubts(
     Ok(doubts)
 }
 
-/// Saves the log of `owner` from `index` on in the state directory, where it outlasts `cairn recover finish`.
+/// Saves the entries of `owner`'s log, from `index` on, to a file in the state directory, which `cairn recover finish` keeps.
 pub(super) async fn save(
     node: &StoppedNode,
     owner: NodeId,

@@ -18,7 +18,7 @@ pub(crate) fn adopt(locked: &LockedDrives, identity: &mut RaftIdentity, newer: u
     Ok(())
 }
 
-/// Describes the metadata that the node would set aside, if it has any.
+/// Describes the metadata that the node would give up by adopting the new generation. `None` if it has none.
 pub(crate) async fn metadata_at_stake(
     env: &Environment,
     locked: &LockedDrives,

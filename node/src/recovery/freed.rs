@@ -16,7 +16,7 @@ pub(super) struct Freed {
     /// Data that was deleted up to this index may have been freed.
     through: LogIndex,
     last_change: LogIndex,
-    /// The newest restore point of the external backup, unless the backup's hold on garbage collection was released.
+    /// The newest restore point of the external backup. `None` if garbage collection no longer waits for that backup.
     held: Option<LogIndex>,
     finished_recovery: Option<RecoveryRow>,
     /// This cluster's last point in the external backup, if another copy of the cluster has taken over the location.
@@ -51,8 +51,9 @@ impl Freed {
         if through <= index {
             return Ok(None);
         }
-        // Look for a real change after `index`, because routine entries delete nothing. The first hold is always a few routine
-        // entries after the first point, which would otherwise count as freed.
+        // Garbage collection may have passed `index`, but data can have been freed only if an entry in between made a real
+        // change. Routine entries, such as session renewals, do not count: some always lie between the first point of a backup
+        // and its first hold.
         let is_freed = match point.change_after(index).await? {
             Some(change) => change <= through,
             None => self.through.min(self.last_change) > index && self.held != Some(index),

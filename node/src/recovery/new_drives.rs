@@ -1,7 +1,7 @@
 //! A restore onto new, empty drives, from a backup that has the object data (ADR 0130).
 //!
-//! Only the metadata is copied. The old drives become lost drives of the new node, so reads fall back to the backup, and filling the new
-//! drives is the ordinary healing of lost stripes.
+//! Only the metadata is copied. The old drives are recorded as lost drives of the new node. Reads therefore fall back to the
+//! backup, and repair fills the new drives from it, as it does for any lost stripe.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -37,10 +37,11 @@ const OPERATIONS_PER_PROPOSAL: usize = 256;
 /// What the restored node will be.
 #[derive(Debug, Clone, Default)]
 pub struct NewNode {
-    /// Otherwise it is a standalone server.
+    /// False for a standalone server.
     pub is_cluster_node: bool,
     pub zone: String,
-    /// The geometry for STANDARD and for profiles that do not fit. By setting it, the operator accepts less redundancy.
+    /// The geometry for STANDARD, and for any profile that needs more drives than there are. By setting it, the operator accepts
+    /// less redundancy.
     pub geometry: Option<Geometry>,
     pub master_keys: MasterKeys,
     /// Read a locked backup as it was at this time.
@@ -48,7 +49,7 @@ pub struct NewNode {
 }
 
 impl NewNode {
-    /// `None` unless the drives are empty.
+    /// Returns `None` if a server has already run on one of the drives.
     pub fn from_config(
         env: &Environment,
         config: &NodeConfig,
@@ -83,7 +84,8 @@ impl NewNode {
         findings: &mut Findings,
     ) -> anyhow::Result<()> {
         let rows = restored.rows();
-        // Fit the profiles first, because registering new drives changes a STANDARD that is still adaptive.
+        // Fit the profiles to the drives first. Until the first bucket exists, registering drives changes STANDARD, and the
+        // profile change, which names the previous geometry, would then be rejected.
         let mut operations = self.fit_profiles(&rows, node, findings)?;
         operations.extend(replace_drives(&rows, node)?);
         operations.extend(findings.is_drill.then_some(Operation::Backup(BackupChange::SetDrives(false))));
@@ -206,7 +208,7 @@ fn replace_drives(rows: &impl RowSource, stopped: &StoppedNode) -> Result<Vec<Op
     Ok(operations)
 }
 
-/// The restored settings, with the URL and the credentials that the restore was given.
+/// The backup's settings from the restored rows, with the URL and the credentials that were given to the restore.
 fn destination(
     rows: &impl RowSource,
     node: &StoppedNode,
@@ -224,7 +226,8 @@ fn destination(
     Ok(BackupDestination { window_seconds: before.window_seconds, options: Some(options), ..given })
 }
 
-/// Tests each master key from the key file on one object version. A key service is assumed to have its keys.
+/// The master keys that object versions need, and that are missing or wrong. A key from the key file is tested on one version. A
+/// key in Vault is assumed to exist if Vault is configured.
 fn missing_master_keys(rows: &impl RowSource, keys: &MasterKeys) -> Result<BTreeSet<String>, RowError> {
     let (mut seen, mut missing) = (BTreeSet::new(), BTreeSet::new());
     query::walk_tables(rows, &VERSION_TABLES, None, &[], |table, key, value| {

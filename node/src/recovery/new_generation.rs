@@ -17,8 +17,9 @@ use crate::drives::locked::LockedDrives;
 use crate::environment::Environment;
 use crate::metadata_store::{self, MIN_PARITY};
 
-/// The range of a random offset that keeps two recoveries from choosing the same generation when their clocks are wrong. It
-/// equals only half a second of the clock, so with correct clocks the later recovery still wins.
+/// The range of a random offset that is added to a new generation's number, so that two recoveries do not choose the same one
+/// when their clocks are wrong. The number is derived from the clock, and this range equals only half a second, so with correct
+/// clocks the later recovery still gets the higher number.
 const GENERATION_SPREAD: u64 = 1 << 14;
 
 /// A generation that is being built. Unless it is committed, the next start deletes its files.
@@ -30,7 +31,7 @@ pub struct NewGeneration<'a> {
 }
 
 impl<'a> NewGeneration<'a> {
-    /// `known` is the highest index or generation that any survivor or backup mentions.
+    /// Chooses a generation after `known`, the highest index or generation that any survivor or backup mentions.
     pub fn after(env: &'a Environment, locked: &'a LockedDrives, known: LogIndex) -> Self {
         let number = next_generation(known, env.clock.wall()).0 + env.entropy.next_u64() % GENERATION_SPREAD;
         Self { env, locked, number }

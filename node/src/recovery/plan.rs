@@ -139,7 +139,8 @@ pub(super) struct Findings {
     /// Why object data of the restore point may have been freed. The operator has accepted that risk.
     pub freed: Option<String>,
     pub scan: Option<ScanReport>,
-    /// The time of the last entry that a survivor knows to be committed. A former leader may have appended entries much later.
+    /// The time of the last entry that the source node knows to be committed. The plan shows it instead of the time of the log's
+    /// last entry, which a leader without a quorum may have appended much later.
     pub committed_time: Option<WallTime>,
     pub scanned_peers: Option<BTreeSet<NodeId>>,
     pub backup_problems: Vec<String>,
@@ -335,7 +336,8 @@ fn losses(plan: &Plan, has_target: bool, recovery: Option<&RecoveryRow>) -> Vec<
     }
     for node in &plan.nodes {
         let Some(Position { index, time, .. }) = &node.position else { continue };
-        // Indexes are comparable only within one history. A later generation has higher indexes, and a clone may too.
+        // Find the index after which this node's log is discarded. If the node missed an earlier recovery, that is the index
+        // which that recovery restored. For a backup, compare the times too, because a clone's log may be newer at a lower index.
         let left_at =
             recovery.filter(|it| node.generation < it.generation.0).map_or(plan.index, |it| it.recovered.index.0);
         if *index > left_at || (plan.timeline.is_some() && *time > plan.time) {

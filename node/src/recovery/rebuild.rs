@@ -38,7 +38,8 @@ use crate::metadata_store::MetadataStore;
 use crate::peers::recovery::{self as rpc, LogState, PAGE_BYTES, RemoteExport};
 use crate::recovery::new_generation::NewGeneration;
 
-/// If the log extends more than this beyond the newest point, the upload was behind or `--data` was turned off.
+/// How far the newest restore point with object data usually lags behind the backup's log. A longer lag means that the upload was
+/// behind or `--data` was turned off, and causes a warning.
 const USUAL_POINT_AGE_MS: u64 = 5 * 60_000;
 
 type Report<'a> = &'a (dyn Fn(RecoveryProgress) + Sync);
@@ -87,7 +88,7 @@ pub async fn prepare(
     plan(node, rebuilt.map_err(|error| advise_if_panicked(error, is_from_backup)), &findings).await
 }
 
-/// After an error, it deletes what the attempt has written.
+/// Makes the plan for the rebuilt rows. After any error, including one in `rebuilt`, deletes what the attempt has written.
 async fn plan(
     node: StoppedNode,
     rebuilt: anyhow::Result<(Attempt, Restored)>,
@@ -197,7 +198,8 @@ async fn before_entry(
     let (local, store) = node.open_copy().await;
     let rebuilt = async {
         let attempt = begin(node, options, local, progress).await?;
-        // There may be no halted copy: without a quorum, the survivors may not know that the entry is committed.
+        // If any node has halted, `index` must be the entry at which it did. Possibly none has: without a quorum, the survivors
+        // may not know that the entry is committed, and so may not have applied it.
         if let Some(halted) = attempt.copies().find_map(|(_, copy)| copy.halted_at) {
             anyhow::ensure!(halted == index, Refusal::OtherEntry(halted.0));
         }
@@ -272,7 +274,7 @@ async fn from_best_copy(
     Ok((attempt, restored))
 }
 
-/// Checks the backup key and the restore point before it formats the drives.
+/// Restores onto empty drives. Checks the backup key and the restore point before it formats them.
 async fn onto_new_drives(
     env: &Environment,
     options: &RecoveryOptions,
@@ -403,8 +405,8 @@ async fn from_backup(
     let (attempt, restored) = rebuild(node, attempt, (&point, choice.target), highest, progress).await?;
     let is_unknown = NodeRow::get(&restored.rows(), &node.locked.node())?.is_none();
     anyhow::ensure!(node.record.is_cluster_node() || !is_unknown, Refusal::UnknownDrives);
-    // Another copy of the cluster took over the backup location. Check the local rows for that, because this copy may have
-    // stopped before it could leave a mark in the backup.
+    // If another copy of the cluster has taken over the backup location, the later points are that copy's, so the operator must
+    // choose. Check the local rows for this, because this copy may have stopped before it could mark the backup.
     if let Some(last) = attempt.local.freed.displaced_at
         && choice.timeline.is_none()
         && last < restored.point().index
@@ -508,7 +510,7 @@ fn chosen(catalog: Catalog, choice: PointChoice) -> Result<Catalog, BackupError>
     }
 }
 
-/// Returns the highest index that the backup mentions.
+/// Records the backup's damaged files in `findings`, and returns the highest index that the backup mentions.
 fn note_catalog(catalog: &Catalog, findings: &mut Findings) -> LogIndex {
     findings.backup_problems.clone_from(&catalog.problems);
     catalog.highest_index()

@@ -25,7 +25,7 @@ pub struct RejoinPlan {
     pub diverged_member: Option<u64>,
 }
 
-/// Keeps the drives locked.
+/// A planned rejoin. The drives stay locked until it is committed or dropped.
 #[derive(Debug)]
 pub struct Rejoin {
     pub plan: RejoinPlan,

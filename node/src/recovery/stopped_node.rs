@@ -51,7 +51,8 @@ pub(super) struct LocalCopy {
 }
 
 impl StoppedNode {
-    /// Formats nothing. With `replaces_metadata`, the node's own metadata is not read, so no metadata drives are needed.
+    /// Locks the drives, and formats nothing. With `replaces_metadata`, the node's own metadata is not needed, so its metadata
+    /// drives need not be configured.
     pub fn open(
         env: &Environment,
         options: &RecoveryOptions,
@@ -107,7 +108,7 @@ impl StoppedNode {
         Ok(Self { env: env.clone(), locked, record, cluster_file, others, unusable, is_new: false })
     }
 
-    /// Formats empty directories. They are no drives of the cluster until the recovery is committed.
+    /// Formats empty directories. Until the recovery is committed, a marker keeps a server from starting on them.
     pub fn format(
         env: &Environment,
         options: &RecoveryOptions,
@@ -205,7 +206,7 @@ impl StoppedNode {
     }
 }
 
-/// Removes what formatting has created. It deletes nothing inside subdirectories, so it fails on a drive that holds anything.
+/// Removes what formatting has created. It is not recursive, so it fails instead of deleting anything inside a subdirectory.
 fn unformat(files: &dyn FileSystem, dir: &Path) -> std::io::Result<()> {
     let mut entries = files.list(dir)?;
     entries.retain(|entry| !cairn_platform::device::is_housekeeping(&entry.name) && !entry.name.starts_with('.'));

@@ -24,7 +24,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The most addresses that are asked. A connection pool holds no more.
+/// The limit on the addresses that a survey asks, which is as many as a connection pool holds.
 const ADDRESSES_MAX: usize = 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,8 @@ pub(super) struct Surveyor {
 }
 
 impl Surveyor {
-    /// Without the cluster file, every running node refuses the connection, which still shows that it runs.
+    /// If the cluster file is lost, a random secret is used. Every running node then refuses the connection, but that still shows
+    /// that the node is running.
     pub fn new(node: &StoppedNode, network: Arc<dyn Network>) -> Self {
         let (cluster, entropy) = (node.locked.cluster(), node.env.entropy.clone());
         let unknown = || ClusterFile::new(cluster, ClusterSecret::generate(&*entropy));
@@ -60,7 +61,7 @@ impl Surveyor {
         Self { cluster, node: node.locked.node(), keys: Keyring::new(keys), network, entropy }
     }
 
-    /// A new pool, which has no backoff, and knows the addresses of the nodes that answered.
+    /// A new pool that knows the addresses of the nodes that answered. Being new, it is not delayed by earlier failures.
     pub fn pool(&self, survey: &Survey) -> Arc<Pool> {
         let temporary_id = NodeId(self.entropy.next_u64().max(1));
         let pool = Pool::new(temporary_id, self.keys.clone(), self.network.clone(), self.entropy.clone());
@@ -119,7 +120,7 @@ impl Surveyor {
 fn is_absent(error: &RequestError) -> bool {
     match error {
         RequestError::Call(CallError::Unreachable(_, ConnectError::Other(_))) => true,
-        // A node with empty drives that is looking for its cluster.
+        // This is how a node with empty drives responds while it is still looking for its cluster.
         RequestError::Call(CallError::Declined(_, Declined::NotReady)) => true,
         _ => false,
     }
@@ -134,7 +135,7 @@ pub(super) fn rank(generation: u64, copy: &CopyStatus) -> (u64, u64, LogIndex) {
     (generation, copy.term, copy.index)
 }
 
-/// Whether these copies, all of one generation, can elect a leader. The most advanced one has the latest membership.
+/// Whether these copies, all of one generation, can elect a leader. The voters are taken from the most advanced copy.
 fn is_quorum(copies: &[&CopyStatus]) -> bool {
     let is_present = |voter: &&u64| copies.iter().any(|copy| copy.member == **voter && copy.halted_at.is_none());
     let best = copies.iter().max_by_key(|copy| rank(0, copy));
@@ -183,8 +184,8 @@ impl Survey {
         Ok(())
     }
 
-    /// Refuses if a peer's metadata is more advanced than `known`. For a copy that the `earlier` survey has seen, only committed
-    /// entries count, because a leader keeps appending after it has lost its quorum.
+    /// Refuses if a peer's metadata is more advanced than the rank `known`. For a peer that the `earlier` survey has seen, only
+    /// committed entries count, because a leader keeps appending after it has lost its quorum.
     pub fn require_nothing_beyond(&self, known: Option<(u64, u64, LogIndex)>, earlier: &Self) -> Result<(), Refusal> {
         for (node, answer, copy) in self.copies() {
             let was_seen = earlier.copies().any(|(other, ..)| other == node);

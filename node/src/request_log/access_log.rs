@@ -21,13 +21,13 @@ use crate::request_log::to_api;
 /// The path that stands for standard output.
 pub const STDOUT: &str = "-";
 
-/// The total weight of the queued records: about 10,000 ordinary ones. The thread holds as many while it writes.
+/// The limit on the memory of the queued records: about 10,000 ordinary ones. The thread may hold as much again while it writes.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 
 /// The pause between writes, so that a busy server does not wake the thread for each request.
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How often an idle thread tries to report a loss.
+/// How often the thread wakes without new records, to retry writing a pending `dropped` line.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -147,7 +147,8 @@ impl Writer {
         }
     }
 
-    /// Writes the records, followed by the number of drops that are not reported yet. Returns the number of records that it lost.
+    /// Writes the records, followed by a `dropped` line if `dropped` has grown since the last one. Returns the number of records
+    /// that could not be written.
     fn write(&mut self, records: &[Arc<RequestRecord>], dropped: u64) -> u64 {
         let mut text = Vec::new();
         for record in records {
@@ -193,7 +194,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Opens the file, unless the path still names the open one. This is what makes rotation work without a signal.
+    /// Opens the file, unless the path still names the open one. A rotated log is therefore reopened without a signal.
     fn reopen(&mut self) -> io::Result<()> {
         let is_stdout = self.path == Path::new(STDOUT);
         let identity =

@@ -15,7 +15,7 @@ use cairn_core::{Clock, Entropy, MonotonicTime};
 use cairn_gateway::{RequestObserver, RequestRecord};
 use serde::{Deserialize, Serialize};
 
-/// The total weight of the records: about 10,000 ordinary ones.
+/// The limit on the memory of the records: about 10,000 ordinary ones.
 const BYTES_MAX: usize = 8 << 20;
 
 /// How long the buffer records after a poll.
@@ -36,7 +36,7 @@ pub struct Unread {
     pub from: Position,
     pub records: Vec<Arc<RequestRecord>>,
     pub dropped: u64,
-    /// Whether the position belongs to an earlier recording.
+    /// Whether the reader's position was in an earlier recording, so that it has missed an unknown number of records.
     pub interrupted: bool,
 }
 
@@ -51,7 +51,7 @@ struct Ring {
 
 #[derive(Debug)]
 pub struct TraceBuffer {
-    /// Whether there is a ring, so that requests need no lock otherwise.
+    /// Whether `ring` is set. Requests check this, so that they take no lock while nothing is recorded.
     active: AtomicBool,
     ring: Mutex<Option<Ring>>,
     dropped: AtomicU64,
@@ -64,7 +64,8 @@ impl TraceBuffer {
         Self { active: AtomicBool::new(false), ring: Mutex::default(), dropped: AtomicU64::new(0), clock, entropy }
     }
 
-    /// Starts or prolongs the recording. A reader without a position starts at the end.
+    /// Returns the records from `position` on, and starts or prolongs the recording. A reader without a position starts at the
+    /// end.
     pub fn read(&self, position: Option<Position>) -> Unread {
         let (now, mut ring) = (self.clock.elapsed(), self.ring.lock());
         let ring = ring.get_or_insert_with(|| {

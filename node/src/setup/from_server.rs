@@ -98,7 +98,8 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
         return Err(ConversionError::NoMetadataDrives);
     }
     let current = WitnessFile::new(files.clone(), state).drives();
-    // A witness with one or two drives may be the result of a failover. Refuse a drive that it does not name.
+    // If the witness names only one or two drives, the server may have continued on them after losing the others. Refuse any
+    // drive that it does not name.
     if matches!(current.len(), 1 | 2)
         && config.metadata_drives.is_empty()
         && let Some(dir) = dirs.iter().find(|dir| !current.contains(&dir.identity().drive))
@@ -150,7 +151,7 @@ fn open(files: &Arc<dyn FileSystem>, drives: &[PathBuf]) -> Result<(Vec<DriveDir
     for path in drives {
         let dir = DriveDir::open(files.clone(), path)?;
         let record = dir.member_record()?;
-        // Allow one start if there is a membership, because an interrupted conversion leaves exactly that.
+        // A cluster node raises the start counter. An interrupted conversion leaves it at 1, with a membership, so allow that.
         if record.starts > u64::from(record.membership.is_some()) {
             return Err(ConversionError::Node { path: path.clone() });
         }

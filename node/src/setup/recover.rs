@@ -17,7 +17,7 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
     let files = RealFs::shared();
     let node_dir = NodeDir::new(&options.dir)?;
     let (config, drives) = (&options.config, &options.config.drives);
-    // Holding the locks refuses drives that a running process uses.
+    // Opening locks the drives, and so fails if a running process uses them.
     let dirs = drives.iter().map(|path| DriveDir::open(files.clone(), path)).collect::<Result<Vec<_>, _>>()?;
     let identity = dirs[0].identity();
     setup::inspect_drives(&*files, drives, Some(identity.cluster))?;

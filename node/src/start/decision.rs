@@ -41,14 +41,14 @@ pub(super) enum Decision {
     ExcludeFailed,
     /// Open the log again without its missing drives.
     FailOver,
-    /// The witness could not vote for the failover, for this reason. Open the log again with all its drives.
+    /// The failover could not be recorded in the witness, for this reason. Open the log again with all its drives.
     CancelFailover(String),
     /// Use the log, and read the registered drives.
     UseLog,
-    /// Like [`Self::UseLog`], with a warning: the operator has forced an epoch, and no witness confirms that these drives are
-    /// current.
+    /// Like [`Self::UseLog`], with a warning: the operator has made the log continue without a write quorum, and no witness
+    /// confirms that these drives are current.
     UseUnconfirmedLog,
-    /// The same, for reads only.
+    /// Like [`Self::UseLog`], but serve only reads.
     ReadOnly(ReadOnlyReason),
     Serve(DrivePlan),
 
@@ -59,11 +59,11 @@ pub(super) enum Decision {
     WaitForOperator(u64),
     /// Obtain a new member id, and delete the log.
     DiscardLog,
-    /// Lock the drives again, because one has returned.
+    /// A drive that was unusable has returned. Unlock the drives, and begin the start again with it.
     Reopen,
     /// Ask for a new member id, and meanwhile offer the unusable log to a recovery.
     AskForReadmission,
-    /// Compare the log with the cluster's, and continue under this new id.
+    /// The cluster has assigned this new member id. Check that the old log has not diverged, and continue under the new id.
     Rejoin(u64),
     CatchUp,
 }
@@ -132,7 +132,8 @@ fn stripes_needing(evidence: &Evidence, failed: &BTreeSet<DriveId>) -> Rule<u64>
     observed(&evidence.round.stripes.get(failed).copied(), Fact::Stripes(failed.clone())).map_continue(|count| *count)
 }
 
-/// A node of a recovered cluster may have metadata that is newer than what was recovered. It then needs an operator's consent (ADR 0082).
+/// After a recovery of the cluster, the node adopts the new generation. If it has metadata of its own, which may be newer than
+/// what was recovered, it needs an operator's consent first (ADR 0082).
 fn require_current_generation(evidence: &Evidence) -> Rule {
     let Some(newer) = evidence.record.superseded_by.filter(|_| evidence.kind != Kind::Standalone) else {
         return Continue(());
@@ -177,8 +178,8 @@ fn standalone_without_log(evidence: &Evidence, error: &StoreError) -> Rule<Decis
     }
     Continue(match error {
         _ if !evidence.may_fail_over => Decision::Fail,
-        // If the new epoch could not be written, try without the failed drives. `--accept-loss` keeps them for its copy, because
-        // a failing disk can often still be read.
+        // If the log could not write its new epoch, try again without the drives that failed. Not with `--accept-loss`: it copies
+        // the old log, and a disk that fails writes can often still be read.
         StoreError::Log(OpLogError::NotStarted { failed, .. }) if !accepts_loss => {
             let failed: BTreeSet<DriveId> = failed.iter().map(|failure| failure.drive).collect();
             let can_exclude = !failed.is_disjoint(&evidence.dirs.for_log) && !evidence.dirs.present.is_subset(&failed);
@@ -191,8 +192,9 @@ fn standalone_without_log(evidence: &Evidence, error: &StoreError) -> Rule<Decis
     })
 }
 
-/// Half of the drives, such as one of two, have the complete log but no write quorum. They continue alone only if they are known to be
-/// current, and if dropping the others loses nothing (ADR 0115).
+/// Decides how to use an open log. The hard case is that only half of the drives are present, such as one of two: they have the
+/// complete log, but no write quorum. They continue alone only if they are known to be current, and if dropping the others loses
+/// nothing (ADR 0115).
 fn standalone_with_log(evidence: &Evidence, log: &OpenLog) -> Rule<Decision> {
     let missing: BTreeSet<DriveId> = log.missing.iter().copied().collect();
     if evidence.may_fail_over && log.was_forced && evidence.dropped.is_empty() && !log.is_witnessed {
@@ -202,8 +204,8 @@ fn standalone_with_log(evidence: &Evidence, log: &OpenLog) -> Rule<Decision> {
         return Continue(Decision::UseLog);
     }
     let read_only = |reason| Continue(Decision::ReadOnly(reason));
-    // Skip the check for a stale log if the missing drives are only full: they are attached, so the server cannot have run on
-    // them elsewhere.
+    // If the log's missing drives are merely full, they are still attached, so the server cannot have continued on them alone.
+    // The check below for a stale log is then unnecessary.
     if missing.is_subset(&log.full) {
         return read_only(ReadOnlyReason::Full);
     }

@@ -24,8 +24,8 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) const FORGOTTEN_STARTS: &str =
     "the other nodes know a later start of this node than its drives do, so these were restored from a snapshot";
 
-/// Gossip ignores a node whose start counter has fallen. If that has happened, raises the counter and returns false; the caller
-/// must then start over.
+/// Returns false if a peer has seen a higher start counter for this node than its drives record, as happens after a restore from
+/// a snapshot. Gossip would ignore the node, so the counter is raised, and the caller must start over.
 pub(super) async fn check_start_counter(
     locked: &LockedDrives,
     identity: &mut RaftIdentity,

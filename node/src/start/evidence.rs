@@ -108,7 +108,7 @@ pub(super) enum Kind {
     StorageOnly,
 }
 
-/// What was learned since the log was last closed. A start that opens the log again begins with an empty round.
+/// The facts about one attempt to open the log. They are reset whenever a start closes the log to open it again.
 #[derive(Debug, Default)]
 pub(super) struct Round {
     pub marker: Option<Option<Marker>>,
@@ -120,15 +120,15 @@ pub(super) struct Round {
     /// Whether `log` is the copy that `--accept-loss` has just made.
     pub is_copy: bool,
     pub last_change: Option<WallTime>,
-    /// The old path of a missing drive, if it is intact there and the listed drives were moved or copied.
+    /// Set if the listed drives were moved or copied, and a missing drive is still intact at its old path: that path.
     pub left_behind: Option<Option<String>>,
     /// The number of stripes that cannot be read without each set of drives.
     pub stripes: BTreeMap<BTreeSet<DriveId>, u64>,
-    /// Read once the log is in use, because a new server registers its drives first.
+    /// `None` until the log is in use, because a new server must register its drives before they can be read.
     pub registry: Option<Registry>,
 }
 
-/// The marker file that keeps a start from simply opening its log.
+/// A marker file that prevents a start from opening its log as usual.
 #[derive(Debug)]
 pub(super) enum Marker {
     /// A standalone server has continued on other drives. The path is that of the file.
@@ -149,13 +149,13 @@ impl Marker {
     }
 }
 
-/// The locked directories.
+/// A summary of the locked directories.
 #[derive(Debug, Default)]
 pub(super) struct Dirs {
     pub node: Option<NodeId>,
     /// The usable data drives.
     pub present: BTreeSet<DriveId>,
-    /// The usable drives of both classes.
+    /// The usable data drives and metadata drives.
     pub for_log: BTreeSet<DriveId>,
     /// The data drives that cannot be used, with their ids if those could be read.
     pub unusable: Vec<Option<DriveId>>,
@@ -192,7 +192,8 @@ pub(super) struct OpenLog {
     pub is_halted: bool,
     pub is_torn: bool,
     pub is_witnessed: bool,
-    /// False if the witness could have disappeared and returned together with only some drives. Set only for a read-only log.
+    /// False if the witness shares a disk with only some of the drives, so that it may be as stale as they are. Computed only for
+    /// a read-only log.
     pub is_witness_independent: bool,
 }
 
@@ -261,7 +262,7 @@ impl Evidence {
         &self.policy.directives.declared_lost | &self.dropped
     }
 
-    /// Call it only after a decision that implies that the log has failed to open.
+    /// Takes the error with which the log failed to open. Panics if there is none.
     pub fn take_log_error(&mut self) -> StoreError {
         self.round.log.take().and_then(Result::err).expect("the log has failed to open")
     }

@@ -27,7 +27,7 @@ pub enum StartRefusal {
         .0.display()
     )]
     Abandoned(PathBuf),
-    /// The cause is printed after it.
+    /// The message ends with "Cause", because the log's error is printed after it.
     #[error("this node cannot use its log without {}, which is available again: start this node again. Cause", .0.display())]
     DriveReturned(PathBuf),
     #[error(
@@ -77,9 +77,10 @@ pub enum StartFailure {
     /// The Raft member has failed after it had started.
     Stopped(NodeFailure),
     Superseded(NewerGeneration),
-    /// The start counter was behind, and has been raised.
+    /// The peers have seen a higher start counter than the drives recorded. The counter has been raised, and the start must begin
+    /// again.
     ForgottenStarts,
-    /// No caller looks inside it.
+    /// Any other failure. Callers only report it.
     Other(anyhow::Error),
 }
 

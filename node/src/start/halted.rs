@@ -19,7 +19,8 @@ pub(crate) fn enter(startup: &Startup, node: NodeId, panic: &ApplyPanic) {
     startup.enter(Phase::Halted { node, index: panic.index });
 }
 
-/// Runs the rest of a standalone server's start. If that fails because an entry panics or the log has failed, stops the store. It then fails with the panic, if there is one.
+/// Runs `starting`, the rest of a standalone server's start. If that fails because a log entry panics or the log has stopped, the
+/// store is stopped too. A panic is then returned in place of the error that it caused.
 pub(super) async fn unless_halted<T>(
     store: MetadataStore,
     starting: impl Future<Output = Result<T, StartFailure>>,

@@ -5,9 +5,9 @@
 //!             -> log and Raft under that id -> catch up -> reconcile drives -> repair and gateway
 //! ```
 //!
-//! No step needs a correct wall clock or decides anything about another node. A node that was removed from Raft while it
-//! was down learns that from any member, discards its log unless that has diverged, and rejoins under a new id. A node that meets a newer
-//! generation starts over, and adopts that if it may.
+//! No step needs a correct wall clock or decides anything about another node. A node that was removed from Raft while it was down
+//! learns that from any member. Unless its log has diverged, it discards the log and rejoins under a new id. A node that learns
+//! of a newer generation starts over, and adopts that generation if it may.
 
 mod raft;
 
@@ -94,7 +94,6 @@ impl Roles {
     }
 }
 
-/// The options of `NodeRuntime::join` and `StorageNode::start`.
 #[derive(Debug)]
 pub struct MemberOptions {
     pub dirs: Vec<PathBuf>,
@@ -212,7 +211,7 @@ impl NodeRuntime {
     /// the node rejoins under a new id, or learns that it was removed permanently. Also completes when the node meets a newer
     /// generation.
     ///
-    /// A removed member receives no Raft messages, so the check runs only while reads fail.
+    /// A removed member receives no Raft messages, so its reads fail. The membership is therefore checked only while they do.
     pub async fn removed(&self) -> Removal {
         let (Some(peers), Some(registration_request)) = (&self.peers, &self.registration) else {
             return std::future::pending().await;
@@ -298,7 +297,8 @@ async fn finish_joining(
     let deadline = tokio::time::Instant::now() + FORMATION_TIMEOUT;
     wait_for_nodes(&client, options.expected_nodes, 0, deadline).await?;
     start_peer_tasks(peers, store, &client, drives, options).await?;
-    // `expected_nodes` includes storage-only nodes, which never vote, so cap it at the number of Raft members.
+    // Wait for three voters, unless fewer nodes can vote. `expected_nodes` includes storage-only nodes, which never vote, so cap
+    // it at the number of Raft members.
     let candidates = options.expected_nodes.min(store.node.status().members.len());
     wait_for_nodes(&client, options.expected_nodes, if candidates < 3 { 0 } else { 3 }, deadline).await?;
     Ok(Joined { client, root_key, notices, view })
@@ -354,7 +354,8 @@ pub(crate) fn registration_request(options: &MemberOptions, locked: &LockedDrive
     }
 }
 
-/// If the drives open slowly, the node announces that it is loading, so that they are not declared lost meanwhile.
+/// Opens the drives and starts the peer network. If the drives open slowly, the network starts first and announces that the node
+/// is loading, so that its drives are not declared lost meanwhile.
 pub(crate) async fn open_drives_and_network(
     env: &Environment,
     options: &MemberOptions,

@@ -24,7 +24,8 @@ pub(super) async fn resolve_member_id(
     form: bool,
 ) -> anyhow::Result<Option<u64>> {
     let membership = match identity.membership() {
-        // Never bootstrap on formed drives. Without a membership they are a former storage-only node's, whose cluster exists.
+        // Never bootstrap on drives that are already `Formed`. If those have no membership, they belonged to a storage-only node,
+        // so the cluster exists.
         None if form && !locked.is_formed() && locked.generation() == 0 => {
             // Try to register first: the cluster may exist, and this node may have lost its drives. It must not
             // bootstrap a second time.
@@ -51,7 +52,7 @@ pub(super) async fn resolve_member_id(
             {
                 Ok(Ok(member)) if member == known.member => Ok(known),
                 Ok(Ok(member)) => return Ok(Some(member)),
-                // If all nodes are starting at once, none can respond yet.
+                // Continue with the known id if no member responds: when all nodes start at once, none can respond yet.
                 Ok(Err(RegistrationError::Unavailable(_))) | Err(_) => Ok(known),
                 Ok(Err(error @ RegistrationError::Rejected(_))) => Err(error.into()),
             }

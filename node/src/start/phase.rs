@@ -1,4 +1,5 @@
-//! How far a node is in its start: for the log, for clients that connect early, and for diagnostics without a quorum.
+//! The phase that a starting node is in. It is printed, shown to clients that connect early, and used for diagnostics without a
+//! quorum.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -41,16 +42,16 @@ pub struct Startup {
 
 #[derive(Debug, Clone, Default)]
 pub enum Phase {
-    /// Its own drives and log.
+    /// The node opens its own drives and log.
     #[default]
     Opening,
     /// The node waits for its peers, to learn whether there is a cluster.
     Peers,
-    /// A member id, which only a cluster with a quorum can assign.
+    /// The node waits for a member id, which only a cluster with a quorum can assign.
     Admission,
-    /// A leader, and the entries that it has missed.
+    /// The node waits for a leader, and for the entries that it has missed.
     Quorum(Arc<StartingNode>),
-    /// The changes of `--apply` and `--default-buckets`.
+    /// The node applies `--apply` and `--default-buckets`.
     Setup,
     /// The node waits for an operator, because its metadata has diverged.
     Diverged,
@@ -60,7 +61,6 @@ pub enum Phase {
 
 /// A node whose log is open and that does not serve yet.
 pub struct StartingNode {
-    /// Its log and rows.
     pub(crate) store: MetadataStore,
     pub cluster_view: ClusterView,
     /// The drives that it has connected to so far.
@@ -120,7 +120,8 @@ impl Startup {
         self.changed.notify_waiters();
     }
 
-    /// Closes the log of a start that was interrupted while it waited for a quorum. That records what the member has applied.
+    /// Closes the log of a start that was interrupted while it waited for a quorum. A clean close records how far the member has
+    /// applied the log.
     pub async fn close_log(&self) {
         let Phase::Quorum(starting) = self.phase() else { return };
         let stopped = tokio::time::timeout(CLOSE_TIMEOUT, starting.store.clone().stop()).await;
@@ -140,7 +141,8 @@ impl Startup {
         }
     }
 
-    /// Prints each phase that takes long, until the handle is dropped. A task of its own, because opening drives blocks the caller.
+    /// Prints each phase that takes long, until the handle is dropped. This runs in a task of its own, because opening the drives
+    /// blocks the caller.
     pub fn print_slow_phases(self: Arc<Self>) -> AbortOnDropHandle<()> {
         self.report(&self.phase());
         AbortOnDropHandle::new(tokio::spawn(async move {

@@ -41,13 +41,15 @@ const SAVED_KEY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default)]
 pub struct RootKeySources {
-    /// From the environment. Unless the log has this key, even as a tombstone, it replaces all root keys in the log.
+    /// The key from the environment. It replaces all root keys in the log, unless the log already has it, even as a disabled or
+    /// removed key.
     pub from_env: Option<Credentials>,
     /// From `credentials.json`. It is added to the log only if that has no root key that can be decrypted.
     pub saved: Option<Credentials>,
     /// The node is new to its cluster, so it may not replace the root key.
     pub is_joining: bool,
-    /// The cluster secret comes from the settings and no file confirms it, so it must decrypt a root key.
+    /// The cluster secret comes from the settings, and no cluster file confirms it. It may be wrong, so the start is refused
+    /// unless it decrypts a root key.
     pub is_secret_unconfirmed: bool,
 }
 
@@ -151,7 +153,8 @@ async fn replace(
     key: Credentials,
     known: Vec<Credentials>,
 ) -> anyhow::Result<Credentials> {
-    // Check the new key first, because the old keys would be removed below even if the new key were rejected.
+    // Refuse a user's access key before proposing anything. The proposal below would remove the old root keys even if the new one
+    // were rejected.
     let existing = AccessKeyRow::get(&client.read_stale(), &key.access_key)?;
     if existing.as_ref().is_some_and(|row| !row.is_root()) {
         anyhow::bail!("{} is the access key of a user: configure another one as the root key", key.access_key);
@@ -177,7 +180,8 @@ async fn replace(
     let encrypted = secret_cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?;
     let put = Operation::PutRootKey { id: key.access_key.clone(), encrypted_secret: ByteVec::from(encrypted) };
     let others = known.into_iter().filter(|other| other.access_key != key.access_key);
-    // A retired key is ignored in the settings, so it cannot return as a site key after a switch.
+    // In a pair of sites, retire the old keys instead of removing them. A retired key is ignored in a node's settings, so it
+    // cannot come back as a site key after the sites switch roles.
     let remove = if is_paired(&client.read_stale())? { IdentityChange::RetireKey } else { IdentityChange::RemoveKey };
     let removals = others.map(|other| Operation::from(remove(other.access_key)));
     for outcome in client.propose(std::iter::once(put).chain(removals).collect()).await? {

@@ -50,7 +50,8 @@ impl NodeRuntime {
         let mut notices = std::mem::take(&mut core.notices);
         // Background work cannot run while the metadata is read-only.
         let writable = core.store.node.read_only().is_none();
-        // Run the steps that a log failure can abort first, while no task holds the drives open.
+        // First run the steps that fail if the log fails. No background task holds the drives open yet, so the start can still be
+        // undone.
         let (repair_client, standard_geometry) = match core.prepare_services(writable && repair.is_some()).await {
             Ok(prepared) => prepared,
             Err(error) => {

@@ -52,7 +52,8 @@ impl NodeRuntime {
         gateway: GatewayConfig,
     ) -> Result<Self, StartFailure> {
         let mut locked = locked.with_witness(&env, None);
-        // Drop failing drives only with auto-heal. Otherwise they are not declared lost, and a mirror's writes would wait.
+        // Drop drives with repeated write failures only if auto-heal is on. Without it they are never declared lost, and on a
+        // two-drive mirror all writes would wait for them.
         locked.load_faults(&env, repair.auto_heal);
         let mut evidence = Box::new(Evidence {
             may_fail_over: policy.bootstrapped && locked.witness().is_some(),

@@ -181,7 +181,8 @@ impl StorageNode {
         topology::reconcile_member(&*self.registry, locked, identity, &self.peers.pool).await
     }
 
-    /// Runs after the registration. Returns the error if the node is removed from the cluster, or meets a newer generation.
+    /// Keeps a registered node running: follows the states of its drives, and reports damage. Returns only when the node was
+    /// removed from the cluster, or has learned of a newer generation.
     pub async fn maintain(&self) -> StartFailure {
         let follow = async {
             loop {

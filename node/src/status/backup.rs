@@ -82,8 +82,8 @@ fn data(rows: &impl RowSource, backup: &BackupRow, now: WallTime) -> Result<Opti
     let Some(destination) = backup.destination.as_ref().filter(|_| ledger.is_enabled || totals.packs > 0) else {
         return Ok(None);
     };
-    // No ledger counts the extents without a copy, so estimate their size from the bucket sizes. The estimate ignores sharing,
-    // compression and history.
+    // While a sweep runs, no ledger says how much data still lacks a copy, so estimate that from the bucket sizes. The estimate
+    // ignores shared extents, compression and history.
     let mut unswept_bytes = 0_u64;
     if ledger.sweep.is_some() {
         BucketLedgerRow::scan(rows, &[Table::BucketLedger as u8], |_, bucket| {

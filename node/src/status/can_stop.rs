@@ -72,8 +72,8 @@ pub async fn check(service: Arc<StatusService>, request: CanStopRequest) -> Resu
         .collect();
     let left = states.iter().filter(|(id, row)| row.state == DriveState::Active && !unavailable.contains(id));
     let mut left: BTreeSet<DriveId> = left.map(|(id, _)| *id).collect();
-    // Do not count on full drives for writes. Skip this if writes are already refused, so that the restart that adds space is
-    // allowed.
+    // Full drives cannot take the writes while the node is stopped, so leave them out. If writes are already refused, count them
+    // regardless, or the check would forbid the restart that adds space.
     if !status.capacity.data_refused {
         for full in status.capacity.drives.iter().filter(|drive| drive.state == Fullness::Full) {
             left.retain(|drive| drive.to_string() != full.id);
@@ -138,7 +138,7 @@ fn strongest_in_use(rows: &impl RowSource) -> Result<Option<Geometry>, RowError>
     Ok(in_use.into_iter().max_by_key(|geometry| geometry.tolerance()))
 }
 
-/// The reasons why a remaining node could not write.
+/// The reasons why a remaining node could not write stripes of `geometry` to the drives that are `left`.
 fn writers(geometry: Geometry, left: &BTreeSet<DriveId>, present: &ReadyNodes) -> Vec<String> {
     if geometry.fit(left.len()).is_none() {
         let (left, required) = (counted(left.len(), "drive"), geometry.tolerance() + 1);

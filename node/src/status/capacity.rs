@@ -46,7 +46,7 @@ pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &S
     let is_blocked = |kind: RepairJobKind| match kind {
         RepairJobKind::Collect | RepairJobKind::Transition => false,
         RepairJobKind::Rebuild | RepairJobKind::Drain | RepairJobKind::Rebalance => data_refused && with_space == 0,
-        // Re-encoding needs less space than client writes do. If even that space is lacking, the scan reports it.
+        // Re-encoding needs less free space than client writes do, so it counts as blocked only if a repair step has also failed.
         RepairJobKind::Recode => data_refused && has_failed,
         RepairJobKind::Profile | RepairJobKind::Compact | RepairJobKind::Pack => data_refused,
     };

@@ -30,7 +30,7 @@ impl StatusService {
         Ok(with_filesystems(free, probes.storage_reports().chain([&local])))
     }
 
-    /// Completes the result of [`usage`].
+    /// Adds the usable capacity, computed from `space`, to the `classes` that [`usage`] has returned.
     pub fn add_capacity(
         &self,
         classes: &mut BTreeMap<String, ClassUsage>,
@@ -63,7 +63,7 @@ pub(super) fn observed_space(
     )
 }
 
-/// A drive that no report describes counts as a filesystem of its own.
+/// Groups the drives by filesystem, according to `reports`. A drive that no report describes counts as a filesystem of its own.
 fn with_filesystems<'a>(
     free: impl Iterator<Item = (DriveId, u64)>,
     reports: impl Iterator<Item = &'a StorageReport>,

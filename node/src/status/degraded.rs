@@ -9,7 +9,8 @@ use cairn_state_machine::{Row, RowError, RowSource};
 
 const BUCKETS_MAX: usize = 1000;
 
-/// The repair daemon counts objects only while chunks are unavailable. Otherwise all objects in the ledgers are healthy.
+/// Counts the objects by redundancy. The repair daemon supplies counts only while chunks are unavailable; otherwise all objects
+/// in the ledgers are healthy.
 pub(super) fn objects(
     rows: &impl RowSource,
     repair_status: &StatusTracker,

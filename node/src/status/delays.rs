@@ -1,7 +1,8 @@
 //! Measures how long each protection, such as a backup or a replica, has lagged while the node was running (ADR 0147). Pure.
 //!
-//! A **mark** records that changes up to some position were seen unprotected, and ages while the node runs. The delay is the age of
-//! the oldest mark that the protection has not reached. It depends on no wall clock, and on no report about the job's own activity.
+//! A **mark** records that the changes up to some position were seen without protection. It ages while the node runs. The delay
+//! is the age of the oldest mark whose position is still unprotected. It therefore depends neither on the wall clock nor on what
+//! the job reports about itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,7 +11,8 @@ use cairn_admin_api::api::verdict::Protection;
 use cairn_core::MonotonicTime;
 use serde::{Deserialize, Serialize};
 
-/// A backlog records this many marks within one threshold period. Their spacing bounds the error of a measured delay.
+/// The threshold is the delay at which a protection counts as lapsed. This many marks are recorded within that time, so a
+/// measured delay is accurate to this fraction of the threshold.
 const MARKS_PER_THRESHOLD: u32 = 32;
 const MARKS_MAX: usize = 2 * MARKS_PER_THRESHOLD as usize;
 
@@ -50,7 +52,7 @@ impl Delays {
         }
     }
 
-    /// Returns the delay of one backup, replica or drive.
+    /// Records a sample of one backup, replica or drive, and returns its current delay.
     pub(super) fn observe(
         &mut self,
         protection: Protection,

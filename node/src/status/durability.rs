@@ -70,7 +70,7 @@ pub(super) fn estimate(
         _ => (OPERATOR_SECONDS, drive_bytes),
     };
     let nodes = healthy.iter().map(|drive| &drive.node).collect::<BTreeSet<_>>().len().max(1);
-    // A rebuilt chunk goes to the node that lost it, or to one without a chunk of the stripe.
+    // The number of nodes that can receive rebuilt chunks: the node that lost the chunk, and those without a chunk of the stripe.
     let targets = nodes.saturating_sub(width) as u64 + 1;
     let assumed =
         (ASSUMED_RATE_PER_DRIVE * healthy.len() as u64).min(ASSUMED_RATE_PER_NODE * targets).min(ASSUMED_RATE_MAX);
@@ -78,7 +78,8 @@ pub(super) fn estimate(
     let rate = report.rebuild_bytes_per_second.unwrap_or(assumed).min(limit).max(1);
     let rebuild_seconds = bytes.div_ceil(rate);
 
-    // While nothing is degraded, the least margin is the tolerance of the weakest geometry in use.
+    // If nothing is degraded, the smallest margin equals the tolerance of the weakest geometry that really holds data, so use
+    // that.
     let has_failed = |drive: &Drive| drive.has_failed() && drive.chunks > 0;
     let is_degraded = status.data.stripes_degraded > 0 || status.drives.iter().any(has_failed);
     let tolerance = if is_degraded { weakest } else { margin };
@@ -155,7 +156,7 @@ fn on_disks(chain: Chain, disks: usize, shared_disks: &[usize], survives_a_disk:
     Chain { drives, drives_per_domain: 1.0, width: chain.width.min(drives), tolerance, rebuild_seconds, ..chain }
 }
 
-/// What follows if the largest of the healthy drives fails.
+/// How the cluster would heal if the largest of its healthy drives failed.
 fn healing(
     status: &ClusterStatus,
     report: HealingReport,
@@ -187,7 +188,7 @@ fn healing(
     }
 }
 
-/// Rounds down.
+/// The number of nines of durability for this probability of loss, rounded down.
 fn nines(probability: f64) -> u8 {
     (-probability.log10()).clamp(0.0, f64::from(NINES_MAX)) as u8
 }

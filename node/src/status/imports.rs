@@ -27,7 +27,7 @@ use crate::imports::{Imports, TAKEOVER_ADDRESS, TAKEOVER_TARGET};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A disk that hangs must not delay a start or a status for longer.
+/// Bounds the comparison with MinIO's files, so that a hung disk cannot block a start or a status request.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn compare_takeover(imports: &Imports, recorded: &TakeoverRow) -> Result<Vec<String>, cairn_minio_drives::Error> {
@@ -132,7 +132,8 @@ impl StatusService {
                 "nothing is pruned during a recovery, or while the cluster may not write to its external backup",
             ));
         }
-        // A backup beside MinIO's files, which release 0.2.0 accepted, does not count as a second copy of the keys.
+        // A backup that is stored on one of MinIO's drives, which release 0.2.0 allowed, does not count as a second copy of the
+        // keys.
         let is_on_drive = |url: &str| url.starts_with('/') && takeover::require_outside_data(url.as_ref()).is_err();
         if self.imports.has_keys_only_on_drive()
             && (external.progress.last.is_none() || external.destination.is_some_and(|to| is_on_drive(&to.url)))

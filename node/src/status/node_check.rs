@@ -47,7 +47,7 @@ async fn check(
             Ok(info) => info,
             Err(error) => return NodeCheck { problem: Some(ProbeError::from(error).to_string()), ..check },
         };
-        // The node read its clock at some point between the request and the response.
+        // The other node read its clock between the request and the response, so compare it with the midpoint.
         let local_ms = sent_ms.midpoint(clock.wall().as_millis());
         check.clock_offset_ms = (info.wall_ms > 0).then(|| info.wall_ms.cast_signed() - local_ms.cast_signed());
         check.tls = Some(peer_tls(info.transport_security));

@@ -72,7 +72,7 @@ pub fn read(
         nodes.push(Node { drives, ..node(id, row, liveness, info, member, leader) });
     }
     nodes.sort_by(|a, b| {
-        // By machine first: the S3 address of a node that is down may be unknown.
+        // Sort by name, and then by IP address before the S3 endpoint, which may be unknown for a node that is down.
         let place = |node: &Node| {
             let address = node.address.as_ref().and_then(|address| address.parse::<SocketAddr>().ok());
             (address.map(|address| address.ip()), node.s3.as_ref().map(|s3| (s3.len(), s3.clone())), address)
@@ -84,7 +84,7 @@ pub fn read(
     Ok((MetadataRedundancy { leader_zone, ..metadata(log, target, leader) }, nodes))
 }
 
-/// Leaves the margins to the verdict.
+/// Describes the log and the voters. The margins are left unset, and are filled in from the verdict.
 fn metadata(log: &MetadataStatus, target: usize, leader: Option<NodeId>) -> MetadataRedundancy {
     let quorum = &log.log.epoch.quorum;
     let excluded = log.log.failures.iter().map(|failure| {

@@ -41,14 +41,15 @@ use crate::peers::view::ClusterView;
 /// What a node's repair daemon knows. Only the repair leader's daemon has scanned the drives.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct RepairReport {
-    /// Has no verdict yet.
+    /// The status, without a verdict.
     status: ClusterStatus,
     damage: Damage,
     /// The drives that did not respond to the last scan.
     unresponsive: BTreeSet<DriveId>,
     faults_waiting: usize,
     healing: Option<HealingReport>,
-    /// Whether the last scan found damaged chunks, and knew all bad blocks and the present states of the drives.
+    /// Whether the last scan found damaged chunks, and is still up to date: no bad block was found and no drive has changed its
+    /// state since.
     #[serde(default)]
     has_scanned_blocks: bool,
 }
@@ -78,7 +79,7 @@ impl StatusService {
         let Some((cluster, leader)) = leader else { return Ok((self.local_report().await?, None)) };
         match request_report(cluster, leader).await {
             Ok(mut report) => {
-                // The margins must include every acknowledged stripe, which needs a linearizable read.
+                // Use a linearizable read, so that the margins computed afterwards cover every acknowledged stripe.
                 report.damage.merge(&Damage::reported(&self.damage, &self.client.read().await?).await?);
                 report.faults_waiting += self.faults.waiting();
                 Ok((report, None))
@@ -129,7 +130,8 @@ impl StatusService {
         conditions.damage = self.remember(damage, status.data.as_of_index.is_some());
         conditions.disks = verdict::shared_disks(&reports);
         let mut margins = self.margins.margins(&conditions).await?;
-        // The margins count a damaged chunk as wholly missing. Clamp them at zero: the scan decides what is unreadable.
+        // The margins count a damaged chunk as wholly missing, so they can be negative although the other blocks still suffice.
+        // If the scan has examined the bad blocks, it decides what is unreadable, so clamp the margins at zero.
         if has_scanned_blocks && !status.drives.iter().any(|drive| drive.has_failed()) {
             margins.iter_mut().flatten().for_each(|(_, margin)| margin.drives = margin.drives.max(0));
         }
@@ -198,7 +200,8 @@ impl StatusService {
         Ok(())
     }
 
-    /// The report of each node that responds, by its id. Marks the nodes as suspect that seem alive but were not probed.
+    /// The storage report of each node that responds, by node id. A node that the repair leader calls alive, but that this node's
+    /// gossip does not, is marked as suspect.
     fn storage_reports(&self, nodes: &mut [Node], probes: &Probes) -> BTreeMap<String, StorageReport> {
         let cluster = self.cluster_view.as_ref();
         let mut reports = BTreeMap::new();
@@ -255,7 +258,8 @@ impl StatusService {
         Ok(None)
     }
 
-    /// Keeps the known damage until another reconciliation scan has finished, so that it survives a change of repair leader.
+    /// Returns all known damage. The result of a reconciliation scan replaces what was known; any other report only adds to it,
+    /// so that damage is not forgotten while a new repair leader has not scanned yet.
     fn remember(&self, damage: Damage, is_from_scan: bool) -> Damage {
         let mut known = self.earlier.known_damage.lock();
         if is_from_scan {
@@ -288,7 +292,8 @@ impl StatusService {
         }
     }
 
-    /// The ages are measured on monotonic clocks, so they are right even if the wall clocks of the nodes differ.
+    /// Records since when each drive has failed and each node is down. The times are derived from ages on monotonic clocks, so
+    /// they are right even if the wall clocks of the nodes differ.
     fn record_failure_times(&self, status: &mut ClusterStatus, reports: &BTreeMap<String, StorageReport>) {
         let now_ms = status.as_of_ms;
         for drive in status.drives.iter_mut().filter(|drive| drive.has_failed()) {
@@ -305,7 +310,8 @@ impl StatusService {
         }
     }
 
-    /// Adds drive failures that the repair leader's requests missed, but the drive's node, this node or repair's scan has seen.
+    /// Marks drives as failed that look healthy to the repair leader, but whose own node, this node or the last scan has seen
+    /// them fail.
     fn record_failures(
         &self,
         status: &mut ClusterStatus,

@@ -27,7 +27,8 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// than two weeks before it expires.
 const TWO_WEEKS: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// The default threshold for a backup's delay is at least this many backup intervals. A restore point takes about eight.
+/// The default threshold for a backup's delay is at least this many backup intervals, because a change normally needs about eight
+/// to become part of a restore point.
 const BACKUP_INTERVALS: u32 = 12;
 
 impl StatusService {
@@ -41,7 +42,8 @@ impl StatusService {
         }
     }
 
-    /// Updates the delays of the backups and replicas, and stores the former in `backups`. Contacts no other node.
+    /// Updates the delays of the backups and replicas, and returns the protections that have lapsed. Also stores each backup's
+    /// delay in `backups`. Contacts no other node.
     pub fn check_copies(&self, rows: &impl RowSource, backups: &mut [BackupStatus]) -> Result<Vec<Lapse>, RowError> {
         let mut lapses = Vec::new();
         if RecoveryRow::is_drill(rows)? {
@@ -62,14 +64,16 @@ impl StatusService {
         let threshold = self.threshold(&settings, Protection::Backup);
         for backup in backups {
             let mut sample = backup_sample(backup, latest);
-            // While the first sweep is blocked, uploads of new writes must not count as its progress.
+            // The first sweep cannot end while an excluded bucket is being forked into one that is backed up. New writes are
+            // still uploaded then, which must not count as progress of the first upload.
             if sample.first_upload.is_some() && backup.data.is_some() && cairn_offsite::is_excluded_bucket_forked(rows)?
             {
                 sample.first_upload = None;
             }
             let delay = delays.observe(Protection::Backup, &backup.target.to_string(), sample, threshold);
             backup.data.iter_mut().for_each(|data| data.behind_seconds = delay.as_secs());
-            // A backup that has lost its location or its data lapses at once, because not even an older point is complete.
+            // A backup lapses at once if another cluster has taken its location, or if it has lost data: not even an older
+            // restore point can then be relied on.
             backup.lapsed = delay > threshold || backup.displaced || has_lost_data(backup);
             lapses.extend(backup.lapsed.then(|| backup_lapse(backup, delay)));
         }

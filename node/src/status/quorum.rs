@@ -71,11 +71,9 @@ pub fn report_body(report: Result<NoQuorumReport, RowError>) -> Bytes {
 /// The parts of a node that work without a quorum.
 #[derive(Debug, Clone, Copy)]
 pub struct LocalState<'a> {
-    /// Its log and rows.
     pub node: &'a MetadataNode,
-    /// Its connections to the other nodes.
     pub cluster_view: &'a ClusterView,
-    /// The drives that it has connected to so far.
+    /// The drives that this node has connected to so far.
     pub drives: &'a Drives,
     pub local_drives: &'a LocalDrives,
     pub clock: &'a dyn Clock,
@@ -152,7 +150,7 @@ impl LocalState<'_> {
         })
     }
 
-    /// The ids of the voters that only other voters can reach.
+    /// The ids of the voters that are running, as other voters confirm, but that have no connection to this node.
     async fn running_but_unreachable(&self, nodes: &[Node]) -> Vec<String> {
         let own = self.cluster_view.local.node;
         let asked =

@@ -15,7 +15,8 @@ use cairn_state_machine::{Row, RowError, RowSource};
 
 use crate::drives::names::Names;
 
-/// `status` is complete except for the recovery. `repair` has no findings unless this node is the repair leader.
+/// Describes the recovery, if there was one. `status` must be complete except for that. `repair` has findings only on the repair
+/// leader.
 pub(super) fn build(
     rows: &impl RowSource,
     status: &ClusterStatus,
@@ -168,7 +169,8 @@ fn blockers(recovery: &Recovery, status: &ClusterStatus, has_lost_packs: bool) -
     blockers
 }
 
-/// `GENERATION.CHUNKS.WRITE.WRITE`, with the last unknown write of each session.
+/// The token that confirms `cairn recover finish`: the generation, the number of quarantined chunks, and the last quarantined
+/// write of each session, joined by dots.
 fn token(generation: LogIndex, report: &AdoptionReport) -> String {
     let writes = report.quarantine.sessions.iter();
     writes.fold(format!("{generation}.{}", report.quarantine.chunks()), |token, (&session, found)| {
@@ -176,7 +178,7 @@ fn token(generation: LogIndex, report: &AdoptionReport) -> String {
     })
 }
 
-/// The writes up to which a token purges the quarantine.
+/// The last write of each session that a token names. Finishing purges the quarantine up to these writes.
 pub fn purged_writes(token: &str) -> Option<Vec<WriteId>> {
     token.split('.').skip(2).map(|write| write.parse().ok()).collect()
 }

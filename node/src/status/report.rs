@@ -118,8 +118,8 @@ fn is_replaced(row: &DriveRow, all: &BTreeMap<DriveId, DriveRow>) -> bool {
     row.state == topology::DriveState::Lost && all.values().any(is_successor)
 }
 
-/// The drives to show: not those that are removed, from before a restore, or replaced and rebuilt. The last check is needed
-/// because only a standalone server removes replaced drives.
+/// The drives that the status shows. It omits removed drives, drives from before a restore, and replaced drives whose chunks are
+/// rebuilt. The last kind must be filtered here, because only a standalone server marks them as removed.
 pub(super) fn listed_drives(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
     let all = cairn_repair::scan::drive_states(rows)?;
     let mut listed = BTreeMap::new();
@@ -241,7 +241,7 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
     Ok(total)
 }
 
-/// Takes `paused` from the metadata, so that a pause or resume shows before the daemon has noticed it.
+/// Marks a job as blocked if it is paused. The pause is read from the metadata, so it shows before the daemon has noticed it.
 fn job(job: RepairJob, paused: bool, paused_jobs: &PausedJobsRow) -> RepairJob {
     let name = job.kind.job().name;
     let moves_data = job.kind != RepairJobKind::Collect && job.chunks_left > 0;

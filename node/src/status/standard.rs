@@ -29,9 +29,9 @@ const SAMPLE_STRIPES_MAX: usize = 16 * 1024;
 #[derive(Default)]
 struct Sample {
     stored_bytes: u64,
-    /// The chunks of the stripes that would be re-encoded.
+    /// The stored size, with parity, of the stripes that would be re-encoded.
     replaced_bytes: u64,
-    /// Their data, without parity.
+    /// The size of those stripes without parity.
     data_bytes: u64,
     stripe_bytes_max: u64,
     has_parity: bool,
@@ -63,7 +63,7 @@ impl Sample {
     }
 }
 
-/// Whether repair re-encodes an intact stripe.
+/// Whether repair would re-encode an intact stripe from the geometry `from` to `to`.
 fn improves(from: Geometry, to: Geometry) -> bool {
     to.tolerance() > from.tolerance() || (to.tolerance() == from.tolerance() && to.k() > from.k())
 }
@@ -75,9 +75,10 @@ struct Filesystem {
     replaced_bytes: u64,
 }
 
-/// The change to the `requested` geometry, or else to the recommended one if that is better.
+/// Plans the change to the `requested` geometry. Without one, plans the change to the recommended geometry, if that gains
+/// redundancy or capacity.
 pub async fn plan(service: &StatusService, requested: Option<Geometry>) -> Result<StandardPlan> {
-    // A drive may just have been added, so the linearizable read precedes the probes of the drives.
+    // Do the linearizable read before asking for the drives' free space, so that a drive that was just added is included.
     let view = service.client.read().await?;
     let layout = Layout::read(&view)?;
     let space = of_standard(&layout, service.drive_space().await?);
@@ -205,7 +206,7 @@ fn lack_of_space(
     names: &Names,
 ) -> Option<String> {
     let Reencoding { to, data_bytes, .. } = *work;
-    // Only a wider stripe relieves a full drive.
+    // Re-encoding frees space on a full drive only if the new stripes are wider, so that each chunk is smaller.
     let is_wider = to.k() > from.k();
     let make_space = format!("Delete objects or add a drive with {ADD_DRIVE}");
     match forecast(work, outlooks) {

@@ -18,7 +18,7 @@ use cairn_state_machine::{Row, RowError, RowSource};
 
 const PAUSED: &str = "paused, because another copy of this cluster uses the external backup; see `cairn backup status`";
 
-/// Counts up to `lag_limit` pending changes.
+/// The state of one consumer. At most `lag_limit` of its pending changes are counted.
 pub fn consumer(
     rows: &impl RowSource,
     ((bucket, target), row): (ConsumerId, ConsumerRow),
@@ -52,7 +52,8 @@ pub fn consumer(
     })
 }
 
-/// A paused consumer sends nothing and does not check its replica, so it must not be reported as sending or up to date.
+/// Why the consumer is paused, if it is. It then sends nothing and does not check its replica, so the status must not show it as
+/// sending or up to date.
 fn pause_reason(rows: &impl RowSource, consumer: &ConsumerRow) -> Result<Option<String>, RowError> {
     if consumer.is_replication() && BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced() {
         return Ok(Some(PAUSED.to_owned()));

@@ -35,13 +35,13 @@ const LOST_ROWS_REMEDY: &str = "Keep all drives attached. Do not delete or uploa
 pub(super) struct Observations<'a> {
     /// The nodes and drives after all probes, and the counts of the last reconciliation scan.
     pub status: &'a ClusterStatus,
-    /// What the stripes survive with the failures in `status`. `None` if they have not been counted yet.
+    /// How many further failures the stripes survive, given those in `status`. `None` if they have not been counted yet.
     pub margins: Option<Margins>,
     /// The storage class and the geometry of each profile.
     pub profiles: BTreeMap<ProfileId, (String, Geometry)>,
     /// The buckets whose data is being moved to another profile.
     pub profile_changes: Vec<(String, ProfileId)>,
-    /// By node id. A node that does not respond has none.
+    /// The report of each node that responds, by node id.
     pub reports: BTreeMap<String, StorageReport>,
     /// The result of [`shared_disks`].
     pub disks: BTreeMap<DriveId, DriveId>,
@@ -57,9 +57,9 @@ pub(super) struct Observations<'a> {
     /// Why STANDARD, which has no parity, should not be changed to [`first_parity`] yet.
     pub parity_obstacle: Option<String>,
     pub witness_problem: Option<WitnessProblem>,
-    /// Only those of the answering node.
+    /// The hung drives of the node that produces this verdict. Those of other nodes are not included.
     pub hung_drives: Vec<DriveId>,
-    /// Drives that were lost during the last scan, and work again. Readers use them.
+    /// Drives that were in the state lost during the last scan, and work again, so that reads can use them.
     pub returning_drives: Vec<DriveId>,
     /// Whether the log entry that was proposed to wake an idle server's drives is overdue.
     pub is_log_stalled: bool,
@@ -88,8 +88,8 @@ impl Findings {
         self.0.push(SafetyFinding { subject: Some(id.to_owned()), ..SafetyFinding::new(kind, Degraded, message) });
     }
 
-    /// Adds a finding that normally results from a failed node or drive. Unreadable data is not marked as an effect, so that a
-    /// summary never omits it.
+    /// Adds a finding that normally results from a failed node or drive, and marks it as an effect, which a summary may omit. A
+    /// finding worse than `AtRisk`, such as unreadable data, is never marked.
     fn add_effect(&mut self, kind: FindingKind, level: SafetyLevel, message: String) {
         self.0.push(SafetyFinding { is_effect: level <= AtRisk, ..SafetyFinding::new(kind, level, message) });
     }
@@ -160,14 +160,16 @@ impl Observations<'_> {
         self.margins.iter().flatten().map(|(&(profile, geometry), &margin)| (profile, geometry, margin))
     }
 
-    /// Uses only the current Raft leader's report: a former leader whose log hangs may not know that it was replaced.
+    /// Whether the node is a voter that acknowledges no entries. Only the current Raft leader's report is used, because a former
+    /// leader whose log hangs may not know that it was replaced.
     fn is_silent_voter(&self, node: &Node) -> bool {
         let leader = self.status.nodes.iter().find(|node| node.is_leader);
         let log = leader.and_then(|leader| self.reports.get(&leader.id)?.log.as_ref());
         log.is_some_and(|log| log.silent_voters.iter().any(|voter| voter.to_string() == node.id))
     }
 
-    /// Whether there is no Raft leader to report the silent voters. A leader that sent no report gets a separate finding.
+    /// Whether the cluster has no Raft leader at present, so that it is unknown which voters work. A leader that merely sent no
+    /// report does not count: it gets a finding of its own.
     fn is_electing(&self) -> bool {
         let has_stepped_down = |leader: &String| {
             self.reports.get(leader).and_then(|report| report.log.as_ref()).is_some_and(|log| !log.is_leader)
@@ -409,7 +411,8 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
         for (_, geometry, margin) in weaker().filter(|(profile, ..)| profile == id) {
             let message = format!("{class} is {wanted}, but some of its data is still stored as {geometry}");
             if margin.drives < 0 || only_lost_remain || (seen.plain_copies.is_some() && wanted.fit(usable).is_none()) {
-                // Give no remedy here, because the finding about unreadable or new data already has it.
+                // Give no remedy here, because another finding, about unreadable data or the redundancy of new data, already
+                // gives it.
                 findings.add_effect(FindingKind::BelowProfile, shortfall(margin.drives), message);
             } else {
                 findings.add_with_remedy(FindingKind::BelowProfile, shortfall(margin.drives), message, remedy(*wanted));
@@ -521,7 +524,8 @@ fn check_disks(seen: &Observations<'_>, findings: &mut Findings) {
     findings.add_with_remedy(FindingKind::SharedDisk, level, message, remedy);
 }
 
-/// Maps each drive that shares a disk to the first drive of its group. A drive that spans disks joins their groups.
+/// Groups the drives that share a disk, and maps each of them to one drive that represents its group. A drive that spans several
+/// disks merges their groups.
 pub(super) fn shared_disks(reports: &BTreeMap<String, StorageReport>) -> BTreeMap<DriveId, DriveId> {
     let (mut first_on_disk, mut groups) = (BTreeMap::new(), BTreeMap::new());
     for (&drive, disks) in reports.values().flat_map(|report| &report.disks) {

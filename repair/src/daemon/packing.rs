@@ -40,7 +40,7 @@ impl Packing {
         let mut step = Step::Idle;
         let mut failures = Vec::new();
         for done in inline::fill_stripes(rewriter).await? {
-            // This is zero if all extents were moved or deleted concurrently. The local rows will catch up.
+            // No extent was packed if all were moved or deleted concurrently, and the local rows do not show that yet.
             if done.extents > 0 {
                 let packed = Amount { chunks: done.extents, bytes: done.bytes };
                 status.jobs().record_done(RepairJobKind::Pack, packed, clock.elapsed());

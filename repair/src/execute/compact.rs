@@ -16,8 +16,8 @@
 //! - **Small**: at most 1 MiB is live. Every stripe costs a row, plus a record and an index entry on each drive, whatever
 //!   its size. Merging reduces the stripe count each time, so it terminates.
 //!
-//! The candidates come from a `queue` of the stripes that have changed. They are compacted at a regular interval, so that a stripe
-//! whose objects are all being deleted is not rewritten first, or as soon as there are many.
+//! The candidates come from a `queue` of the stripes that have changed. They are compacted as soon as there are many, and
+//! otherwise only at a regular interval. The delay avoids rewriting a stripe whose remaining objects are about to be deleted too.
 //!
 //! Compaction waits while chunks are being rebuilt. It skips degraded stripes, because degraded reads are expensive.
 //!
@@ -52,7 +52,7 @@ use crate::status::jobs::{Amount, RepairJobKind};
 use crate::throttle::Urgency;
 use crate::throttle::headroom::Headroom;
 
-/// A stripe is sparse if at least one part in this many is dead.
+/// A stripe is sparse if at least `1 / DEAD_DIVISOR` of its written bytes is dead.
 const DEAD_DIVISOR: u64 = 3;
 
 const SMALL_BYTES_MAX: u64 = MIB;
@@ -70,10 +70,10 @@ const TINY_MERGED_MIN: usize = 16;
 /// With this many stripes to rewrite, compaction is behind: it runs batches concurrently, and does not pause between them.
 const BACKLOG_STRIPES: usize = 4 * MANY_SMALL_STRIPES;
 
-/// After a pass that compacted nothing, the next urgent one waits this many times as long as it took.
+/// After a pass that compacted nothing, the next urgent pass waits for this many times the duration of that pass.
 const IDLE_BACKOFF_FACTOR: u32 = 10;
 
-/// A smaller change of the drives' free space is no reason for another pass.
+/// Free space is compared in units of this size, so that a tiny change does not start another urgent pass.
 const FREE_GRAIN_BYTES: u64 = 256 * KIB;
 
 const NO_SPACE: &str = "too few drives have free space for the rewritten stripes";
@@ -167,8 +167,8 @@ pub fn is_sparse(written: u64, live: u64) -> bool {
     written.saturating_sub(live) * DEAD_DIVISOR >= written
 }
 
-/// Takes the stripes that go into one new stripe when each drive has `space` bytes free. Together they use at most half of it,
-/// because the size is an estimate; a single stripe may use all of it.
+/// Removes from `waiting` the stripes to rewrite as one batch, given `space` free bytes on each drive. Several stripes together
+/// may use at most half of `space`, because their new size is an estimate; a single stripe may use all of it.
 fn take_fitting(waiting: &mut Vec<Reshape>, space: u64) -> Vec<Reshape> {
     let mut used = 0;
     let fits = |stripe: &mut Reshape| {
@@ -260,7 +260,7 @@ impl Compaction {
     /// Returns whether the next pass should follow at once.
     async fn pass_if_due(&mut self, cx: &Context, cursor: &mut ScanCursor) -> bool {
         let RewriteContext { config, clock, status, .. } = &self.context;
-        // A cursor before the first pass means that an earlier daemon left its scan unfinished. Resume the scan at once.
+        // A cursor that is set before the first pass means that an earlier daemon left its scan unfinished. Resume it at once.
         if self.last_ended.is_none() && cursor.0.is_some() {
             self.last_regular = None;
         }
@@ -268,7 +268,7 @@ impl Compaction {
         let is_dormant = self.context.stripes.client.idle().is_dormant();
         let regular = self.last_regular.is_none_or(|at| started.since(at) >= config.compact_interval && !is_dormant);
         let regular = regular || self.queue.lock().get(List::Sparse).len() >= PLAN_RESHAPES_MAX;
-        // Rows that cannot be read are reported by the regular pass.
+        // Ignore a failure to read the rows here. The next regular pass reads them too, and reports the error.
         let state = self.urgent_state(cx, self.lacks_space).ok().flatten();
         let has_changed = state.is_some() && (state != self.scanned || cursor.0.is_some());
         let has_rested = self.last_ended.is_none_or(|at| started.since(at) >= self.backoff);
@@ -324,7 +324,8 @@ impl Compaction {
         for stripe in &candidates.sparse {
             self.queue.lock().add(List::Sparse, stripe.stripe);
         }
-        // Stripes of tiny objects look sparse. List them as small too, so that many of them are merged before the regular pass.
+        // A stripe of tiny objects looks sparse, because its table of contents counts as dead space. List it as small too, so
+        // that it can be merged without waiting for the regular pass.
         let tiny = candidates.sparse.iter().filter(|it| is_small(it.extents, it.row.shape.data_bytes()));
         for stripe in candidates.small.iter().chain(tiny) {
             self.queue.lock().add(List::Small, stripe.stripe);
@@ -356,7 +357,7 @@ impl Compaction {
         Ok(intact)
     }
 
-    /// The batches of small stripes that are worth merging. Once there are none, no rows are read until the list grows.
+    /// The batches of small stripes that are worth merging. After an empty result, reads no rows until a small stripe is added.
     async fn plan_merges(&self) -> Result<Vec<Vec<Reshape>>, RowError> {
         if !self.queue.lock().has_new_small {
             return Ok(Vec::new());
@@ -384,7 +385,8 @@ impl Compaction {
         result.map(|_| self.context.status.progress().stripes_compacted > before)
     }
 
-    /// If compaction is urgent and may run: what its outcome depends on, the rows and the free space.
+    /// The inputs that determine the outcome of an urgent pass: the log index and the free space. `None` if compaction is not
+    /// urgent or may not run.
     fn urgent_state(&self, cx: &Context, lacked_space: bool) -> Result<Option<(LogIndex, u64)>, RepairError> {
         if !self.may_run(cx, true)? {
             return Ok(None);
@@ -420,8 +422,8 @@ impl Compaction {
         Ok(())
     }
 
-    /// Compacts the candidates, and returns whether space was lacking. Only a regular pass merges small stripes, which frees almost
-    /// nothing.
+    /// Compacts the candidates, and returns whether some did not fit in the free space. Only a regular pass merges small stripes,
+    /// because merging frees almost no space.
     async fn pass(
         &self,
         cx: &Context,
@@ -446,8 +448,8 @@ impl Compaction {
         result
     }
 
-    /// Returns the stripe if its table of contents confirms that it is sparse. What looked like dead space may be the table
-    /// itself.
+    /// Returns the stripe if its table of contents confirms that it is sparse. The rows alone cannot show that, because the bytes
+    /// that are not live include the table of contents itself.
     async fn confirm(&self, planned: &Reshape) -> Option<Reshape> {
         let stripe = planned.stripe;
         let toc = read_toc(&self.context.stripes.reader, stripe, &planned.row).await;
@@ -465,7 +467,7 @@ impl Compaction {
         None
     }
 
-    /// Rewrites batches until it is interrupted. Returns whether space was lacking.
+    /// Rewrites the batches until all are done or compaction must yield. Returns whether some did not fit in the free space.
     async fn execute(&self, cx: &Context, planned: Vec<Vec<Reshape>>, urgent: bool) -> Result<bool, RepairError> {
         let RewriteContext { stripes, status, clock, config, rewriter, .. } = &self.context;
         let is_behind = planned.iter().map(Vec::len).sum::<usize>() >= BACKLOG_STRIPES;
@@ -500,8 +502,8 @@ impl Compaction {
                     cx.report(&Step::More);
                 }
                 for error in pipeline.failures.drain(..) {
-                    // Give up only on this profile and geometry, since others may use other drives. An unreadable stripe blocks
-                    // nothing.
+                    // After a failure, skip only the remaining batches of this profile and geometry, because other batches may
+                    // use other drives. An unreadable source stripe says nothing about the target drives, so it skips no batch.
                     if !matches!(error, RepairError::Undecodable { .. } | RepairError::IncompleteToc { .. }) {
                         stuck.insert((batch[0].row.profile(), batch[0].to));
                     }

@@ -18,13 +18,13 @@ use crate::status::StatusTracker;
 use crate::throttle::peers::{RepairPeers, WorkerError};
 use crate::throttle::{RateLimiter, Urgency};
 
-/// Each call occupies one of the connections to the node.
+/// The maximum number of concurrent calls to one node. Each call occupies one of the connections to that node.
 const CALLS_MAX: usize = 4;
 
 /// The tasks that one node runs at a time, if its memory allows.
 pub(super) const NODE_TASKS_MAX: usize = CALLS_MAX * BATCH_TASKS_MAX;
 
-/// Covers a task's steps and its wait for memory.
+/// Long enough for the steps of a task, plus its wait for memory on the worker.
 pub const BATCH_TIMEOUT: Duration = STEP_TIMEOUT.saturating_mul(3);
 
 type Reply = oneshot::Sender<Result<(), TaskError>>;
@@ -45,8 +45,8 @@ pub(super) struct Dispatcher {
     queues: Mutex<BTreeMap<NodeId, NodeQueue>>,
 }
 
-/// The size of a call's next batch, chosen so that all `calls` together keep their share of the `usual` tasks in flight. Zero
-/// ends the call.
+/// The size of the next batch for one of a node's `calls` concurrent calls. A node normally runs `usual` tasks at a time, and
+/// throttling divides that by `share_divisor`. Zero means that there are too many calls, and this one should end.
 pub fn batch_tasks(usual: usize, share_divisor: u32, calls: usize) -> usize {
     match usual.div_ceil(share_divisor as usize) {
         _ if share_divisor == 1 => BATCH_TASKS_MAX,
@@ -61,7 +61,7 @@ impl Dispatcher {
         Arc::new(Self { local, peers, faults, status, limiter, queues: Mutex::default() })
     }
 
-    /// The nodes that have fallen well behind.
+    /// The nodes with a long queue of waiting tasks. New moves avoid them if possible.
     pub fn overloaded(&self) -> Vec<NodeId> {
         let queues = self.queues.lock();
         queues.iter().filter(|(_, queue)| queue.waiting.len() >= 3 * NODE_TASKS_MAX).map(|(node, _)| *node).collect()
@@ -80,7 +80,8 @@ impl Dispatcher {
         queue.waiting.push_back((task, reply, urgency));
         if queue.calls < CALLS_MAX {
             queue.calls += 1;
-            // A panic fails the batch. Restart the task then, or `queue.calls` would count it forever.
+            // A panic fails only the current batch. Restart the sender afterwards, or `queue.calls` would count a dead sender
+            // forever.
             let dispatcher = self.clone();
             let start = move || dispatcher.clone().send_batches(node);
             tokio::spawn(restarting("chunk moves", std::future::pending::<()>(), start));

@@ -16,19 +16,19 @@ use std::sync::atomic::{AtomicU8, Ordering};
 pub enum Failpoint {
     /// A chunk to be moved was read or decoded, and exists only in memory.
     ChunkMade,
-    /// It is on its new drive but not referenced.
+    /// The chunk is on its new drive, but no row references it.
     ChunkWritten,
-    /// It has been verified by reading it back.
+    /// The chunk has been verified by reading it back.
     ChunkReadBack,
-    /// Its new location is committed.
+    /// The chunk's new location is committed.
     ChunkMoved,
     /// Extents to be rewritten were read into memory.
     ExtentsRead,
-    /// They are on the drives as a new stripe that is not referenced.
+    /// The extents are on the drives as a new stripe, which no row references.
     StripeWritten,
     /// The stripe has been verified by reading it back.
     StripeReadBack,
-    /// Their new locations are committed.
+    /// The extents' new locations are committed.
     ExtentsMoved,
 }
 
@@ -41,7 +41,6 @@ static PANICS: AtomicU8 = AtomicU8::new(UNARMED);
 const UNARMED: u8 = u8::MAX;
 
 impl Failpoint {
-    /// All failpoints, in order.
     pub const ALL: [Self; 8] = [
         Self::ChunkMade,
         Self::ChunkWritten,

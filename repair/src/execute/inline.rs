@@ -36,8 +36,8 @@ pub async fn fill_stripes(rewriter: &Rewriter) -> Result<Vec<Rewritten>, RowErro
     Ok(join_all(rewrites.iter().map(|rewrite| rewriter.run(rewrite))).await)
 }
 
-/// Selects inline extents for up to `count` full stripes of the first extent's profile, or for one partial stripe if there are
-/// too few.
+/// Selects inline extents for up to `count` full stripes, all of the first extent's profile. If that profile has too few extents
+/// to fill a stripe, selects them for one partial stripe.
 fn select(rows: &impl RowSource, count: usize) -> Result<Vec<Rewrite>, RowError> {
     let mut full = Vec::new();
     if due(rows)?.chunks == 0 {

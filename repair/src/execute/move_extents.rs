@@ -54,15 +54,15 @@ pub struct Target {
 pub struct OutdatedExtent {
     /// `None` if it is inline.
     stripe: Option<StripeId>,
-    /// The entry has an origin only if the extent is the whole object. Otherwise the full entry must come from the stripe's table
-    /// of contents.
+    /// The extent's entry for the new stripe's table of contents. If the extent is not the whole object, `origin` is `None`, and
+    /// the entry must be read from the old stripe's table of contents instead.
     pub entry: TocEntry,
     is_large: bool,
 }
 
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// The extents of these profiles stay.
+    /// Extents that already have one of these profiles are not moved.
     pub(super) spared: BTreeSet<ProfileId>,
     /// Moving the extents of these profiles relieves a drive class that is nearly full.
     urgent: BTreeSet<ProfileId>,
@@ -105,7 +105,8 @@ impl Batch {
     ) -> Result<Option<u64>, RowError> {
         self.lookups += 1;
         let Some((attributes, content)) = version.object() else { return Ok(None) };
-        // Check the manifest's references: copies of a large object share it, while each extent still has one reference.
+        // Copies of a large object share its manifest, while each extent still has only one reference. Only the manifest's
+        // reference count therefore shows whether the extents are shared.
         let is_copied = match content {
             Content::Manifest(id) => ManifestRow::require(rows, id)?.state != ManifestState::Referenced(1),
             Content::Ranges(_) => false,
@@ -180,7 +181,7 @@ impl Batch {
 }
 
 impl RewriteContext {
-    /// The target with the geometry that new stripes get, or `None` if there are too few drives.
+    /// The target for moving a bucket's extents to `profile`, or `None` if the profile has too few drives for new stripes.
     pub fn target(&self, bucket: BucketId, profile: ProfileId) -> Result<Option<Target>, RowError> {
         Ok(self.rewriter.geometry(profile)?.map(|geometry| Target { bucket, profile, geometry }))
     }

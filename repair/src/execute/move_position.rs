@@ -51,7 +51,8 @@ pub struct Mover {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MoveReason<'s> {
     Planned(Priority),
-    /// The chunk is missing because it was moved after the recovered log index. The placement locates what may be its only copy.
+    /// Adoption: the chunk is missing because it was moved after the log index to which the metadata was recovered. The placement
+    /// says where the chunk is now, which may be its only copy.
     Adopt(&'s StripePlacement),
 }
 
@@ -63,7 +64,7 @@ impl MoveReason<'_> {
 
 impl Mover {
     pub async fn new(deps: &RepairDeps, stripes: &StripePlacer, copy_timeout: Duration) -> Result<Self, RepairError> {
-        // Also a read barrier: afterwards the local rows are at least as new as the plan's.
+        // This linearizable read also ensures that the local rows are at least as new as those from which the plan was made.
         let view = deps.client.read().await?;
         let (layout, zones) = (stripes.topology.layout()?, zones(&view)?);
         let place = |node| (zones.get(&node).cloned().unwrap_or_default(), node);
@@ -73,7 +74,7 @@ impl Mover {
         Ok(Self { deps, dispatcher, layout, places, nodes, copy_timeout, excluded_until: Mutex::default() })
     }
 
-    /// Shares the nodes' queues with a mover whose moves are still in flight.
+    /// Takes over the per-node task queues of an `earlier` mover, whose moves may still be in flight.
     pub(crate) fn succeeding(self, earlier: &Self) -> Self {
         Self { dispatcher: earlier.dispatcher.clone(), ..self }
     }
@@ -128,7 +129,8 @@ impl Mover {
         results
     }
 
-    /// Tries other target drives if a drive or its node fails. The repair stream's next round would choose the same drive again.
+    /// Moves a position, and tries other targets if a drive or its node fails. Leaving the retry to the repair stream's next
+    /// round would not help, because that round would choose the same drive again.
     async fn move_with_fallback(
         &self,
         stripe: StripeId,
@@ -226,8 +228,8 @@ impl Mover {
         target.ok_or(RepairError::NoDrive(stripe))
     }
 
-    /// The ring's choice in the stripe's drive class. Uses another class if the stripe's own has no drive left, or if its choice
-    /// would expose the stripe more to the loss of a zone or node.
+    /// Chooses a drive from the ring of the stripe's drive class. Falls back to the ring of all drives if the class has no usable
+    /// drive left, or if the drive from the class would make the stripe more vulnerable to the loss of a zone or node.
     fn next_drive(
         &self,
         stripe: StripeId,
@@ -242,7 +244,8 @@ impl Mover {
         Some(ring.and_then(next).filter(is_as_safe).unwrap_or(any))
     }
 
-    /// If `position` moved to `drive`: [chunks in its zone, chunks on its node, zone exposure, node exposure] of the stripe.
+    /// Rates a move of `position` to `drive`; lower is safer. Returns the number of the stripe's chunks in that drive's zone and
+    /// on its node, followed by the stripe's `Ring::exposure` to the loss of a zone and of a node.
     fn risks(&self, row: &StripeRow, position: u8, drive: DriveId) -> [u32; 4] {
         let mut drives: Vec<DriveId> = row.positions.iter().map(|placed| placed.drive).collect();
         drives[usize::from(position)] = drive;

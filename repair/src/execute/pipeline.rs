@@ -16,7 +16,7 @@ use crate::throttle::Urgency;
 /// A job's step should take about this long. It ends with an empty pipeline, so that the cursor can be stored.
 const STEP_DURATION: Duration = Duration::from_secs(30);
 
-/// Dropping it abandons the rewrites in flight, which leaves at most orphans.
+/// The rewrites that one job has in flight. Dropping the pipeline abandons them, which at worst leaves orphans.
 #[derive(Debug)]
 pub struct Pipeline<'a> {
     pub(super) context: &'a RewriteContext,

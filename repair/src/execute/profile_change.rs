@@ -108,9 +108,9 @@ struct Change {
     pending: PendingChange,
     /// The writes that began before the profile change and were still in flight at the last check.
     in_flight: InFlightWrites,
-    /// `in_flight` at the start of the current walk. `None` once the walk has found something or was interrupted.
+    /// `in_flight` at the start of the current walk. `None` once the walk has found outdated data or was interrupted.
     at_clean_start: Option<InFlightWrites>,
-    /// `in_flight` at the start of the last full walk that found nothing.
+    /// `in_flight` at the start of the last clean walk: a full walk that found no outdated data.
     at_last_clean_walk: Option<InFlightWrites>,
 }
 
@@ -136,8 +136,8 @@ impl BucketVisitor for ProfileChanges {
                 Some(known) => Change { in_flight, ..known },
                 None => Change { profile, pending, in_flight, at_clean_start: None, at_last_clean_walk: None },
             };
-            // After a clean walk, new outdated data can come only from the writes then in flight. Skip the bucket
-            // until one of them ends.
+            // After a walk that found no outdated data, more can come only from the writes that were in flight at its start. Skip
+            // the bucket until one of those writes ends.
             if change.at_last_clean_walk.as_ref() != Some(&change.in_flight) && !self.skipped.is_waiting(bucket) {
                 due.insert(bucket, Due { settings: u64::from(profile.0), period: None });
             }

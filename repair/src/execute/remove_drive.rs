@@ -6,7 +6,7 @@
 //! - A lost drive is removed once all its positions are rebuilt, but only if it was replaced on a standalone server: the
 //!   same log entry declared it lost and added another drive, or by a restore. Any other lost drive may return, and removal is irreversible.
 //!
-//! Neither waits for its garbage, which a backup may hold for a day.
+//! Removal does not wait until the drive's garbage is collected, because a backup may hold that garbage for a day.
 
 use cairn_metadata::Client;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};

@@ -40,7 +40,8 @@ pub struct RewriteContext {
 cairn_core::opaque_debug!(RewriteContext);
 
 impl RewriteContext {
-    /// Why rewrites must wait, or `None` if they may run. They wait during a recovery, when they would free no space.
+    /// Why rewrites must wait, or `None` if they may run. They wait during a disaster recovery, because the old stripes would not
+    /// be freed until it is finished.
     pub fn wait_reason(&self, cx: &Context) -> Result<Option<&'static str>, RepairError> {
         Ok(if !cx.may_continue() {
             Some(INTERRUPTED)

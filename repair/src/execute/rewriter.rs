@@ -62,11 +62,11 @@ pub struct Rewrite {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Destination {
-    /// As for a client's write, the geometry is narrowed to the usable drives.
+    /// The profile's geometry, narrowed to the usable drives as for a client's write.
     Fitted,
-    /// For endangered data: this geometry, on any drives that are usable.
+    /// Exactly this geometry, on any usable drives. Used for endangered data.
     Anywhere(Geometry),
-    /// This geometry. The extents are not moved if absent drives would force another class or fewer failure domains.
+    /// Exactly this geometry. The extents stay if unavailable drives would force another drive class or fewer failure domains.
     Spread(Geometry),
     /// The extents change their profile. They are not moved if the usable drives cannot provide its class and fault tolerance.
     NewProfile(Geometry),
@@ -102,7 +102,6 @@ pub struct Rewritten {
     pub failures: Vec<RepairError>,
 }
 
-/// The layout, and the node of each drive.
 #[derive(Debug)]
 struct DriveMap {
     layout: Arc<Layout>,
@@ -165,7 +164,7 @@ impl Rewriter {
         Ok(geometry.filter(|_| is_sufficient(layout, profile, None, nodes.keys().copied(), &usable)))
     }
 
-    /// The caller applies the rate limit.
+    /// Runs a rewrite without throttling; the caller must apply the rate limit.
     pub async fn run(&self, rewrite: &Rewrite) -> Rewritten {
         let mut done = Rewritten::default();
         if let Err(error) = Box::pin(self.try_run(rewrite, &mut done)).await {
@@ -194,7 +193,8 @@ impl Rewriter {
             // late writes from an abandoned attempt are never committed.
             let ticket = self.stripes.client.begin_write();
             let task = self.plan_task(rewrite, StripeId(ticket.id()), sources, &failed)?;
-            // Retries run locally, because another node may be cut off from healthy drives.
+            // Only the first attempt is delegated. Retries run on this node, in case the other node failed because it cannot
+            // reach the drives.
             let outcome = if attempt == 0 { self.delegate(&task).await? } else { Some(self.run_locally(&task).await) };
             if let Some(RewriteOutcome::Written(shape, offsets)) = &outcome {
                 match self.commit(rewrite, &task, *shape, offsets, done).await {
@@ -329,7 +329,8 @@ impl Rewriter {
         report.outcome
     }
 
-    /// The state machine checks that the drives and this session are still active (invariant 6).
+    /// Commits the new stripe and the extent moves. The state machine checks that the drives and this session are still active
+    /// (invariant 6).
     async fn commit(
         &self,
         rewrite: &Rewrite,

@@ -112,7 +112,7 @@ impl MoveWorker {
     async fn read(&self, task: &MoveTask) -> Result<ChunkRecord, TaskError> {
         let now = self.clock.wall();
         let read = |source| self.reader.rebuild_chunk(&task.sources, task.position, source, task.to.write, now);
-        // This falls back to decoding if the drive fails, but would wait forever if it hangs.
+        // `CopyOrDecode` falls back to decoding if the chunk's drive fails, but needs the timeout in case the drive hangs.
         if let Some(limit) = task.copy_timeout
             && let Ok(Ok(record)) = timeout(limit, read(ChunkSource::CopyOrDecode)).await
         {

@@ -54,7 +54,7 @@ impl ManifestSweeper {
             let full = scanned == SCANNED_MAX || ended.len() == ABANDONED_MAX;
             Ok(if full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
-        // Start over after the last header.
+        // If the scan reached the end of the table, the next call starts from the beginning.
         let full = scanned == SCANNED_MAX || ended.len() == ABANDONED_MAX;
         self.after = last.filter(|_| full);
         Ok(ended)

@@ -27,7 +27,8 @@ pub async fn condemn(client: &Client, orphans: &[Orphan]) -> Result<u64, RepairE
 #[derive(Debug)]
 pub(crate) struct OrphanSink {
     client: Client,
-    /// The number of orphans condemned, or the first error, which ends the proposals. The lock admits one drive at a time.
+    /// The number of orphans condemned so far, or the first error, after which nothing more is proposed. The lock is held while
+    /// proposing, so that the orphans of one drive are proposed at a time.
     condemned: Mutex<Result<u64, RepairError>>,
 }
 
@@ -43,7 +44,6 @@ impl OrphanSink {
         }
     }
 
-    /// The number of condemned orphans.
     pub fn finish(self) -> Result<u64, RepairError> {
         self.condemned.into_inner()
     }

@@ -1,8 +1,8 @@
 //! Decides which drives a daemon collects, and queues their garbage. No I/O besides reading rows.
 //!
-//! The garbage table is ordered by age, not by drive. Each drive therefore has its own cursor, and drives whose cursors are
-//! close share one scan. A slow or failed drive falls behind without stopping the others. The cursor is also a low-water
-//! key: new garbage has a higher log index than any that is due, so no row below it is read again.
+//! The garbage table is ordered by age, not by drive. Each drive therefore has its own cursor, and drives whose cursors are close
+//! share one scan. A slow or failed drive falls behind without stopping the others. New garbage cannot appear behind a cursor,
+//! because it has a higher log index than any garbage that is already due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -21,7 +21,7 @@ use crate::scan::{drive_states, scan_table};
 /// Chunks of one drive that are deleted before their rows are removed.
 pub const BATCH_CHUNKS: usize = 2 * DELETE_CANDIDATES_MAX;
 
-/// Leaves room for drives that have more garbage than others in the same range of keys.
+/// More than one batch, so that a drive with more garbage than the others can stay in a scan that it shares with them.
 const QUEUE_CHUNKS_MAX: usize = 2 * BATCH_CHUNKS;
 
 /// Rows scanned per call: about a millisecond's work.
@@ -87,7 +87,7 @@ impl GarbageQueues {
         Ok(())
     }
 
-    /// Whether an idle drive waits for [`Self::scan_page`].
+    /// Whether a drive that is not deleting a batch needs [`Self::scan_page`] to refill its queue.
     pub fn needs_scan(&self) -> bool {
         self.0.values().any(Queue::needs_scan)
     }
@@ -143,7 +143,8 @@ impl GarbageQueues {
         Some((*drive, queue.waiting.drain(..queue.waiting.len().min(BATCH_CHUNKS)).collect()))
     }
 
-    /// Ends a batch. `left` is its oldest garbage that was not collected. A drive that failed waits for the next refresh.
+    /// Ends a batch. `left` is the oldest garbage of the batch that was not collected; the drive's cursor goes back to it. If the
+    /// drive failed, it is not tried again until the next `refresh`.
     pub fn finish(&mut self, drive: DriveId, left: Option<GarbageKey>, has_failed: bool) {
         let Some(queue) = self.0.get_mut(&drive) else { return };
         queue.is_busy = false;

@@ -20,8 +20,8 @@ use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 use crate::error::RepairError;
 use crate::scan::scan_table;
 
-/// Maximum number of steps per plan. Plans are long because each one must first skip the tombstones of its
-/// predecessors.
+/// Maximum number of steps per plan. It is large because making a plan is costly: the scan must first skip the tombstones of the
+/// rows that earlier plans have deleted.
 pub const STEPS_MAX: usize = 256;
 
 /// Steps per upload in one plan: enough for 10,000 short parts.
@@ -37,7 +37,8 @@ pub async fn retire(client: &Client) -> Result<u64, RepairError> {
     let steps = plan(&view)?;
     drop(view);
     let mut taken = 0;
-    // A page may need several operations. The following pages are then rejected and wait for the next plan.
+    // The manifests and uploads with a rejected step, whose later steps wait for the next plan. That happens if a page needs more
+    // than one operation, so that the step for the next page comes too early.
     let mut halted = BTreeSet::new();
     for step in steps {
         if halted.contains(&step.target()) {

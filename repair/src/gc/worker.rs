@@ -26,7 +26,8 @@ use crate::scan::drive_states;
 use crate::status::jobs::{Amount, RepairJobKind};
 use crate::throttle::Urgency;
 
-/// Drives that one daemon collects at a time. This also bounds the rows that it removes in one log entry.
+/// The maximum number of drives on which one daemon deletes garbage at a time. It also bounds the garbage rows that the daemon
+/// removes in one log entry.
 const DRIVES_MAX: usize = 32;
 
 /// While drives are low on space, the garbage collection interval is divided by this.
@@ -128,8 +129,8 @@ impl GcWorker {
         Ok(is_working)
     }
 
-    /// Deletes `chunk` and those chunks of `later` that are next to it on the drive, and returns those neighbors. Chunks that
-    /// became garbage together were often written together.
+    /// Deletes `chunk` and those chunks of `later` that are next to it on the drive, and returns those neighbors. Neighbors are
+    /// common, because chunks that became garbage together were often written together.
     async fn delete(
         &self,
         drive: DriveId,
@@ -140,14 +141,15 @@ impl GcWorker {
         let candidates = later.iter().take(DELETE_CANDIDATES_MAX).map(|(key, _)| key.chunk).collect();
         let store = self.deps.drives.get(drive)?;
         let deleted = timeout(self.config.drive_timeout, store.delete_with_neighbors(chunk, candidates)).await;
-        // Other jobs yield to clients with fewer requests in flight. A drive has only one deletion, so pause instead.
+        // Other jobs yield to clients by keeping fewer requests in flight. Garbage collection has only one request in flight per
+        // drive, so it yields by pausing between deletions.
         if deleted.is_ok() && !self.deps.client.is_reclaim_urgent() {
             let pause = started.elapsed() * (self.deps.limiter.share_divisor(Urgency::Normal) - 1);
             if !pause.is_zero() {
                 sleep(pause).await;
             }
         }
-        // The outcome is unknown; the deletion is repeated later.
+        // After a timeout the chunk may or may not be deleted. Report an error, so that the deletion is repeated later.
         deleted.unwrap_or_else(|_| Err(ChunkError::Unavailable(drive, Arc::from("request timed out"))))
     }
 
@@ -164,7 +166,8 @@ impl GcWorker {
         }
     }
 
-    /// The leader's part: the cluster's progress, unreferenced manifests, parts of finished uploads, and empty drives.
+    /// The cleanup that only the repair leader does: publishes the progress of garbage collection, releases unreferenced
+    /// manifests and the parts of finished uploads, and removes empty drives.
     async fn clean_up(&self, sweeper: &mut ManifestSweeper) -> Result<(), RepairError> {
         if !lease::is_held(&self.deps.client)? {
             return Ok(());

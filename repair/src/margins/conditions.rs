@@ -13,14 +13,14 @@ use crate::scan::damage::{DamageSet, chunk_at};
 use crate::scan::drive_states;
 use crate::supervise::zones;
 
-/// If a drive lacks this many chunks, all its chunks count as missing. That bounds the list that nodes exchange.
+/// Once this many chunks of a drive are damaged, all its chunks count as missing. That bounds the list that nodes exchange.
 pub const DRIVE_DAMAGE_MAX: usize = 256;
 
 /// The chunks that are missing or corrupt on drives that respond. A rebuilt chunk has a new name, so an old entry is harmless.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Damage(BTreeMap<DriveId, BTreeSet<DamagedChunk>>);
 
-/// A drive holds one position of a stripe, so the stripe and the write identify a chunk.
+/// The position is omitted: a drive holds only one position of a stripe, so the stripe and the write id identify the chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct DamagedChunk {
     stripe: u128,
@@ -73,7 +73,7 @@ pub struct Conditions {
     /// The drives whose chunks all count as missing.
     pub failed: BTreeSet<DriveId>,
     pub damage: Damage,
-    /// For each drive that shares a physical disk, the drive that stands for that disk.
+    /// Maps the drives that share a physical disk to one of them, which identifies that disk.
     pub disks: BTreeMap<DriveId, DriveId>,
     pub nodes: BTreeMap<DriveId, NodeId>,
     /// Empty if there is only one zone.
@@ -91,7 +91,8 @@ impl Conditions {
         }
         for (drive, row) in drive_states(rows)? {
             conditions.nodes.insert(drive, row.node);
-            // A lost drive counts only while it has chunks, so the end of its rebuild changes the conditions and starts a walk.
+            // A lost drive counts as failed only while it has chunks. The end of its rebuild thus changes the conditions, which
+            // makes the tracker count the margins again.
             if matches!(row.state, DriveState::Lost | DriveState::Removed)
                 && DriveLedgerRow::get(rows, &drive)?.is_some_and(|it| it.chunks > 0)
             {

@@ -1,4 +1,5 @@
-//! The least margins of a set of stripes under fixed conditions, and a lower bound for them under any others. Pure.
+//! Summarizes the lowest margins of a set of stripes under given [`Conditions`], and derives a lower bound on the margins after
+//! those conditions have changed. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ pub type Margins = BTreeMap<(ProfileId, Geometry), Margin>;
 pub struct Margin {
     /// Negative if a stripe may be unreadable already.
     pub drives: i32,
-    /// Physical disks. `disks`, `nodes` and `zones` are `None` if the drives were regrouped after the stripes were counted.
+    /// Failures of physical disks. `disks`, `nodes` and `zones` are `None` if a drive has moved to another such failure domain
+    /// since the stripes were counted.
     pub disks: Option<usize>,
     pub nodes: Option<usize>,
     /// Also `None` if there is only one zone.
@@ -68,7 +70,8 @@ impl Summary {
         group.node_chunks_max = chunks.fold(group.node_chunks_max, usize::max);
     }
 
-    /// Exact under the summary's own conditions. Otherwise, assumes that all new failures have hit the weakest stripe.
+    /// The margins under the conditions `now`. They are exact if `now` equals the summary's own conditions. Otherwise they are a
+    /// lower bound, which assumes that all new failures have hit the weakest stripe.
     pub fn margins(&self, now: &Conditions) -> Margins {
         let before = self.conditions();
         let damaged = now.new_damage_max(before);

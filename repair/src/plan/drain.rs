@@ -25,8 +25,8 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Each byte that moves is read, written and read back.
 const IO_AMPLIFICATION: u64 = 3;
 
-/// Maps each drive to its device number, so that drives on the same device share their free space. A drive that is not
-/// listed is assumed to have its own device.
+/// Maps each drive to its device number, so that the free space of a shared device is counted once. A drive that is not listed is
+/// assumed to have its own device.
 pub type Devices = BTreeMap<DriveId, u64>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -156,7 +156,6 @@ async fn widest(rows: &(impl RowSource + Sync), leaving: &BTreeSet<DriveId>) -> 
             Some((last, _)) => Some(*last),
             None => return Ok(widest),
         };
-        // There may be millions of stripes, so let other tasks run.
         tokio::task::yield_now().await;
     }
 }

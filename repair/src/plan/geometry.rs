@@ -8,9 +8,9 @@
 //! a stripe with less parity than its profile ----------at once--------> the profile's parity
 //! ```
 //!
-//! Delays are measured from the times in the drive rows, so they do not restart when another daemon takes over. Pure:
-//! it maps the drives and the time to an action for each stripe. The plan decides whether there is space to carry it
-//! out. The scan waives the delays for changes that precede an operator's request (ADR 0116).
+//! Delays are measured from the times in the drive rows, so they do not restart when another daemon takes over. This module does
+//! no I/O: it maps the drives and the time to an action for each stripe, and the plan decides whether there is space for it. An
+//! operator's request for a scan or a rebalance waives the delays for all earlier drive changes (ADR 0116).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +23,7 @@ use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 
 use crate::config::RepairConfig;
 
-/// The geometries that the drives allow, and since when.
+/// Chooses the action for a stripe, based on which drives are usable and how long they have been in their states.
 #[derive(Debug, Clone)]
 pub struct GeometryPolicy {
     standard: Geometry,
@@ -33,7 +33,7 @@ pub struct GeometryPolicy {
     detached: BTreeSet<DriveId>,
     /// When each active drive became active, newest first.
     activated: Vec<WallTime>,
-    /// When each other drive last changed state, newest first.
+    /// When each drive that is not active last changed its state, newest first.
     deactivated: Vec<WallTime>,
     /// The profiles whose drive class has enough drives and failure domains for their stripes.
     classes: BTreeMap<ProfileId, ClassDrives>,
@@ -106,7 +106,7 @@ impl GeometryPolicy {
         Self { others: profiles.into_iter().collect(), ..self }
     }
 
-    /// Adds the drives whose chunks are missing, but can be read until the next start.
+    /// Adds the detached drives. Their chunks count as missing, but stay readable through open files until the node restarts.
     pub fn with_detached(self, detached: BTreeSet<DriveId>) -> Self {
         Self { detached, ..self }
     }
@@ -193,7 +193,8 @@ impl GeometryPolicy {
             .filter(|(position, _)| !missing.contains(position))
             .map(|(_, placed)| placed.drive)
             .collect();
-        // Iterate over the holders, not the usable drives, of which there may be a thousand.
+        // Count the usable drives without a chunk of this stripe. Iterate over the holders, because there may be a thousand
+        // drives.
         let free = self.usable.len() - holders.iter().filter(|&drive| self.usable.contains(drive)).count();
         if free >= missing.len() {
             return StripeAction::Rebuild;
@@ -215,7 +216,8 @@ impl GeometryPolicy {
 
     fn reshape_after(&self, since: Option<WallTime>, delay: Duration, to: Geometry, rebuild: bool) -> StripeAction {
         let Some(since) = since else {
-            // The drive states do not justify a change; the obstacle is that some active drives accept no writes.
+            // `since` is `None` if the drive states in the log do not justify a new geometry. The real obstacle is then that some
+            // active drives accept no writes.
             return StripeAction::NeedsDrive { rebuild };
         };
         let elapsed = Duration::from_millis(self.now.0.saturating_sub(since.0));
@@ -225,15 +227,15 @@ impl GeometryPolicy {
         }
     }
 
-    /// Since when fewer than `positions` drives have been active, or `None` if there are enough. A shortfall of one
-    /// dates from the latest departure, a shortfall of two from the one before it, and so on.
+    /// Since when fewer than `positions` drives have been active, or `None` if there are enough. If one drive is lacking, that is
+    /// the time at which the last drive left; if two are lacking, the time of the departure before it; and so on.
     fn short_since(&self, positions: usize) -> Option<WallTime> {
         let short = positions.checked_sub(self.activated.len()).filter(|&short| short > 0)?;
         Some(self.deactivated.get(short - 1).copied().unwrap_or_default())
     }
 
-    /// Since when at least `positions` drives have been active, or `None` if there are fewer. Changes among additional
-    /// drives do not count.
+    /// Since when at least `positions` drives have been active, or `None` if there are fewer. If more are active, the ones that
+    /// became active last are ignored.
     fn sufficient_since(&self, profile: ProfileId, positions: usize) -> Option<WallTime> {
         let activated = self.classes.get(&profile).map_or(&self.activated, |class| &class.activated);
         let spare = activated.len().checked_sub(positions)?;

@@ -73,7 +73,8 @@ pub fn moves(
     moves
 }
 
-/// Starts to exchange two chunks, if the right drives hold a stripe but a domain holds too many chunks of one local group.
+/// Plans the first half of an exchange of two chunks between their drives. It is needed if a stripe is on the drives that the
+/// ring chooses, but one node or zone holds too many chunks of the same local group.
 ///
 /// A drive may hold only one chunk of a stripe, so the first chunk moves to a spare drive. The next rebalancing pass moves it to
 /// the drive that the second chunk has left.
@@ -108,7 +109,7 @@ const PAGES_MAX: usize = 128;
 pub struct RebalancePlan {
     /// All chunks in the range.
     pub all: Amount,
-    /// Those that would move.
+    /// The chunks that would move.
     pub moving: Amount,
     pub drives: BTreeMap<DriveId, DriveDelta>,
     /// The last stripe examined, if there may be more.
@@ -168,7 +169,6 @@ async fn survey(
             let found = layout.ring_of(row.profile()).map(|ring| moves(ring, &states, usable, *stripe, row));
             plan.count(row, &found.unwrap_or_default());
         }
-        // Let other tasks run.
         tokio::task::yield_now().await;
     }
     Ok(RebalancePlan { next: after, ..plan })

@@ -57,7 +57,7 @@ pub struct PositionMove {
     pub to: Option<DriveId>,
 }
 
-/// What decides whether the chunks of a complete stripe move.
+/// Decides which chunks of a stripe without missing chunks must move, for a drain or for rebalancing.
 pub(crate) struct Relocator<'a> {
     pub states: &'a BTreeMap<DriveId, DriveRow>,
     pub draining: &'a BTreeSet<DriveId>,

@@ -1,12 +1,12 @@
-//! Decides whether re-encoding has the space that it needs: [`limit`] for one plan, and [`forecast`] for all that a change of geometry
-//! would take. New chunks are written before garbage collection frees the old ones.
+//! Decides whether there is enough space to re-encode stripes, whose new chunks are written before garbage collection frees the
+//! old ones. [`limit`] checks one plan, and [`forecast`] all the work that a change of geometry would cause.
 //!
-//! Each drive reserves a margin of free space for clients. While every drive has more than that, any stripe may use the excess.
-//! Otherwise a stripe may borrow up to half of a margin, if it frees as much on that drive afterwards. So a nearly full disk can
-//! still be mirrored or widened.
+//! Each drive reserves some free space for clients, called its margin here. While every drive has more free space than that, any
+//! stripe may use the excess. Otherwise re-encoding may borrow up to half of a drive's margin, for stripes that free at least as
+//! much on that drive afterwards. So a nearly full disk can still be mirrored or widened.
 //!
-//! Adding parity to data that has none is more urgent. It may permanently use part of the clients' margin if all such data fits,
-//! and it does not wait for a full drive that it can do without.
+//! Adding parity to data that has none is more urgent. It may permanently use part of the margin, provided that all data without
+//! parity then fits, and it does not wait for a full drive if enough other drives have space.
 
 use std::time::Duration;
 
@@ -68,7 +68,8 @@ pub fn limit(plan: &mut Plan, drives: &[DriveHeadroom]) -> Vec<Reshape> {
     let budgets = drives
         .iter()
         .map(|drive| if drive.spare_bytes() > 0 { drive.spare_bytes() } else { drive.lendable_bytes() / 2 });
-    // Let the first stripe exceed the budget, because garbage collection becomes urgent only at a drive's margin.
+    // Let the first stripe exceed the budget. Otherwise the work could stall just short of a drive's margin, and only at the
+    // margin does garbage collection become urgent.
     let has_space = |reshape: &&Reshape| drives.iter().all(|drive| drive.can_start(chunk_bytes(reshape)));
     let first = plan.reshapes.first().filter(has_space).map_or(0, Reshape::peak_bytes);
     left.extend(plan.truncate_reshapes(budgets.min().map_or(0, |budget| budget.max(first))));
@@ -78,7 +79,7 @@ pub fn limit(plan: &mut Plan, drives: &[DriveHeadroom]) -> Vec<Reshape> {
     left
 }
 
-/// The drives whose free space limits re-encoding. An urgent write goes around a full drive if enough others have space.
+/// The drives whose free space limits re-encoding. Urgent work ignores full drives if enough others have space.
 fn limiting_drives(drives: &[DriveHeadroom], positions: usize, is_urgent: bool) -> Vec<DriveHeadroom> {
     let with_spare: Vec<DriveHeadroom> = drives.iter().copied().filter(|drive| drive.spare_bytes() > 0).collect();
     if is_urgent && positions <= with_spare.len() { with_spare } else { drives.to_vec() }
@@ -90,17 +91,17 @@ pub struct Reencoding {
     pub to: Geometry,
     /// Their data, without parity.
     pub data_bytes: u64,
-    /// The data of the largest one.
+    /// The data bytes of the largest stripe.
     pub stripe_bytes_max: u64,
     /// Whether any of the stripes has parity already.
     pub has_parity: bool,
 }
 
-/// A drive's filesystem after garbage collection.
+/// The predicted space on a drive's filesystem, once its garbage is collected.
 #[derive(Debug, Clone, Copy)]
 pub struct DriveOutlook {
     pub headroom: DriveHeadroom,
-    /// The chunks on the filesystem that re-encoding would free.
+    /// The size of the old chunks on the filesystem, which re-encoding would free.
     pub replaced_bytes: u64,
     /// The number of drives on the filesystem.
     pub drives: u64,
@@ -147,7 +148,7 @@ fn frees_as_much(reshape: &Reshape, drive: DriveId) -> bool {
     reshape.to.k() >= reshape.row.shape.geometry.k() && reshape.row.positions.iter().any(|placed| placed.drive == drive)
 }
 
-/// Why these re-encodings wait, and what helps.
+/// The message for the operator: why the re-encodings in `left` are waiting, and how to unblock them.
 pub(crate) fn wait_reason(left: &[Reshape], drives: &[DriveHeadroom]) -> String {
     let Some(fullest) = drives.iter().min_by_key(|drive| (drive.spare_bytes(), drive.available_bytes)) else {
         return "no drive accepts writes".to_owned();

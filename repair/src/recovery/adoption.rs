@@ -38,8 +38,8 @@ use crate::execute::move_position::Mover;
 use crate::lease;
 use crate::plan::relocation::PositionMove;
 
-/// An adoption pass that left work undone is repeated after this many times its duration. The recovery cannot be finished during
-/// a pass.
+/// An adoption pass that left work undone is repeated after this many times its duration. The gap lets an operator run
+/// `cairn recover finish`, which is not possible during a pass.
 const RETRY_BACKOFF_FACTOR: u32 = 4;
 
 #[derive(Clone)]
@@ -61,7 +61,7 @@ struct LastPass {
     requested: Option<LogIndex>,
 }
 
-/// The state that the stripes in one page of the drives' chunk listings are compared with.
+/// The metadata and drive state with which one page of the drives' chunk listings is compared.
 struct PageContext {
     /// Opened after the chunks were listed, so that it has every session that wrote a listed chunk in this generation.
     view: View,
@@ -198,7 +198,8 @@ impl Adopter {
         }
     }
 
-    /// Replaces each missing chunk by a copy of an unknown chunk of the same position. That needs no other chunk.
+    /// Replaces each missing chunk of a known stripe with a copy of an unknown chunk of the same position. Copying needs no
+    /// decoding, so it works even if the stripe's other chunks are missing.
     async fn adopt_positions(
         &self,
         context: &PageContext,
@@ -254,7 +255,7 @@ impl Adopter {
             finding.kind = finding.kind.max(Some(kind));
             finding.new_extents.extend((kind == ExtentKind::New).then(|| entry.clone()));
         }
-        // Only repair rewrites extents.
+        // Only a stripe written by a repair session can hold moved extents, so no other stripe has anything to adopt.
         if found.id.0.session >= REPAIR_SESSION_MIN {
             for (profile, extents) in self.unreadable_extents(context, &stripe).await? {
                 if let Err(error) = self.adopt_extents(&stripe, profile, extents, &mut finding.adopted).await {
@@ -265,8 +266,8 @@ impl Adopter {
         Ok(())
     }
 
-    /// The extents of the unknown `stripe` whose rows point to an unreadable stripe, each with the latter's id, grouped by
-    /// profile.
+    /// Finds the extents in the unknown `stripe` whose rows point to another stripe that is unreadable. Returns each with the id
+    /// of that unreadable stripe, grouped by profile.
     async fn unreadable_extents(
         &self,
         context: &PageContext,
@@ -305,7 +306,7 @@ impl Adopter {
             .is_decodable((0..).zip(headers).filter_map(|(at, header)| header.is_none().then_some(at))))
     }
 
-    /// Rewrites extents of an unknown stripe into a new one. Ciphertext moves as it is.
+    /// Copies extents from an unknown stripe into a new stripe, and commits their moves. Encrypted data is copied without a key.
     async fn adopt_extents(
         &self,
         stripe: &UnknownStripe,
@@ -327,7 +328,7 @@ impl Adopter {
         let is_large = shape.block_bytes == LARGE_BLOCK_BYTES && pending.len() == 1;
         let placed = self.stripes.place(profile, if is_large { BlockSize::Large } else { BlockSize::Small }, &pending);
         let placed = placed.await?;
-        // Invariant 10.
+        // Read every new chunk back before the commit (invariant 10).
         try_join_all(placed.chunks().map(|(drive, chunk)| async move {
             self.stripes.drives.get(drive)?.read_back(chunk).await.map_err(|error| {
                 tracing::warn!(%drive, %chunk, %error, "a new chunk failed read-back verification");

@@ -47,7 +47,7 @@ impl<W: Ord, P> Assembler<W, P> {
             return Assembled::Nothing;
         }
         let is_whole = fragment.offset == 0 && fragment.is_last;
-        // A write that already has fragments gets a higher limit, because completing it frees their entries.
+        // A write that already has fragments gets a higher limit, because completing it frees the memory of those fragments.
         let limit = if self.waiting.contains_key(&write) { 2 * TRACKED_MAX } else { TRACKED_MAX };
         if self.fragments >= limit && !is_whole {
             self.is_approximate = true;

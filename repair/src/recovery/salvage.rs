@@ -42,7 +42,7 @@ pub struct Salvager {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
     pub after: StripeId,
-    /// Drives that have failed during the listing. Waiting for each again on every page could take hours.
+    /// The drives that failed on earlier pages. They are skipped, because waiting for them again on every page could take hours.
     pub failed: BTreeSet<DriveId>,
 }
 
@@ -50,7 +50,7 @@ pub struct Cursor {
 #[derive(Debug)]
 pub struct ListedStripe {
     pub id: StripeId,
-    /// The argument of [`Salvager::read`].
+    /// The chunk locations, to be passed to [`Salvager::read`].
     pub positions: Vec<ChunkLocation>,
     /// When the stripe was written. If repair has rewritten the objects, this is later than their upload.
     pub written: WallTime,
@@ -85,7 +85,8 @@ impl Salvager {
         let (mut listing, started, mut deadline) = (Listing::default(), Instant::now(), None);
         loop {
             let page = walk.next_page(&self.drives).await;
-            // Start the deadline after the first listing, so that slow drives cannot use up the whole time of every page.
+            // Start the deadline only after the drives have been listed once. Otherwise slow drives could use up the time of
+            // every page before any stripe is examined.
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + PAGE_TIME.max(started.elapsed()));
             let (view, is_end) = (self.client.read().await?.for_background_job(), page.is_empty());
             let last = self.fill(&mut listing, &view, page, deadline).await?;

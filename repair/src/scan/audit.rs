@@ -20,7 +20,7 @@ use crate::scan::drive_states;
 
 const STEP_ROWS: usize = 4096;
 
-/// The longest pause. On a busy machine, the duration of a step overstates its cost.
+/// Limits the pause after a step. On a busy machine a step takes long because it waits, not because it uses the CPU.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Recounts the ledgers. Calls `progress` with the number of rows read so far.

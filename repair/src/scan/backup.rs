@@ -1,7 +1,7 @@
 //! Identifies the stripes that hold only files of the metadata backup.
 //!
-//! They are not user data, so they are not reported as lost. The backup replaces lost files, and deletes those from before a
-//! recovery once that is finished.
+//! Such stripes hold no user data, so they are not reported as lost. The backup job replaces a lost file, and deletes the files
+//! from before a disaster recovery once that recovery is finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The definition of damage, in blocks (ADR 0143). The reader in `cairn-erasure` succeeds exactly where [`Losses`] says so.
+//! Describes damage block by block (ADR 0143). [`Losses`] predicts exactly which reads of `cairn-erasure` will succeed.
 //!
 //! ```text
 //! row        0   1   2   3
@@ -19,7 +19,8 @@ const SURVEY_STEP_BLOCKS: u32 = 64;
 pub enum BadBlocks {
     #[n(0)]
     All,
-    /// A bit for each block, up to the last bad one. Empty if the blocks that the device has lost can still be read from a cache.
+    /// One bit per block, up to the last bad one. Empty if every block was readable during the survey, which happens if a cache
+    /// still has the blocks that the device has lost.
     #[n(1)]
     Bitmap(#[n(0)] Vec<u64>),
 }

@@ -20,7 +20,7 @@ use super::{PAGE, ScanResult, drive_states, stripe_page};
 use crate::status::health::{Health, Unavailable};
 use crate::status::jobs::{Amount, RepairJobKind};
 
-/// The stripes that one scan examines, at about 400 bytes each. Any others count as lost.
+/// The most broken stripes that one scan examines, at about 400 bytes each. Any further ones simply count as lost.
 const STRIPES_MAX: usize = 64 * 1024;
 
 /// The extents that one plan rescues. The next scan finds the rest.
@@ -81,8 +81,8 @@ fn is_plainly_stranded(unavailable: &Unavailable, id: StripeId, row: &StripeRow,
     live.copied.is_none() && (bytes_left == 0 || (live.extents == 1 && live.bytes > bytes_left))
 }
 
-/// Reads every extent of the drive's stripes as a GET would, and returns whether all are lost. A scan cannot show that, because a read
-/// error may have ended or a drive may have returned since.
+/// Reads every extent of the drive's stripes as a GET would, and returns whether all are lost. The last scan is no proof of that:
+/// a read error may have been transient, or a drive may have returned since.
 pub async fn has_only_lost_extents(
     rows: &(impl RowSource + Sync),
     reader: &StripeReader,
@@ -118,7 +118,7 @@ pub async fn has_only_lost_extents(
 }
 
 impl ScanResult {
-    /// Notes a stripe that has been counted as lost.
+    /// Records a stripe that the scan has counted as lost: either as stranded, or for examination extent by extent.
     pub(super) fn add_broken(&mut self, rows: &impl RowSource, id: StripeId, row: &StripeRow) -> Result<(), RowError> {
         let Some(live) = StripeLiveRow::get(rows, &id)? else { return Ok(()) };
         if self.broken.watched.len() < PAGE {
@@ -139,7 +139,8 @@ impl ScanResult {
         }
     }
 
-    /// Examines one page of the extent table. Returns the last extent read, or `None` at the end of the table.
+    /// Reads one page of the extent table, and classifies the extents that lie in broken stripes. Returns the last extent read,
+    /// or `None` at the end of the table.
     pub(super) fn examine_extents(
         &mut self,
         rows: &impl RowSource,

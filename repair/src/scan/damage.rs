@@ -76,7 +76,7 @@ impl DamageSet {
         let state = &mut *self.state.lock();
         let is_full = state.entries.len() >= ENTRIES_MAX;
         match state.entries.get_mut(&position) {
-            // A report with a later index may concern another block, so survey the chunk again.
+            // The chunk is already known to be damaged. A newer report may concern another of its blocks, so survey it again.
             Some(entry) if entry.record.write == record.write => {
                 entry.needs_survey |= record.index > entry.record.index;
                 entry.record.index = entry.record.index.max(record.index);
@@ -95,7 +95,8 @@ impl DamageSet {
         true
     }
 
-    /// Adds the damage from before a restart. It counts at once, and is checked again in the background.
+    /// Adds the damage that was stored before a restart. The chunks count as damaged at once, and are verified again in the
+    /// background.
     pub fn restore(&self, chunks: DamagedChunks, is_truncated: bool) {
         let state = &mut *self.state.lock();
         state.is_truncated |= is_truncated;
@@ -128,8 +129,8 @@ impl DamageSet {
             .collect()
     }
 
-    /// Records the result of a survey. If the bad blocks have changed, advances the entry to `index`, so that it is reported
-    /// again.
+    /// Records the result of a survey. If the bad blocks have changed, advances the entry's log index to `index`, which makes the
+    /// forwarder send the entry to the repair leader again.
     pub(crate) fn set_bad_blocks(&self, chunk: ChunkName, blocks: BadBlocks, index: LogIndex) {
         let state = &mut *self.state.lock();
         let Some(entry) = state.entry(chunk) else { return };
@@ -206,7 +207,7 @@ impl DamageSet {
         Ok(damaged)
     }
 
-    /// Like [`Self::current`], by name.
+    /// Like [`Self::current`], but keyed by chunk name and with the bad blocks of each chunk.
     pub(crate) fn chunks(&self, view: &View) -> Result<DamagedChunks, RowError> {
         let current = self.current(view, view.index())?;
         let mut chunks = self.snapshot();

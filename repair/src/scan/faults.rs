@@ -47,7 +47,8 @@ impl FaultQueue {
 
 impl FaultReporter for FaultQueue {
     fn report(&self, stripe: StripeId, position: u8, drive: DriveId, error: &ChunkError) {
-        // A busy or unreachable drive has lost nothing until the log declares it lost.
+        // Queue only missing or corrupt chunks. The chunks of a busy or unreachable drive are intact unless the drive is declared
+        // lost.
         let permanent = matches!(error, ChunkError::NotFound(..) | ChunkError::Damaged { .. });
         tracing::debug!(%stripe, position, %drive, %error, permanent, "degraded read: a chunk was unreadable");
         if permanent {

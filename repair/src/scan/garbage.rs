@@ -22,7 +22,7 @@ const STEP_ROWS: usize = 8 * PAGE;
 #[derive(Debug)]
 pub struct GarbageSet {
     pub chunks: BTreeSet<(DriveId, ChunkName)>,
-    /// A chunk is in the partition if its counter matches `part` in these bits. Zero selects all chunks.
+    /// A mask: a chunk is in the partition if its write counter equals `part` in these bits. Zero selects all chunks.
     bits: u64,
     part: u64,
     capacity: usize,

@@ -46,7 +46,7 @@ pub(super) enum RangeContents {
         missing: BTreeSet<ChunkName>,
         /// Number of chunks that are neither referenced nor garbage.
         suspected: u64,
-        /// Their names, up to the capacity of a plan.
+        /// The chunks that are neither referenced nor garbage, up to the capacity of a plan.
         orphans: Vec<ChunkName>,
         /// Unreferenced chunks that are quarantined, and therefore not among the orphans.
         quarantine: Quarantine,

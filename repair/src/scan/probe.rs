@@ -5,8 +5,8 @@ use std::time::Duration;
 use cairn_core::fault::FaultKind;
 use cairn_core::{ChunkStore, DriveId, Drives};
 
-/// A drive is readable if one of `SAMPLE_CHUNKS` chunks is. They are spread over the first `SAMPLE_RANGE`, since one
-/// bad area may cover adjacent chunks.
+/// A drive counts as readable if any of `SAMPLE_CHUNKS` sampled chunks can be read. The samples are spread over its first
+/// `SAMPLE_RANGE` chunks, because one bad area may cover adjacent chunks.
 const SAMPLE_CHUNKS: usize = 4;
 const SAMPLE_RANGE: usize = 1024;
 

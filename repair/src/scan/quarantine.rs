@@ -11,7 +11,7 @@ use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 
 use crate::error::RepairError;
 
-/// The most sessions in a summary. Further ones appear when these have been purged.
+/// The most sessions in a summary. Omitted sessions appear in a later summary, once the listed ones have been purged.
 pub const SESSIONS_MAX: usize = 128;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub struct QuarantinedSession {
     pub reason: QuarantineReason,
     pub chunks: u64,
     pub bytes: u64,
-    /// The highest write counter among them.
+    /// The highest write counter among its chunks.
     pub last_counter: u64,
 }
 
@@ -45,7 +45,8 @@ impl Quarantine {
         other.sessions.into_iter().for_each(|(id, session)| self.add(id, session));
     }
 
-    /// Keeps the sessions with the smallest ids, so that each one that stays is counted in full.
+    /// If the summary overflows, drops the session with the largest id. A dropped session thus never returns with a partial
+    /// count.
     fn add(&mut self, id: SessionId, found: QuarantinedSession) {
         let session = self.sessions.entry(id).or_insert(QuarantinedSession { chunks: 0, bytes: 0, ..found });
         session.reason = session.reason.max(found.reason);
@@ -73,8 +74,8 @@ impl Quarantine {
         self.sessions.values().map(|session| session.chunks).sum()
     }
 
-    /// Rechecks the result of a scan, and records in the log if it shows a rollback. Returns whether that was new: more
-    /// chunks are quarantined then, and the scan must be repeated.
+    /// Rechecks the quarantined chunks of a scan. If they show a metadata rollback that the log does not record yet, records it
+    /// and returns `true`. That quarantines more chunks, so the caller must repeat the scan.
     pub(crate) async fn detect_rollback(&mut self, client: &Client) -> Result<bool, RepairError> {
         if self.sessions.is_empty() {
             return Ok(false);

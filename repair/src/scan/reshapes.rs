@@ -1,5 +1,5 @@
-//! Continues a re-encoding that does not fit into one plan. The cursor applies the findings of the scan to the stripe rows, and
-//! makes no request to the drives.
+//! Produces further plans when a scan finds more stripes to re-encode than fit into one plan. The cursor rereads the stripe rows
+//! and reuses the scan's findings about missing chunks, so it makes no request to the drives.
 
 use std::collections::BTreeSet;
 
@@ -20,9 +20,10 @@ pub(crate) struct ReshapeCursor {
     pub(super) layout: Layout,
     pub(super) rebalances: bool,
     pub(super) is_recovering: bool,
-    /// While a drive is unresponsive: the profiles that the other drives are sufficient for.
+    /// The profiles whose stripes can be written with full redundancy without the unresponsive drives. `None` if all drives
+    /// respond.
     pub(super) unaffected: Option<BTreeSet<ProfileId>>,
-    /// The margins still to search for, lowest first. Each takes one pass over the stripe rows.
+    /// The margins of the stripes that remain to be planned, lowest first. Each margin takes one pass over the stripe rows.
     pub(super) margins: BTreeSet<u8>,
     pub(super) after: Option<StripeId>,
     /// The stripes that the last plan had no space for.
@@ -36,7 +37,8 @@ impl ReshapeCursor {
         if reshape.margin == 0 && self.policy.has_detached(&reshape.row) {
             return true;
         }
-        // An unresponsive drive will soon return or be declared lost, so no data is moved to suit the interim layout.
+        // While a drive is unresponsive, re-encode only stripes whose new geometry does not depend on it. The drive will soon
+        // return or be declared lost, and a geometry chosen now might then have to change again.
         let profile = reshape.row.profile();
         let is_final = self.unaffected.as_ref().is_none_or(|profiles| {
             profiles.contains(&profile) && reshape.to == self.layout.geometry(profile) && !reshape.is_degraded()
@@ -53,7 +55,7 @@ impl ReshapeCursor {
         unavailable: &Unavailable,
     ) -> Result<Plan, RepairError> {
         let mut plan = Plan { reshapes: std::mem::take(&mut self.left), truncated: true, ..Plan::default() };
-        // A read barrier: afterwards the local rows lack the stripes that have been re-encoded.
+        // Wait until the local rows are current, so that the stripes that were just re-encoded are not planned again.
         client.read().await?;
         while let Some(&margin) = self.margins.first().filter(|_| plan.reshapes.len() < PLAN_RESHAPES_MAX) {
             let rows = client.read_stale();

@@ -121,7 +121,7 @@ impl Unavailable {
         }
     }
 
-    /// The earliest time at which any of it became unavailable.
+    /// The earliest time at which any of these drives or chunks became unavailable.
     pub fn oldest(&self) -> Option<WallTime> {
         self.drives.values().map(|entry| entry.since).chain(self.chunks.values().copied()).min()
     }
@@ -160,8 +160,8 @@ impl Unavailable {
         self.health_without(id, row, &missing, &unresponsive, |losses| losses.is_readable(range.clone()))
     }
 
-    /// A stripe's health without these positions. The margin counts whole chunks, as repair does, but readability is decided
-    /// block by block.
+    /// A stripe's health, given its missing and unresponsive positions. The margin counts whole chunks. If too few whole chunks
+    /// remain, `survives` decides from the individual bad blocks whether the data is still readable.
     pub(crate) fn health_without(
         &self,
         id: StripeId,
@@ -190,8 +190,8 @@ impl Unavailable {
         if survives(&losses) { Health::Degraded(0) } else { Health::Unreachable }
     }
 
-    /// The missing positions of a stripe that readers still get from a lost drive. Like any other chunk, each counts as
-    /// intact until damage is found in it.
+    /// Those of the `missing` positions that are on a lost drive which can still be read. Such a chunk counts as readable until
+    /// damage is found in it.
     pub(crate) fn supplied_by_lost_drives(&self, id: StripeId, row: &StripeRow, missing: &[u8]) -> Vec<u8> {
         let drive = |position: u8| &row.positions[usize::from(position)].drive;
         let is_supplied = |&position: &u8| {

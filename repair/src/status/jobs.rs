@@ -27,7 +27,6 @@ fn is_counted_by_scan(kind: RepairJobKind) -> bool {
     !matches!(kind, Profile | Transition | Compact | Pack | Collect)
 }
 
-/// A number of chunks and their total size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Amount {
     pub chunks: u64,
@@ -166,7 +165,7 @@ impl RepairJobs {
         self.lock().entry(kind).or_default().set_left(left);
     }
 
-    /// Starts measuring a job's rate. At least `left` remains.
+    /// Starts measuring a job's rate, and raises its remaining work to `left` if it is lower.
     pub(crate) fn begin_with(&self, kind: RepairJobKind, left: Amount, now: MonotonicTime) {
         self.begin(kind, now);
         if let Some(progress) = self.lock().get_mut(&kind).filter(|progress| progress.left.chunks < left.chunks) {
@@ -216,7 +215,7 @@ pub struct RateEstimator(pub VecDeque<(MonotonicTime, u64)>);
 
 impl RateEstimator {
     pub fn begin(&mut self, now: MonotonicTime) {
-        // Pauses shorter than the window count toward the rate.
+        // Keep the samples after a pause shorter than the window, so that the pause lowers the measured rate.
         if self.0.back().is_none_or(|(last, _)| now.since(*last) > RATE_WINDOW) {
             self.0.clear();
             self.0.push_back((now, 0));

@@ -1,9 +1,10 @@
 //! Finds the stripes whose positions must move, from the rows alone, and orders them. No drive is queried.
 //!
-//! A cursor sweeps the stripe table once per priority, starting at the lowest margin that the lost drives make possible. It queues
-//! every stripe that is at least as urgent as the sweep's level, and waits while a page of those is queued. Less urgent stripes
-//! are queued only while there is room, and never delay the cursor. They keep the workers busy from the first page on, even if the
-//! level turns out to have no stripe. The most urgent one that was left out sets the level of the next sweep.
+//! A cursor sweeps the stripe table, once for each priority, which is called the sweep's level. The first level is the lowest
+//! margin that the lost drives could cause. The sweep queues every stripe that is at least as urgent as its level, and pauses
+//! while more than a page of those is queued. It queues less urgent stripes only while there is room, so that the workers are
+//! busy from the start even if no stripe has the sweep's level. The most urgent stripe that did not fit sets the level of the
+//! next sweep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,14 +29,14 @@ pub const QUEUE_LENGTH_MAX: usize = 8 * PAGE;
 #[derive(Debug, Default)]
 pub struct Situation {
     pub states: BTreeMap<DriveId, DriveRow>,
-    /// Drives whose chunks are missing, but can be read until the next start.
+    /// Detached drives. Their chunks count as missing, but stay readable through open files until the node restarts.
     pub detached: BTreeSet<DriveId>,
-    /// Lost or detached drives, and draining drives, that still hold positions.
+    /// The lost or detached drives that still hold positions. `draining` lists the draining drives that do.
     pub lost: BTreeSet<DriveId>,
     pub draining: BTreeSet<DriveId>,
     /// Lost drives that are still attached, such as one that was dropped after write errors.
     pub attached: BTreeSet<DriveId>,
-    /// What their ledgers count.
+    /// The chunks to move off the `lost` and `draining` drives, according to their ledgers.
     pub backlog: Backlog,
     /// Active drives that accept writes.
     pub usable: BTreeSet<DriveId>,
@@ -88,7 +89,8 @@ impl Situation {
         }
     }
 
-    /// The positions to move. `None` also if the stripe cannot be decoded now, or every drive already has one of its chunks.
+    /// The positions of a stripe that must move, and their priority. `None` if there are none, if the stripe cannot be decoded
+    /// now, or if every usable drive already has one of its chunks.
     pub fn moves(&self, stripe: StripeId, row: &StripeRow) -> Option<(Priority, Vec<PositionMove>)> {
         let placed = || (0u8..).zip(&row.positions);
         let is_missing = |position: u8| {
@@ -144,7 +146,8 @@ pub struct Sweep {
     next_level: Option<Priority>,
 }
 
-/// Holds only ids: a row is read again when its turn comes, so nothing here becomes stale.
+/// The stripes with positions to move, most urgent first. It holds only their ids, and each row is read again when its turn
+/// comes, so an entry cannot become stale.
 #[derive(Debug, Default)]
 pub struct WorkQueue {
     pub queued: BTreeSet<(Priority, Origin, StripeId)>,
@@ -187,7 +190,8 @@ impl WorkQueue {
         Ok(())
     }
 
-    /// Queues one stripe if it needs work. A rebuild's margin is capped at 1, so only stripes without redundancy go first.
+    /// Queues one stripe if it needs work. A rebuild is queued with a margin of at most 1, so that only stripes with no
+    /// redundancy left come before it.
     pub(super) fn look_up(
         &mut self,
         rows: &impl RowSource,

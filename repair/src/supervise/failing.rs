@@ -33,7 +33,7 @@ pub(super) struct FailingDrives {
     /// Lost drives on live nodes that work again.
     recovered: BTreeSet<DriveId>,
     probed_at: Option<MonotonicTime>,
-    /// Whether the last call probed the drives. No drive is declared lost on an older observation.
+    /// Whether the last call of `probe` really probed the drives. A drive is declared lost only right after a probe.
     fresh: bool,
 }
 
@@ -118,7 +118,7 @@ impl FailingDrives {
         self.fresh
     }
 
-    /// As of the last probe.
+    /// The drives that had been failing for at least `grace` at the time of the last probe.
     pub(super) fn longer_than(&self, grace: Duration) -> BTreeSet<DriveId> {
         let long = |since: MonotonicTime| self.probed_at.is_some_and(|probed_at| probed_at.since(since) >= grace);
         self.since.iter().filter(|(_, since)| long(**since)).map(|(&drive, _)| drive).collect()

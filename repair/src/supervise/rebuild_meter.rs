@@ -7,12 +7,12 @@ use cairn_core::MonotonicTime;
 
 use crate::status::jobs::{RepairJob, RepairJobKind};
 
-/// A shorter rebuild mostly measures caches and the time to start.
+/// No rate is reported until rebuilds have run this long in total, because a short one mostly measures caches and start-up.
 const MEASURED_MIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct RebuildMeter {
-    /// The time and the job's total at the last observation, if a rebuild was running then.
+    /// The time of the last observation and the bytes rebuilt until then, if a rebuild was running at that time.
     running: Option<(MonotonicTime, u64)>,
     bytes: u64,
     time: Duration,

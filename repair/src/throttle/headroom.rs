@@ -1,7 +1,7 @@
 //! Limits how much of a drive background jobs may fill.
 //!
-//! They stop before client writes would be rejected. Otherwise moving data could use up the clients' space, and two
-//! machines switched off by accident would fill all the others.
+//! Background jobs stop before client writes would be rejected. Otherwise moving data could use up the clients' space: rebuilding
+//! the data of two machines that were switched off by accident could fill all the others.
 
 use cairn_core::capacity::Fullness;
 use cairn_core::chunk_store::DriveHealth;
@@ -24,7 +24,7 @@ pub(crate) fn margin_bytes(health: &DriveHealth) -> u64 {
     (health.total_bytes / MARGIN_DIVISOR).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
 }
 
-/// The free space of a drive beyond that margin.
+/// The free space of a drive beyond the margin that is left to clients.
 pub(crate) fn spare_bytes(health: &DriveHealth) -> u64 {
     health.available_bytes.saturating_sub(margin_bytes(health))
 }
@@ -60,7 +60,7 @@ impl Headroom {
         self.is_low() && self.0.iter().filter(|health| spare_bytes(health) > 0).count() < drives
     }
 
-    /// The largest chunk that this many drives have space for, including the margin.
+    /// The largest chunk size for which at least `drives` drives have space, if they may also use the margin left to clients.
     pub(crate) fn chunk_bytes_max(&self, drives: usize) -> u64 {
         let mut free: Vec<u64> = self.0.iter().map(|health| health.available_bytes).collect();
         free.sort_unstable();

@@ -1,5 +1,5 @@
-//! The repair daemon's interface to other nodes. The leader asks once a second whether they have clients, and hands them
-//! chunks to move, and they report damage to it.
+//! The repair daemon's interface to other nodes. The repair leader asks them once a second whether they have clients, and sends
+//! them chunks to move. They report damaged chunks to the leader.
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -29,8 +29,8 @@ impl Precedence {
         *self.full_class.lock() = Some((Instant::now(), bucket));
     }
 
-    /// Why a rewrite must wait, if it must. The bucket with the urgent data never waits, or its job would not reach the rest of
-    /// that data.
+    /// Why a rewrite of `bucket` must wait, if it must. The bucket whose data is leaving a nearly full drive class never waits,
+    /// because its job has to pass its other extents to reach the remaining urgent ones.
     pub fn wait_reason(&self, bucket: Option<BucketId>) -> Option<&'static str> {
         match *self.full_class.lock() {
             Some((at, urgent)) if at.elapsed() < CLAIM_DURATION => (Some(urgent) != bucket).then_some(FULL_CLASS_FIRST),

@@ -36,7 +36,7 @@ use crate::history;
 const SECRET: [u8; 32] = *b"the cluster secret, 32 bytes....";
 pub const DIR: &str = "/backup";
 
-/// Small files and frequent bases.
+/// Uses small files and frequent bases, so that a short test produces many of both.
 const CONFIG: BackupConfig = BackupConfig {
     interval: Duration::from_secs(10),
     file_bytes: 4096,

@@ -80,7 +80,7 @@ fn sparse_batches(cluster: &TestCluster) -> Vec<Vec<Reshape>> {
 #[test]
 fn interrupted_compaction_can_be_repeated_safely() {
     let mut interrupted = 0;
-    // A single batch has few await points.
+    // This compaction has a single batch and so few await points. A third of the usual number of polls covers them.
     for polls in 0..POLLS_MAX / 3 {
         run(async |cluster| {
             for stripe in 0..6 {

@@ -164,7 +164,8 @@ fn only_missing_or_corrupt_chunks_count_as_damage() {
         };
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(known(cluster).await, [0, 1]);
-        // Pending reports are verified when the drive responds again.
+        // The reports for positions 2 and 3 are checked once their drives respond again. Hide chunk 2 first, so that its report
+        // is confirmed.
         let (drive, chunk) = (cluster.drives.drive(at(2).0), at(2).1);
         let hidden = ChunkName { position: 9, ..chunk };
         assert!(drive.misdirect(chunk, hidden) && drive.lose(chunk));

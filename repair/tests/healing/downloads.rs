@@ -36,7 +36,7 @@ async fn collect(body: ObjectBody) -> Result<Vec<u8>, ReadAborted> {
     Ok(body.try_collect::<Vec<_>>().await?.concat())
 }
 
-/// Garbage is due after the next checkpoint, which takes ten minutes.
+/// Waits until `chunk` is deleted from drive 1. Garbage is due after the next checkpoint, which takes ten minutes.
 async fn until_collected(cluster: &TestCluster, chunk: ChunkName) {
     let started = Instant::now();
     while cluster.drives.drive(DriveId(1)).names().contains(&chunk) {

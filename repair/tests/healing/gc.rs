@@ -67,7 +67,7 @@ async fn make_garbage(cluster: &mut TestCluster) {
     tokio::time::sleep(GC_TIMEOUT).await;
 }
 
-/// Turns off `auto_heal`, because a drive with a fault reports that it is not writable, and would be declared lost.
+/// Starts a daemon without `auto_heal`, which would declare the drives with injected faults lost because they are not writable.
 async fn daemon_that_keeps_drives(cluster: &TestCluster) -> Daemon {
     let (deps, config) = (cluster.deps().await, RepairConfig { auto_heal: false, ..RepairConfig::for_dev() });
     Daemon { status: deps.status.clone(), daemon: RepairDaemon::start(deps, config) }
@@ -117,7 +117,8 @@ fn time_to_collect(is_low_on_space: bool) -> Duration {
             tokio::time::sleep(step).await;
             left = chunks_left(cluster);
             clients.store(true, Ordering::Relaxed);
-            // Only the drives of the other nodes are timed, because they begin together.
+            // Start the clock only when deletion has begun on drives 2 to 6. They belong to other nodes, so they all begin later
+            // than drive 1.
             elapsed += if left[1..] == all[1..] { Duration::ZERO } else { step };
         }
         daemon.stop().await;

@@ -82,7 +82,8 @@ fn hanging_drive_does_not_block_passes() {
                 found.positions_missing == 0 && cluster.rows()[&id] != row
             })
             .await;
-        // The drive is lost by now and still hangs, so the probe must time out too.
+        // By now the drive is declared lost, and it still hangs. The probe that checks whether it has recovered must time out
+        // too.
         cluster.drives.drives.insert(Arc::new(Hanging(DriveId(3), Err("suspect"), None)));
         assert_eq!(cluster.state(3), Lost);
         cluster.drives.drive(DriveId(3)).set_fault(DriveFault::Unavailable);

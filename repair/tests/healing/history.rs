@@ -67,7 +67,7 @@ impl State {
     }
 }
 
-/// Returns the first outcome.
+/// Proposes operations, asserts that none is rejected, and returns the first outcome.
 pub async fn propose(cluster: &TestCluster, operations: Vec<Operation>) -> Outcome {
     let mut outcomes = cluster.client.propose(operations).await.unwrap();
     assert!(outcomes.iter().all(|outcome| !matches!(outcome, Outcome::Rejected(_))), "{outcomes:?}");
@@ -111,7 +111,7 @@ pub fn job(cluster: &TestCluster, bucket: BucketId) -> JobRow {
     JobRow::get(&cluster.client.read_stale(), &bucket).unwrap().unwrap()
 }
 
-/// Checks after each log entry.
+/// Waits until `holds` is true, checking it after each log entry.
 pub async fn until(cluster: &TestCluster, what: &str, holds: impl Fn() -> bool) {
     let mut applied = cluster.client.watch_applied();
     let wait = async {

@@ -28,7 +28,7 @@ const STRIPES_PER_PROPOSAL: u64 = 100;
 const OBJECT_BYTES: u32 = 1 << 20;
 const READS_PER_PASS_MAX: u64 = 20;
 
-/// In no order, like most keys.
+/// The key of an object. Consecutive numbers give keys in random order, as in most real buckets.
 fn key(number: u64) -> ObjectKey {
     ObjectKey::new(format!("gone/{:016x}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15))).unwrap()
 }
@@ -115,7 +115,8 @@ fn idle_node_frees_and_stops_reading_the_rows_of_deleted_stripes() {
         let (deps, config) = (cluster.deps().await, RepairConfig::default());
         let status = deps.status.clone();
         let daemon = RepairDaemon::start(deps, config.clone());
-        // The garbage waits ten minutes for a flush, and so do the last tombstones.
+        // Wait for two flushes, each after ten minutes: one makes the garbage due, and the other writes the tombstones of its
+        // rows.
         tokio::time::sleep(Duration::from_secs(30 * 60)).await;
         assert_eq!(status.progress().chunks_collected, 6 * stripes);
         daemon.stop().await;

@@ -25,7 +25,8 @@ use crate::tiers::{COLD, add_profile, to_cold};
 
 const PAGES: usize = 24;
 
-/// Sorts before all other keys. A walk that starts again finds it, and one that continues does not.
+/// A key that sorts before all others. A job that starts again from the beginning finds it; one that continues at its cursor does
+/// not.
 const BEHIND: &str = "behind";
 
 struct Node {
@@ -100,7 +101,7 @@ fn has_stored_cursor(cluster: &TestCluster, job: &JobSpec) -> bool {
     JobCursorRow::get(&cluster.client.read_stale(), &job.name.to_owned()).unwrap().is_some()
 }
 
-/// Returns the number of examined versions.
+/// Asserts that the job is paused and makes no progress. Returns the number of versions that it has examined.
 async fn assert_paused(node: &Node) -> usize {
     sleep(Duration::from_secs(2)).await;
     let paused = node.status();

@@ -51,7 +51,8 @@ fn new_leader_does_not_restart_reshape_delay() {
         tokio::time::sleep(Duration::from_secs(8)).await;
         assert_eq!(cluster.geometries()["4+2"], 15);
         first.daemon.stop().await;
-        // The ten-second delay is measured from the log's timestamp, so it does not restart.
+        // The ten-second delay before re-encoding is measured from a time in the log, so it does not start again with the new
+        // leader.
         let started = tokio::time::Instant::now();
         let found = cluster.until(&second, "all stripes are 2+2", |cluster, found| {
             found.stripes_degraded == 0 && cluster.geometries().keys().eq(["2+2"])

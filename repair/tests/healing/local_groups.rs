@@ -30,7 +30,7 @@ async fn change_to(cluster: &TestCluster, geometry: &str) {
     assert_eq!(cluster.client.propose(operations).await.unwrap(), [Outcome::Done, Outcome::Done]);
 }
 
-/// Whether all stripes are intact in this geometry, and have been counted with this tolerance.
+/// Whether every stripe has this geometry, and the daemon reports a margin of `tolerance` for each.
 fn all(geometry: &'static str, tolerance: u8) -> impl Fn(&TestCluster, &Redundancy) -> bool {
     move |cluster, found| {
         let counted = found.stripes_by_margin == BTreeMap::from([(tolerance, cluster.rows().len() as u64)]);

@@ -23,7 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::{NODE, TestCluster};
 
-/// Every chunk is charged as 2 MiB: a seek of 10 ms and 150 MB/s on a disk, and 1 Gbit/s on a link.
+/// The simulated disk time for one chunk, which always counts as 2 MiB: a seek of 10 ms and a transfer at 150 MB/s. `LINK_TIME`
+/// assumes 1 Gbit/s.
 pub const DISK_TIME: Duration = Duration::from_millis(24);
 const LINK_TIME: Duration = Duration::from_millis(17);
 

@@ -47,7 +47,7 @@ struct Backup {
 }
 
 impl Backup {
-    /// COLD is a remote class.
+    /// Enables the external backup, adds the remote storage class COLD, and starts the daemons.
     async fn enable(cluster: &TestCluster, window: Duration, copies_data: bool) -> Self {
         let external = External::enable(cluster, window.as_secs()).await;
         let mut destination = backup_row(cluster).destination.unwrap();
@@ -58,7 +58,7 @@ impl Backup {
         Self::start(cluster, external).await
     }
 
-    /// Returns when the existing objects are uploaded.
+    /// Enables the backup with object data, and waits until the existing objects are uploaded.
     async fn with_data(cluster: &TestCluster) -> Self {
         let backup = Self::enable(cluster, Duration::ZERO, true).await;
         complete_point(cluster).await;
@@ -146,7 +146,8 @@ async fn offload(cluster: &TestCluster, key: &str) {
     assert_eq!(extent(cluster, key).place, ExtentPlace::Remote);
 }
 
-/// Steps both clocks. The daily maintenance then runs on the second of two steps, when the log has the new time.
+/// Advances the clocks by `days`, in two steps. The first gives the log a recent time, and the second triggers the daily
+/// maintenance, which reads that time.
 async fn pass_days(days: u32) {
     for step in [days - 1, 1] {
         tokio::time::advance(step * 24 * 60 * MINUTE).await;
@@ -310,7 +311,8 @@ fn no_pack_remains_after_the_window() {
     }
 }
 
-/// Deleting a remote object frees no chunk, so the dead pack itself must trigger the checkpoint that its deletion needs.
+/// A pack is deleted only after a checkpoint. Deleting a remote object creates no garbage that would trigger one, so the unused
+/// pack must do so itself.
 #[test]
 fn no_pack_remains_of_a_remote_object_on_a_quiet_cluster() {
     run(async |cluster| {

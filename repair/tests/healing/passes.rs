@@ -21,7 +21,7 @@ use crate::tiers::{COLD, add_profile, to_cold};
 
 const SHORT_DAY: Duration = Duration::from_secs(24);
 
-/// The reconciliation scan runs only at the start. Also returns the client of all jobs.
+/// Starts a daemon whose reconciliation scan runs only once, at the start. Also returns the metadata client that its jobs use.
 async fn start(cluster: &TestCluster, day: Duration) -> (Daemon, Client) {
     let config = RepairConfig {
         lifecycle_day: Day::from_seconds(day.as_secs().try_into().unwrap()),
@@ -35,7 +35,7 @@ async fn start(cluster: &TestCluster, day: Duration) -> (Daemon, Client) {
     (Daemon { status: deps.status.clone(), daemon: start_daemon(deps, config) }, client)
 }
 
-/// The rows that the jobs read in one day, which begins `after` their start.
+/// The number of rows that the jobs read during one day. That day begins when they have run for `after`.
 fn rows_read(objects: u64, stripes: u64, rules: &[LifecycleRule], after: Duration, day: Duration) -> u64 {
     let mut rows = 0;
     run(async |cluster| {

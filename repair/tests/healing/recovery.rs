@@ -43,7 +43,7 @@ struct Point {
 
 impl Point {
     async fn take(cluster: &TestCluster) -> Self {
-        // The next renewal of each session records that its writes so far are settled.
+        // Wait for the next renewal of each session, which moves its write watermark past its writes so far.
         sleep(Duration::from_secs(60)).await;
         let (export, index) = (cluster.node.export(1 << 20), cluster.client.applied_index());
         Self { export, index, objects: cluster.objects.clone() }
@@ -222,7 +222,7 @@ fn extents_of_compacted_stripes_are_adopted() {
 
 /// Writes some of the three extents of an object, each in its own stripe. Returns the whole object.
 async fn stream(cluster: &TestCluster, key: &str, extents: &[usize], is_encrypted: bool) -> Bytes {
-    // Each extent of a complete, unencrypted object is too large for a single salvage read.
+    // For a complete, unencrypted object, make each extent so large that salvage needs several reads for it.
     let length = if extents.len() == 3 && !is_encrypted { 4 * MIB as usize + 7 } else { 1000 };
     let (body, write) = (seeded_bytes(77, 3 * length), Some(cluster.client.begin_write().id()));
     for &nth in extents {

@@ -129,7 +129,7 @@ fn losing_three_of_six_holds_losses_and_reports_why() {
         assert!(held.contains("3 nodes or zones are unreachable"), "{held}");
         assert_eq!((cluster.state(2), cluster.state(3), cluster.state(4)), (Active, Active, Active));
         assert_eq!(cluster.rows(), rows);
-        // It was a network failure.
+        // The nodes return, as they would after a network failure.
         start(cluster, &[2, 3, 4]);
         cluster.until(&daemon, "full redundancy", all("4+2")).await;
         tokio::time::sleep(Duration::from_secs(3)).await;
@@ -154,7 +154,7 @@ fn unrepairable_stripes_wait_for_a_drive() {
         let found = cluster.until(&daemon, "all stripes need a drive", all_wait).await;
         assert_eq!(found.stripes_by_margin, BTreeMap::from([(0, found.stripes)]));
         cluster.read_all().await;
-        // The drive still has its chunks, but there is no drive for the fourth position.
+        // Drive 5 returns with its chunks. That makes three drives, too few for 2+2, so the stripes are re-encoded to 1+2.
         start(cluster, &[5]);
         cluster.until(&daemon, "all stripes are 1+2", all("1+2")).await;
         cluster.read_all().await;

@@ -36,7 +36,8 @@ use crate::settings::order;
 use crate::streaming::{chunks_on, kill, until};
 use crate::tiers::{COLD, add_profile, classify, confine, to_cold};
 
-/// Scaled down: the simulated network times each stripe as 8 MiB, and `MEMORY_BYTES` holds eight rewrites, as 160 MiB would.
+/// The sizes are scaled down. The simulated network takes as long for each stripe as for 8 MiB, and `MEMORY_BYTES` fits eight
+/// rewrites, as 160 MiB would in production.
 const OBJECT_BYTES: u64 = 2 * KIB;
 const MEMORY_BYTES: u64 = 8 * 5 * KIB;
 
@@ -213,7 +214,7 @@ fn workers_targets_and_the_leader_fail_during_a_transition() {
         let (second, _) = start(cluster, Some(&network)).await;
         until("the transition", || (1..=10).chain([13]).all(|drive| chunks_on(cluster, drive) == 0)).await;
         cluster.set_fault(&[11, 12], None);
-        // The late worker writes its stripes after all.
+        // Wait until the late worker has written its stripes. They are orphans, because the leader has given up on them.
         sleep(Duration::from_secs(300)).await;
         second.daemon.wake();
         until("the orphans", || second.status.progress().orphans_condemned > 0).await;

@@ -58,7 +58,7 @@ fn pause_stops_packing_and_reports_remaining_work() {
         assert_eq!((packing(cluster), cluster.rows().len()), (Some((0, 1100)), 0));
         order(cluster, RepairCommand::Pause(false)).await;
         let packed = async {
-            // What is left does not fill a stripe.
+            // Packing moves 1,024 of the 1,100 extents. The rest stay inline, because they do not fill a stripe.
             while packing(cluster) != Some((1024, 0)) {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -85,7 +85,7 @@ fn rate_limit_applies_to_drain_and_does_not_delay_shutdown() {
         }
         let jobs = daemon.status.jobs().all(cluster.clock.elapsed());
         let moved = jobs.iter().find(|job| job.kind == RepairJobKind::Drain).unwrap().bytes_done;
-        // Two stripes move at once, and each may overdraw the last chunk.
+        // The shortest time that the rate limit allows. Two stripes move at once, and each may exceed the limit by one chunk.
         let least = moved.saturating_sub(2 << 18) / (8 << 10);
         assert!(started.elapsed().as_secs() >= least, "{moved} bytes within {:?}", started.elapsed());
 

@@ -151,7 +151,7 @@ fn late_and_cut_off_workers_do_not_stall_the_others() {
         assert!((1..lost / 4).contains(&waiting) && leader.status.progress().failures == 0, "{waiting} of {lost}");
         assert!(chunks_on(cluster, 6) > before[1], "the leader rebuilds what a worker cannot read");
         until("other targets", || chunks_on(cluster, 2) == 0).await;
-        // The late worker writes its chunks after all. They are orphans.
+        // Wait until the late worker has written its chunks. They are orphans, because the leader has given up on them.
         sleep(Duration::from_secs(300)).await;
         leader.daemon.wake();
         until("the orphans", || leader.status.progress().orphans_condemned == waiting).await;

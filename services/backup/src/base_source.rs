@@ -1,7 +1,8 @@
 //! Chooses the member whose checkpoint becomes the next base.
 //!
-//! LSM runs differ between members, so a new repair leader would have to upload all of its own. Instead it fetches only the new
-//! runs from the member whose earlier runs are already in the backup.
+//! Each member has different LSM runs, so after a change of the repair leader, a base from the new leader's checkpoint would need
+//! all its runs uploaded. Instead the leader uses the checkpoint of the member whose earlier runs are already in the backup, and
+//! fetches only that member's new runs.
 
 use cairn_core::{LogIndex, NodeId};
 use cairn_metadata::export::{Base, MetadataSource, SourceError};
@@ -12,8 +13,8 @@ use crate::catalog::Catalog;
 use crate::name::RunName;
 
 pub trait BackupPeers: Send + Sync {
-    /// Opens a member's latest checkpoint, in place of its previous export for that target. If the checkpoint does not reach
-    /// `beyond`, the member also starts a newer one.
+    /// Opens the latest checkpoint of `node` for reading, and releases the one that it had opened for `target` before. If the
+    /// checkpoint does not reach the index `beyond`, the node also starts a newer one.
     fn export(
         &self,
         node: NodeId,
@@ -44,13 +45,13 @@ impl Overlap {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
     Local,
-    /// Its position in the list.
+    /// The index of the chosen peer in `peers`.
     Peer(usize),
     /// Choose later: a member that did not respond may have the runs that are already in the backup.
     Wait,
 }
 
-/// `peers` has the members that responded.
+/// Chooses the member whose checkpoint needs the least upload. `peers` has an entry for each other member that responded.
 pub(crate) fn choose(local: Overlap, peers: &[Overlap], all_responded: bool) -> Choice {
     let better =
         peers.iter().enumerate().filter(|(_, peer)| peer.present > local.present && peer.missing < local.missing);

@@ -23,7 +23,7 @@ use crate::store::StoreError;
 /// How many bases are kept within the restore window. More would shorten the replay, but keep more old runs.
 const BASES_PER_WINDOW: u64 = 4;
 
-/// A time in the year 2286. Some later ones cannot be formatted.
+/// Times are capped at this value, in the year 2286, before they are formatted, because formatting fails for very late times.
 const TIME_MAX: WallTime = WallTime(9_999_999_999_999);
 
 #[derive(Debug, Clone, Default)]
@@ -45,7 +45,7 @@ pub struct Catalog {
 /// Consecutive indexes, any of which can be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestorableRange {
-    /// The history that they belong to.
+    /// The history of the cluster to which the indexes belong. Each recovery starts a new timeline.
     pub timeline: LogIndex,
     pub first: LogPoint,
     pub last: LogPoint,
@@ -72,12 +72,13 @@ impl Catalog {
         self.files.values().sum()
     }
 
-    /// The highest log index in the name of an intact base. Other names are not authenticated, and anyone could have chosen them.
+    /// The highest log index in the name of an intact base. The names of other files are ignored, because they are not
+    /// authenticated and could be forged.
     pub fn highest_index(&self) -> LogIndex {
         self.bases.keys().map(|base| base.next.max(base.timeline)).max().unwrap_or_default()
     }
 
-    /// Oldest first.
+    /// The ranges of log indexes that can be restored, oldest first.
     pub fn ranges(&self) -> Vec<RestorableRange> {
         let mut ranges: Vec<RestorableRange> = Vec::new();
         for base in self.bases.keys() {
@@ -127,8 +128,9 @@ impl Catalog {
         Ok(chosen)
     }
 
-    /// Refuses a target that exists in more than one history. A rival's history counts too, although this backup has only its
-    /// beginning.
+    /// Fails if the restore target is ambiguous, because it exists in more than one history of the cluster. The history of a
+    /// rival (a copy of the cluster that was refused here) counts too, although this backup has only the entries before the two
+    /// diverged.
     pub(crate) fn require_one_history(&self, target: RestoreTarget) -> Result<(), BackupError> {
         let (ranges, ownership) = (self.ranges(), self.ownership());
         let may_have_target = |range: &&RestorableRange| match target {
@@ -160,7 +162,7 @@ impl Catalog {
         self.bases.keys().rfind(|base| base.timeline == timeline).copied()
     }
 
-    /// In the order of their first entries.
+    /// The segments of a timeline, ordered by their first entries.
     pub(crate) fn segments(&self, timeline: Timeline) -> impl Iterator<Item = SegmentName> + '_ {
         let start = SegmentName { timeline, first: LogIndex(0), last: LogIndex(0), time: WallTime(0) };
         self.files.range(FileName::Segment(start)..).map_while(move |(name, _)| match name {
@@ -260,8 +262,8 @@ impl Catalog {
     }
 
     /// The files that are not needed to restore any point from `start` on, bases first. The newest point of a timeline is kept
-    /// until another one has replaced it before `start`. The timelines below `spared` are kept entirely, and
-    /// the `pinned` bases with their log.
+    /// unless a later timeline began before `start`. Timelines below `spared` are kept entirely, as are the `pinned` bases and
+    /// the log after them.
     pub(crate) fn obsolete(
         &self,
         start: WallTime,

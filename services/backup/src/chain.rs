@@ -1,7 +1,7 @@
 //! The contents of a segment, and the check that consecutive segments belong to one history. Pure.
 //!
-//! A segment names the hash of the entry before its first. Unlike the hash of the preceding file, that stays valid when two
-//! leaders ship the same entries in different files, or a damaged file is written again.
+//! A segment stores the hash of the log entry that precedes its first entry. A hash of the preceding file would not work: it
+//! would change when two leaders ship the same entries in different files, or when a damaged file is written again.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub(crate) fn entry_hash(frame: &[u8]) -> ByteArray<32> {
     blake3::derive_key("cairn 2026 backup entry link v1", frame).into()
 }
 
-/// The hashes of the entries that a later segment can link to or overlap, with their segments.
+/// The hashes of the recent entries that the next segment may link to or repeat, each with the segment that it came from.
 #[derive(Debug, Default)]
 pub(crate) struct Chain(BTreeMap<(Timeline, u64), (ByteArray<32>, SegmentName)>);
 

@@ -35,7 +35,7 @@ pub enum BackupError {
          (URL is a new location, and FILE is your backup key)"
     )]
     Forked { first: String, second: String, index: u64 },
-    /// The text is the evidence.
+    /// Another copy of the cluster has written to the location. The string describes what was found there.
     #[error(
         "another copy of this cluster has written to the backup location ({0}): a clone, \
          a recovered copy, or this cluster before its disks or the location were reverted. THIS CLUSTER IS NOT \

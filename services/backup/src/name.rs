@@ -39,7 +39,7 @@ pub fn is_pack_key(key: &str) -> bool {
 /// Identifies a history: 0, the log index of the latest recovery or rollback, or the number that a change of owner chose.
 pub(crate) type Timeline = LogIndex;
 
-/// The first half of a run's hash.
+/// Names a run by the first half of its hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RunName(pub u128);
 
@@ -90,7 +90,8 @@ pub(crate) struct ClaimName {
     pub timeline: Timeline,
     pub sequence: u64,
     pub token: u64,
-    /// Data that was deleted up to this index may have been freed.
+    /// The backup's hold when the claim was written: object data that was deleted up to this log index may be gone from the
+    /// drives.
     pub hold: LogIndex,
 }
 
@@ -155,7 +156,7 @@ impl FileName {
 
     /// Returns `None` for anything that a backup would not have written. Such files are left alone.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        // Log indexes have 48 bits, so arithmetic on these cannot overflow.
+        // Accept only log indexes of up to 48 bits, so that arithmetic on a parsed index cannot overflow.
         let index = |text: &str| text.parse().ok().filter(|index| *index < 1 << 48).map(LogIndex);
         let time = |text: &str| text.parse().ok().map(WallTime);
         let name = match text.split('-').collect::<Vec<_>>()[..] {

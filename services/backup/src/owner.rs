@@ -1,13 +1,15 @@
 //! Decides which copy of a cluster may write to an external location (ADR 0101). Pure.
 //!
-//! A clone has every row and file of its original, so no fixed token can distinguish them. The token therefore changes:
+//! A clone of a cluster has every row and file of the original, so no fixed token can distinguish the two. Each round of writes
+//! therefore uses a new token, which is committed to the log and then written to the location in a claim file:
 //!
 //! ```text
 //! choose what to write -> commit a random token -> write the next claim -> list: are all newest claims ours? -> write
 //! ```
 //!
-//! A clone made before the token's commit lacks the token, and stops. A clone made after it also has all that is written under
-//! the claim. If two copies claim at once, at least one sees the other's claim, so no conditional write is needed.
+//! A clone made before the token was committed does not know the token, and stops when it sees the claim. A clone made afterwards
+//! also has all the log entries that are written under that claim, so their histories agree so far. If two copies claim at once,
+//! at least one sees the other's claim, so no conditional write is needed.
 
 use std::collections::BTreeSet;
 
@@ -50,15 +52,17 @@ impl Ownership {
         self.claims.iter().rev().take_while(move |claim| Some(rank(claim)) == self.claims.last().map(rank))
     }
 
-    /// Whether a cluster may write. A finished recovery into `generation`, like a change of owner, supersedes all earlier
-    /// timelines. Read `row` after listing the claims, so that `row` has every token that this cluster has written.
+    /// Whether this cluster may write to the location: it must know the token of every newest claim. Claims from timelines before
+    /// its last change of owner, or before its finished recovery into `generation`, are ignored. Read `row` after listing the
+    /// claims, so that `row` has every token that this cluster has written.
     pub fn admits(&self, row: &BackupRow, generation: LogIndex) -> bool {
         let owner = row.owner.clone().unwrap_or_default();
         self.newest()
             .all(|claim| claim.timeline < owner.timeline.max(generation) || owner.tokens.contains(&claim.token))
     }
 
-    /// Whether the newest claim of `earlier` has vanished. Its deletion is legitimate only once two later claims were written.
+    /// Whether the newest claim of an `earlier` listing has vanished although it should still exist. A claim is deleted only
+    /// after two later claims were written.
     pub(crate) fn has_lost_claim_of(&self, earlier: &Self) -> bool {
         let is_replaced = |old: &ClaimName| self.claims_of(old.timeline).any(|new| new.sequence > old.sequence + 1);
         earlier.claims.last().is_some_and(|claim| !self.claims.contains(claim) && !is_replaced(claim))
@@ -95,7 +99,7 @@ mod tests {
 
     use super::*;
 
-    /// The cluster has taken over with timeline 5, and has the tokens 1 and 2. A claim is a timeline, a sequence and a token.
+    /// A claim is given as (timeline, sequence, token). The cluster has taken over in timeline 5, and knows the tokens 1 and 2.
     fn admits(claims: &[(u64, u64, u64)], generation: u64) -> bool {
         let claim = |&(timeline, sequence, token)| ClaimName {
             timeline: LogIndex(timeline),

@@ -5,8 +5,9 @@
 //! file       64 KiB of the contents | tag (16) | 64 KiB | tag (16) | ...
 //! ```
 //!
-//! Each block is encrypted and authenticated on its own, so reading a range takes one request. A pack's key depends on a keyed
-//! hash of its contents, so not even a cloned machine reuses the key for other bytes. The block number can thus be the nonce.
+//! Each block is encrypted and authenticated on its own, so reading a range takes one request. A pack's key is derived from a
+//! keyed hash of its contents, so not even a cloned machine uses the same key for different bytes. That makes it safe to use the
+//! block number as the nonce.
 
 use std::ops::Range;
 
@@ -29,7 +30,7 @@ pub(crate) const BLOCK_BYTES: u64 = 64 * KIB;
 const TAG_BYTES: u64 = 16;
 const STORED_BLOCK_BYTES: u64 = BLOCK_BYTES + TAG_BYTES;
 
-/// The salt begins with this much of the id of the key.
+/// The first bytes of a pack's salt are those of the backup key's id, so that the pack's name shows which key it needs.
 const KEY_ID_BYTES: usize = 4;
 
 const VERSION: u8 = 1;
@@ -43,7 +44,8 @@ pub struct PackToc {
     /// Sorted by their offsets in the pack.
     #[n(0)]
     pub entries: Vec<TocEntry>,
-    /// The timeline of the writer's latest change of owner, or 0. A clone that has taken over may use the same extent ids for other bytes.
+    /// The timeline in which the writing cluster last took over the backup location, or 0. It tells apart the packs of a clone
+    /// that has taken over, which may use the same extent ids for different bytes.
     #[n(1)]
     pub owner_timeline: LogIndex,
 }
@@ -62,7 +64,8 @@ pub struct PackCodec {
 }
 
 impl PackCodec {
-    /// Sets the offsets of the entries. It takes about a millisecond for each MiB.
+    /// Builds a pack from the extents, replacing each entry's offset with its offset in the pack. Takes about a millisecond per
+    /// MiB.
     pub fn encode(&self, id: WriteId, owner_timeline: LogIndex, extents: Vec<(TocEntry, Bytes)>) -> EncodedPack {
         let mut toc = PackToc { entries: Vec::new(), owner_timeline };
         let mut parts = Vec::new();
@@ -111,7 +114,7 @@ impl PackCodec {
         stored.into()
     }
 
-    /// Returns a range of the contents, given the [`stored_range`] of the file.
+    /// Decrypts `range` of the contents. `stored` must be the bytes of the file in [`stored_range`] for that range.
     pub(crate) fn decrypt(&self, file: &PackFile, range: &Range<u64>, stored: Bytes) -> Result<Bytes, BackupError> {
         let expected = stored_range(file, range)?;
         if stored.len() as u64 != expected.end - expected.start {
@@ -181,7 +184,7 @@ pub(crate) fn toc_range(file: &PackFile, tail: &[u8]) -> Result<Range<u64>, Back
     Ok(end - length..end)
 }
 
-/// `data_bytes` precede the table.
+/// Decodes and validates a table of contents. `data_bytes` is the length of the extent data that precedes it in the pack.
 pub(crate) fn decode_toc(file: &PackFile, bytes: &[u8], data_bytes: u64) -> Result<PackToc, BackupError> {
     let toc: PackToc = minicbor::decode(bytes).map_err(|error| damaged(file, error))?;
     let end =

@@ -223,7 +223,8 @@ impl Repository {
         Ok(result)
     }
 
-    /// Deletes the files that a verification has found damaged. The shipper would otherwise go on building on them.
+    /// Deletes the files that a verification has found damaged, so that the backup job writes them again instead of relying on
+    /// them.
     pub async fn delete_damaged(&self, verification: &Verification, entropy: &dyn Entropy) -> Result<(), BackupError> {
         for &(name, bytes) in &verification.damaged {
             if !matches!(name, FileName::Label | FileName::Claim(_) | FileName::Rival(_)) {
@@ -235,8 +236,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Fails unless the stored file itself is damaged, as opposed to the connection. The file must read wrong in the same way
-    /// before and after a control file of its size reads correctly.
+    /// Fails unless the stored file itself is damaged, as opposed to the connection. To tell, it reads the file, writes and reads
+    /// back a control file of the same size, and reads the file again. Both reads of the file must return the same wrong bytes.
     pub(crate) async fn confirm_damage(
         &self,
         name: FileName,
@@ -330,7 +331,8 @@ impl Repository {
     }
 }
 
-/// Describes each linked segment whose predecessor is missing, although an earlier base needs it.
+/// Describes each gap in the log after a base. A gap counts only if the segment after it links to a predecessor, which proves
+/// that the missing entries were once in the backup.
 fn gaps(catalog: &Catalog, linked: &BTreeSet<SegmentName>) -> Vec<String> {
     let after_gap = |base: &BaseName| {
         let next = catalog.next_index(base);
@@ -367,12 +369,13 @@ impl RestorePoint {
         self.timeline
     }
 
-    /// Data that was deleted up to this index may have been freed. `None` if the timeline has no claim file.
+    /// The backup's hold: object data that was deleted up to this log index may be gone from the drives. `None` if the timeline
+    /// has no claim file.
     pub fn hold(&self) -> Option<LogIndex> {
         self.catalog.ownership().hold(self.timeline)
     }
 
-    /// The first entry of the timeline after `index` that is a change, or is missing or damaged and may be one.
+    /// The first entry after `index` that changes the metadata. A missing or damaged entry counts too, because it might do so.
     pub async fn change_after(&self, index: LogIndex) -> Result<Option<LogIndex>, BackupError> {
         let mut next = LogIndex(index.0 + 1);
         for segment in self.segments.iter().skip_while(|segment| segment.last <= index) {

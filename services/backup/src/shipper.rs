@@ -5,9 +5,9 @@
 //! each round: check the owner -> ship new entries -> upload a base, if due -> report, which moves the hold -> delete obsolete files
 //! ```
 //!
-//! The **hold** keeps garbage collection from deleting chunks that a restore may need. The hold advances only after the backup
-//! files that make those chunks unnecessary have been read back. A failing backup never affects writes: its hold is released if
-//! drives are low on space.
+//! The **hold** is a log index that keeps garbage collection from deleting chunks that a restore may need. It advances only after
+//! the backup files that make those chunks unnecessary have been read back. A failing backup never affects writes: its hold is
+//! released if drives are low on space.
 
 mod round;
 
@@ -57,9 +57,9 @@ pub const DRIVES_HOLD_LIMIT: Duration = Duration::from_secs(3600);
 pub struct BackupConfig {
     /// The time between two rounds.
     pub interval: Duration,
-    /// The usual size of a piece or segment.
+    /// The target size of a backup file that holds a piece of a run or a segment of the log.
     pub file_bytes: usize,
-    /// A new base is due when this many bytes, or this many segments, follow the newest one.
+    /// A new base is due when this many bytes of log, or this many segments, follow the newest base.
     pub base_after_bytes: u64,
     pub base_after_segments: usize,
 }
@@ -104,7 +104,7 @@ impl BackupDaemon {
         Self::start_with_scan(deps, config, None)
     }
 
-    /// Starts the shippers. In the backup on the drives, they also replace the files that `scan` finds lost.
+    /// Starts one backup task per target. The task for the backup on the drives also replaces the files that `scan` finds lost.
     pub fn start_with_scan(deps: &BackupDeps, config: BackupConfig, scan: Option<&Arc<dyn RedundancyScan>>) -> Self {
         let runner = cairn_metadata_jobs::runner(&deps.jobs, &deps.stripes.client);
         for target in BackupTarget::ALL {
@@ -146,15 +146,15 @@ struct Shipper {
     deps: BackupDeps,
     config: BackupConfig,
     target: BackupTarget,
-    /// Only for the backup on the drives.
+    /// Reports lost stripes. Set only for the backup on the drives.
     scan: Option<Arc<dyn RedundancyScan>>,
     /// Files in lost stripes. They count as absent, and are deleted once the backup is complete without them.
     lost: BTreeSet<FileName>,
-    /// Kept between successful rounds.
+    /// The store's files, cached so that not every round lists them. A failed round discards the listing.
     listing: Option<Listing>,
     /// A file that was written but not read back. It counts as absent, so that it is written again.
     unverified: Option<FileName>,
-    /// The STANDARD geometry that all files on the drives are known to fit.
+    /// The geometry of STANDARD when the backup's stripes on the drives were last found to be no wider than it.
     narrowed_to: Option<Geometry>,
     /// When the checkpoints of the other members may be requested again.
     next_survey: Instant,
@@ -170,8 +170,8 @@ struct Assignment {
     row: BackupRow,
     copies: CopyLedgerRow,
     timeline: Timeline,
-    /// During a recovery no file is deleted and nothing external is written, because the operator may still want another point of
-    /// the old timeline.
+    /// During a recovery no file is deleted and nothing is written to the external backup, because the operator may still want to
+    /// restore another point of the old timeline.
     is_recovering: bool,
     /// The generation of the latest recovery, or 0.
     generation: LogIndex,
@@ -318,7 +318,8 @@ impl Shipper {
         if assignment.row.progress.is_displaced() {
             // Forget the unverified file instead of deleting it later: the cluster that now owns the location may need it.
             self.unverified = None;
-            // If the disks were reverted, this keeps the chunks of the lost history in the quarantine.
+            // The other copy may be this cluster before its disks were reverted. If so, this quarantines the chunks that it
+            // wrote.
             self.propose(Operation::SuspectRollback).await?;
             self.mark_rival(assignment).await?;
         }
@@ -366,8 +367,8 @@ impl Shipper {
         Ok(names.iter().filter_map(|name| FileName::parse(name)).collect())
     }
 
-    /// Records in the location that this cluster was refused. The owner then keeps their common history, and a restore makes the
-    /// operator choose a history.
+    /// Writes a rival file, which records that this cluster was refused. The cluster that owns the location then deletes nothing
+    /// from the history that the two share, and a restore asks the operator which history is meant.
     async fn mark_rival(&self, Assignment { row, .. }: &Assignment) -> Result<(), BackupError> {
         let Some(destination) = row.destination.as_ref() else { return Ok(()) };
         let repository = (self.deps.open_external)(destination)?;
@@ -393,7 +394,8 @@ impl Shipper {
         Ok(())
     }
 
-    /// The progress of a backup that cannot keep up.
+    /// The progress to report after a failure. It releases the hold on garbage collection if drives are low on space, or if the
+    /// backup on the drives has failed for longer than `DRIVES_HOLD_LIMIT`.
     fn behind(&self, before: &BackupProgress, kind: BackupFailureKind, reason: String) -> BackupProgress {
         let now = self.client().confirmed_time();
         let since = before.failure.as_ref().map_or(self.client().estimated_time(), |failure| failure.since);

@@ -25,7 +25,8 @@ pub use scan::ScannedDrives;
 /// The size limit of every file except packs. A store must refuse to read a larger file.
 pub const FILE_BYTES_MAX: u64 = EXTENT_BYTES_MAX;
 
-/// A store must refuse to list more files. That many hold several terabytes of metadata, and their catalog takes 300 MB.
+/// A store must refuse to list more files than this. That many hold several terabytes of metadata, and their catalog takes 300
+/// MB.
 pub const FILES_MAX: usize = 2_000_000;
 
 #[derive(Debug, Clone, thiserror::Error)]

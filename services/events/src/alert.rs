@@ -12,7 +12,8 @@ use zeroize::Zeroizing;
 use crate::publish::webhook;
 use crate::{TargetError, TargetSettings, Targets};
 
-/// The name to which an alert's encrypted settings are bound. No target has such a name, so no target can decrypt them.
+/// The associated data with which an alert's settings are encrypted. No target can have such a name, so the settings cannot be
+/// decrypted as those of a target.
 fn binding(name: &str) -> Vec<u8> {
     format!("alert:{name}").into()
 }

@@ -45,7 +45,8 @@ pub struct Breaker {
     consecutive_failures: AtomicU32,
     /// The backoff between probes, and the time of the next one.
     schedule: Mutex<(Backoff, Instant)>,
-    /// Workers send probes in turn, so a worker whose requests always fail cannot keep the breaker open for the others.
+    /// A fair lock that makes the workers send probes in turn. A worker whose requests always fail thus cannot keep the breaker
+    /// open for the others.
     probe: tokio::sync::Mutex<()>,
 }
 

@@ -27,7 +27,8 @@ impl Transfer for Consumers {
     }
 
     fn find_work(&self, rows: &View) -> Result<Work, RowError> {
-        // A cluster that was displaced from its backup may be a clone, and must not overwrite production's replicas.
+        // If another copy of the cluster has claimed the external backup, this one may be a clone. It must then not replicate, or
+        // it could overwrite production's replicas.
         let is_displaced = BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced();
         let mut work = Work::default();
         for ((bucket, target), row) in ConsumerRow::all(rows)? {

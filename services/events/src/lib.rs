@@ -49,7 +49,8 @@ pub struct Deps {
     pub client: Client,
     pub objects: Arc<ObjectStore>,
     pub targets: Arc<Targets>,
-    /// The memory that all windows share for transfers beyond their fixed places, in units of [`window::PERMIT_BYTES`].
+    /// The memory, shared by all workers, for the transfers that a [`window`] runs in addition to its guaranteed ones. One permit
+    /// stands for [`window::PERMIT_BYTES`].
     pub window_pool: FairSemaphore,
     /// `None` on a standalone server.
     pub roles: Option<Arc<dyn NodeRoles>>,

@@ -27,13 +27,14 @@ use crate::target::Target;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a new reason is reported while a target stays down.
+/// While a target stays down, a change of its error message is written to the consumer's row at most this often.
 const ERROR_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long events accumulate after a batch that was not full.
 const LINGER: Duration = Duration::from_millis(50);
 
-/// How often an idle worker checks for a gap in the feed or the bucket's deletion. Neither adds a change row.
+/// How often an idle worker checks for a gap in the feed or for the bucket's deletion. It must poll, because neither adds a
+/// change row that would wake it.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns when the consumer is gone, or when another worker has moved its cursor.
@@ -109,7 +110,8 @@ impl Worker<'_> {
         }
     }
 
-    /// Sends the next batch of events. `limit` shrinks until a refused event is alone in its batch, and then grows again.
+    /// Sends the next batch of at most `limit` events. If the target refuses the batch, `limit` is halved, until the refused
+    /// event is alone and can be skipped. It grows again after each success.
     async fn attempt(&self, limit: &mut usize) -> Result<Next, WorkerError> {
         let _slot = self.target.slots.acquire(self.share, 1).await;
         let ((bucket, name), position) = (&self.id, self.progress.borrow().to);

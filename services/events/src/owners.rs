@@ -11,7 +11,8 @@ use cairn_state_machine::{Row, RowError};
 
 use crate::Deps;
 
-/// Decides which nodes may transfer objects. Every member has a gateway session, but only S3 nodes must have the master keys.
+/// Decides which nodes may transfer objects. Having a gateway session is not enough: every member has one, but only the nodes
+/// that serve S3 are sure to have the master keys.
 pub trait NodeRoles: Debug + Send + Sync {
     fn may_transfer(&self, node: NodeId) -> bool;
 }
@@ -20,7 +21,7 @@ pub trait NodeRoles: Debug + Send + Sync {
 #[derive(Debug, Default)]
 pub(crate) struct Owners {
     nodes: BTreeSet<NodeId>,
-    /// `None` while this node's session has ended.
+    /// This node's id, or `None` if its session has ended.
     local: Option<NodeId>,
 }
 

@@ -7,7 +7,7 @@ use cairn_state_machine::rows::object::ContentHeaders;
 /// What a write sets besides the data and the tags.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Properties {
-    /// `class` is the server's `x-amz-storage-class`.
+    /// The content headers. Their `class` field holds the remote server's `x-amz-storage-class`.
     pub headers: ContentHeaders,
     /// Sorted by name, without `x-amz-meta-`.
     pub metadata: Vec<(String, String)>,

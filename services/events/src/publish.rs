@@ -20,10 +20,10 @@ use self::webhook::Webhook;
 use crate::error::TargetError;
 use crate::settings::TargetSettings;
 
-/// For connecting, and for one batch.
+/// The timeout for connecting to a broker, and again for publishing one batch.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Shorter than the time after which a broker closes a connection that does not respond to its pings.
+/// An idle connection does not answer the broker's pings, so it is discarded after this time, before the broker would close it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// AWS's test event, with an empty list for receivers that expect one.

@@ -1,4 +1,5 @@
-//! Replication of one bucket to an S3 target (ADRs 0094 and 0141). A change only marks its key; the key's current state is sent.
+//! Replication of one bucket to an S3 target (ADRs 0094 and 0141). Changes are not replayed: a change only says which key to
+//! examine, and the key's current state is sent.
 //!
 //! ```text
 //! change rows ------+
@@ -44,7 +45,8 @@ use crate::error::{TargetError, WorkerError};
 use crate::target::Target;
 use crate::window::Window;
 
-/// How many keys of one bucket are worked on at a time, whatever their size and the latency.
+/// How many keys of one bucket can always be worked on at a time. The [`Window`] admits more if they are small and the target is
+/// far.
 const FIXED_PLACES: usize = 16;
 
 /// How many changes are read at a time. Of those with the same key, only the last is processed.
@@ -71,7 +73,7 @@ struct Worker<'a> {
     reporter: Reporter,
     plan: Plan,
     window: Arc<Window>,
-    /// As in the consumer's row.
+    /// The multipart uploads that can be resumed: a copy of the list in the consumer's row.
     uploads: tokio::sync::Mutex<Vec<ReplicaUpload>>,
     busy_keys: Mutex<BTreeSet<ObjectKey>>,
     key_released: Notify,
@@ -150,7 +152,8 @@ enum Step {
 impl Worker<'_> {
     /// The consumer's row, or `Conflict` if this worker is obsolete.
     fn row(&self, rows: &impl RowSource) -> Result<ConsumerRow, WorkerError> {
-        // A replaced target makes this worker obsolete: it may use the old bucket, so it must not run the new comparison.
+        // A worker is also obsolete once its target has been replaced. It may still be connected to the old bucket, so it must
+        // not run the comparison that is meant for the new one.
         let is_replaced = TargetRow::get(rows, &self.id.1)?.is_some_and(|row| row.changed > self.target.row.changed);
         let row = ConsumerRow::get(rows, &self.id)?.filter(|row| row.configured == self.configured && !is_replaced);
         Ok(row.ok_or(Rejection::Conflict)?)
@@ -160,7 +163,7 @@ impl Worker<'_> {
         Ok(query::pending(rows, (self.id.0, &self.id.1, &self.row(rows)?), after, limit)?)
     }
 
-    /// Processes keys concurrently, and advances the cursor over the completed prefix.
+    /// Replicates the changed keys concurrently. The cursor advances past a change only when it and all earlier ones are done.
     async fn follow_changes(&self, cursor: VersionId) -> Result<(), WorkerError> {
         let steps = stream::try_unfold(cursor, |after| self.next_page(after));
         let steps = steps.map_ok(|steps| stream::iter(steps).map(Ok::<_, WorkerError>)).try_flatten();
@@ -200,11 +203,14 @@ impl Worker<'_> {
         if let Pending::Changes { changes, .. } = &mut pending {
             for (position, change) in std::mem::take(changes) {
                 let is_relevant = match change.event {
-                    // Before version 12, `replica` marks a change received from another site. Do not send such a change back.
+                    // Before state machine version 12, `replica` marks a change received from another site. Do not send such a
+                    // change back.
                     _ if change.replica.is_some() => false,
-                    // Removing a delete marker that hid nothing must not delete what the target has received since.
+                    // A delete marker was removed. That matters only if it uncovers an object; otherwise replication would delete
+                    // an object that the target has received since.
                     Event::Delete if change.subject.size.is_none() => change.current().is_some(),
-                    // A change to a version beneath a delete marker must not delete the target's object either.
+                    // Ignore a change to an old version of a key whose newest version is an earlier delete marker. Replicating
+                    // the key would delete whatever the target has under it now.
                     Event::Delete | Event::Tags | Event::TagsRemoved | Event::Retention | Event::LegalHold => {
                         query::newest(&view, self.id.0, &change.key)?
                             .is_none_or(|row| row.object().is_some() || row.revision() >= position)
@@ -277,7 +283,8 @@ impl Drop for KeyGuard<'_> {
     }
 }
 
-/// Keeps only the last change of each key. The cursor may pass an omitted change, because the later one is still in the feed.
+/// Turns a page of changes into steps, keeping only the last change of each key. The cursor may safely pass an omitted change,
+/// because the key's later change is still ahead in the feed.
 fn steps_of(changes: Vec<(VersionId, ChangeRow)>, next: VersionId) -> Vec<Step> {
     let last: BTreeMap<_, _> = changes.iter().map(|(position, it)| ((&it.key, only_fills(it)), position)).collect();
     let kept = changes.iter().filter(|(position, it)| last[&(&it.key, only_fills(it))] == position);
@@ -288,8 +295,9 @@ fn steps_of(changes: Vec<(VersionId, ChangeRow)>, next: VersionId) -> Vec<Step> 
     kept.map(step).chain([Step::Skip(next)]).collect()
 }
 
-/// Whether the replica probably has the key's state already. An imported key may have come from the target itself. An ACL change
-/// is not replicated, and matters only because it can make a rule select an existing object.
+/// Whether a change is of a kind for which the replica probably is up to date already, so that it gets `Trigger::Fill`. An
+/// imported key may have come from the target itself. An ACL change is not replicated, and matters only because it can make a
+/// rule select an existing object.
 fn only_fills(change: &ChangeRow) -> bool {
     change.imported.is_some() || change.event == Event::Acl
 }

@@ -83,7 +83,7 @@ impl TargetSettings {
     }
 }
 
-/// `Uri` ignores a port that is not a number.
+/// Whether the URI has a host, and either no port or a valid one. `Uri` itself silently ignores a port that is not a number.
 fn has_valid_port(uri: &Uri) -> bool {
     uri.authority().is_some_and(|it| !it.host().is_empty() && (it.port().is_some() || it.as_str() == it.host()))
 }
@@ -92,7 +92,7 @@ fn has_valid_port(uri: &Uri) -> bool {
 #[derive(Debug)]
 pub(crate) struct BrokerUrl {
     pub is_tls: bool,
-    /// Each has a port.
+    /// The servers as `HOST:PORT`, with the default port filled in.
     pub servers: Vec<String>,
     /// Kafka's topic, or the subject of NATS.
     pub topic: String,

@@ -1,8 +1,8 @@
-//! The job that runs a worker for each bucket and target. It runs beside every gateway, and takes either its share of the
-//! buckets, or all of them while it holds the events lease.
+//! The job that runs a worker for each bucket and target. It runs beside every gateway. For transfers that are spread over the
+//! gateways, it takes this node's share of the buckets; for the others, it takes all buckets while it holds the events lease.
 //!
-//! A worker reads its own row, and can be dropped at any await. When it returns, it is started again after a delay. A deposed
-//! worker may still send a request, but the state machine rejects its progress.
+//! A worker reads its own row, and can be dropped at any await. When it returns, it is started again after a delay. A worker that
+//! another node has replaced may still send a request, but the state machine rejects its progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::target::Target;
 /// How often the job looks for a free lease and for new work.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A worker that has run for this long is restarted without a growing delay.
+/// If a worker has run for this long before it returns, its restart backoff is reset.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// A kind of transfer between buckets and targets.
@@ -44,7 +44,7 @@ pub trait Transfer: Clone + Send + Sync + 'static {
 pub struct Work {
     /// The buckets of each target, with their errors.
     buckets: BTreeMap<String, BTreeMap<BucketId, Option<String>>>,
-    /// Why none of it may run.
+    /// If set, why some of the transfers must not run.
     pub(crate) problem: Option<String>,
 }
 

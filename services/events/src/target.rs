@@ -23,10 +23,10 @@ use crate::window::permits;
 /// The number of concurrent requests to a target of notifications.
 const SLOTS: usize = 16;
 
-/// What replication to one target buffers.
+/// The memory for the request bodies of all replication to one target.
 pub(crate) const UPLOAD_BYTES: u64 = 128 * MIB;
 
-/// One account gets four of them.
+/// The most migrations from one target that run at a time. One account can use at most four, so that it cannot block the others.
 const MIGRATIONS: usize = 5;
 
 /// The memory for the download buffers of all migrations from one target.
@@ -52,7 +52,8 @@ pub struct Target {
     pub row: TargetRow,
     pub settings: TargetSettings,
     pub breaker: Breaker,
-    /// A notification worker holds a permit while it has a page in memory. They are per target, so a hung target blocks no other.
+    /// A notification worker holds a permit while it has a page of events in memory. Each target has its own permits, so a hung
+    /// target blocks no other.
     pub slots: FairSemaphore,
     /// The memory of the bodies that replication sends.
     pub(crate) uploads: FairSemaphore,
@@ -72,7 +73,7 @@ pub(crate) enum TargetClient {
 }
 
 impl Target {
-    /// All its clones share the target's bandwidth limit.
+    /// The client of an S3 target. All clones of that client share the target's bandwidth limit.
     pub fn s3(&self) -> Result<&S3Client, TargetError> {
         let TargetClient::S3(client) = &self.client else { return Err(self.wrong_kind()) };
         Ok(client)
@@ -169,7 +170,7 @@ impl Targets {
         Ok(target)
     }
 
-    /// Does not connect.
+    /// Creates the target's client, without connecting to the target.
     pub fn open(&self, name: &str, row: &TargetRow) -> Result<Target, TargetError> {
         // Do not decrypt for a target of files: it has no credentials, and must stay readable if the cluster secret is lost.
         let settings = if row.kind == TargetKind::Files { TargetSettings::default() } else { self.decrypt(name, row)? };

@@ -21,7 +21,7 @@ pub const PERMIT_BYTES: u64 = 256 << 10;
 /// The most keys in transfer in one window. Each can take a connection at the target.
 const PLACES_MAX: usize = 256;
 
-/// A window grows to the size that allows 8,000 requests a second at the target's latency.
+/// A window may have one place for each such share of the target's latency, which allows 8,000 requests a second.
 const LATENCY_PER_PLACE: Duration = Duration::from_micros(125);
 
 /// Larger objects get no extra places, because the fixed places already keep enough of their data in flight.
@@ -30,7 +30,7 @@ const SMALL_BYTES_MAX: u64 = 4 * MIB;
 /// A key that takes this much longer than its round trips shows that the link, the target or the bandwidth limit is saturated.
 const QUEUEING_MAX: Duration = Duration::from_secs(1);
 
-/// Two for a new TLS connection, and two for requests.
+/// The round trips that one key is expected to take: two for a new TLS connection, and two for requests.
 const ROUND_TRIPS_PER_KEY: u32 = 4;
 
 /// The permits of a request that buffers this much data.
@@ -46,7 +46,7 @@ pub struct Window {
     pool: FairSemaphore,
     share: Share,
     state: Mutex<State>,
-    /// Keys enter in order of arrival. Only the first waits for `released`.
+    /// Makes keys enter in order of arrival. Only the key that holds this lock waits for `released`.
     queue: tokio::sync::Mutex<()>,
     released: Notify,
 }
@@ -102,7 +102,7 @@ impl Window {
 }
 
 impl Place {
-    /// `has_failed` means that the target was unavailable or overloaded.
+    /// Frees the place. `has_failed` means that the target was unavailable or overloaded, which shrinks the window.
     pub(crate) fn leave(mut self, has_failed: bool) {
         self.has_failed = has_failed;
     }

@@ -47,8 +47,8 @@ fn invalid_cursor(bucket: BucketId) -> RowError {
     damaged(&JobRow::key(&bucket), "job cursor")
 }
 
-/// Reverts the keys that shrink in a first pass and the rest in a second, so a quota refuses a key only if the final size exceeds
-/// it.
+/// Plans one page of a rewind. A first pass reverts the keys that shrink, and a second pass the others, so that the bucket's
+/// quota refuses a key only if the final size exceeds it.
 fn rewind_page(view: &View, bucket: BucketId, job: &JobRow, prefix: &str, cursor: &str) -> Result<Page, RowError> {
     let (pass, start) = cursor.split_at_checked(1).unwrap_or(("-", ""));
     let start_after = (!start.is_empty()).then(|| start.parse()).transpose().map_err(|_| invalid_cursor(bucket))?;

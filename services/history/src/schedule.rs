@@ -13,13 +13,14 @@ use cairn_state_machine::rows::history::{HistoryRow, SCHEDULED_PREFIX, SnapshotS
 use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::{Row, RowError};
 
-/// For each bucket that had nothing to do: its schedule, period and number of snapshots. The scan leaves listing the snapshots to
-/// a step, so that the cost counts toward the turn of the bucket's account.
+/// The buckets whose schedule had nothing to do when last checked, each with its schedule, period and number of snapshots at that
+/// time. A bucket is checked again only when one of these changes. The check lists the bucket's snapshots, so it runs in a step,
+/// where its cost counts toward the turn of the bucket's account.
 #[derive(Debug, Default)]
 pub(super) struct Schedules(BTreeMap<BucketId, (SnapshotSchedule, u64, u64)>);
 
 impl Schedules {
-    /// `previous` is the result of the last scan.
+    /// Whether a bucket's schedule must be checked. If not, carries its entry over from `previous`, the result of the last scan.
     pub(super) fn may_be_due(
         &mut self,
         previous: &Self,
@@ -61,7 +62,7 @@ impl Schedules {
     }
 }
 
-/// A deleted bucket keeps the snapshots that it has.
+/// A bucket's snapshot schedule. A deleted bucket has none, so its snapshots are neither added to nor deleted.
 fn schedule_of(history: &HistoryRow) -> Option<SnapshotSchedule> {
     history.settings.filter(|_| !history.deleted)?.schedule
 }
@@ -70,7 +71,8 @@ fn period(schedule: SnapshotSchedule, time: WallTime) -> u64 {
     time.as_millis() / 1000 / schedule.every
 }
 
-/// Deletes the snapshots beyond the retention, or else takes one that is due. An old one thus goes only when its successor exists.
+/// Deletes the scheduled snapshots beyond the number to keep or, if there are none, takes one that is due. An old snapshot is
+/// thus deleted only once its successor exists.
 fn plan(
     view: &View,
     bucket: BucketId,

@@ -33,8 +33,8 @@ const SCAN_PAGE_ROWS: usize = 512;
 /// With two operations in a proposal, expiry keeps up with clients that fill every log entry.
 const EXPIRIES_PER_STEP: usize = 2;
 
-/// Schedules write to the log without any request, so no rate limit covers them. This is the limit for one account in one
-/// [`MAINTENANCE_INTERVAL`]. A snapshot takes up to three steps.
+/// The most steps of snapshot schedules that one account gets per [`MAINTENANCE_INTERVAL`]. No other rate limit applies, because
+/// schedules write to the log without any request. A snapshot takes up to three steps.
 const SCHEDULE_STEPS_MAX: u32 = 50;
 
 const TOKENS_PER_STEP: usize = 1024;
@@ -153,7 +153,7 @@ impl Job for HistoryWorker {
             self.client().idle().record_activity();
         }
         if self.applied.changed().await.is_err() {
-            // The metadata has stopped.
+            // The metadata store has shut down, so wait until this job is stopped too.
             std::future::pending::<()>().await;
         }
     }
@@ -209,7 +209,8 @@ impl HistoryWorker {
         Ok(due)
     }
 
-    /// Released history is gone for good, so one full drive does not count while the other drives can take whole stripes.
+    /// Whether history must be released early. That cannot be undone, so a single full drive does not count as long as the other
+    /// drives can take whole stripes.
     fn is_low_on_space(&self) -> Result<bool, RepairError> {
         let positions = self.context.stripes.topology.layout()?.geometry(ProfileId::STANDARD).positions();
         Ok(self.client().is_full() || self.context.lacks_space(ProfileId::STANDARD, positions)?)
@@ -263,7 +264,7 @@ async fn for_each_bucket<R: Row<Key = BucketId>>(
     }
 }
 
-/// The tokens sort by age.
+/// The keys of up to `limit` expired commit tokens. The table is sorted by age, so the scan ends at the first unexpired one.
 fn expired_tokens(view: &View, now: WallTime, limit: usize) -> Result<Vec<CommitTokenKey>, RowError> {
     let clock = ClockRow::read(view)?;
     let mut keys = Vec::new();

@@ -76,7 +76,8 @@ fn aborts_uploads(rule: &LifecycleRule) -> bool {
 pub struct ExpirationPage {
     pub operations: Vec<Operation>,
     examined: Volume,
-    /// Also has the expiry times of what `operations` deletes, so that a rejected deletion is retried the next day.
+    /// The expiry times of the page's versions or uploads, which determine the day of the next walk. Those that `operations`
+    /// deletes are included, so that a rejected deletion is retried the next day.
     expiries: Vec<WallTime>,
 }
 
@@ -102,7 +103,8 @@ impl ExpirationCursor {
         for version in page.versions {
             let Some(expiry) = version.expiry(policy) else { continue };
             if expiry <= policy.now {
-                // Record no expiry for a delete marker that must stay. It cannot expire until the bucket changes.
+                // `None` means a current delete marker that still hides older versions. Record no expiry for it, because it
+                // cannot be removed until the bucket changes.
                 let Some(operation) = deletion(rows, policy, version)? else { continue };
                 found.operations.push(operation);
             }

@@ -32,13 +32,15 @@ pub(crate) fn due(context: &RewriteContext, applies: RuleFilter) -> Result<BTree
         }
         ControlFlow::Continue(())
     })?;
-    // Skip buckets that are being migrated: a delete marker there may only seem to be the last version of its key.
+    // Skip buckets that are being migrated. A delete marker there may seem to be the only version of its key just because the
+    // older versions have not been imported yet.
     for (bucket, migration) in MigrationRow::all(&rows)? {
         if migration.state.is_open() {
             found.remove(&bucket);
         }
     }
-    // With a shortened day, keep the server active, because an idle server writes only one log entry per hour.
+    // If the lifecycle day is shortened, keep the server active. Days are measured by the log's time, and an idle server writes
+    // only one log entry per hour.
     if !found.is_empty() && context.config.lifecycle_day != Day::default() {
         client.idle().record_activity();
     }

@@ -37,8 +37,8 @@ use tokio::time::Instant;
 use crate::policy::{self, Policy};
 use crate::versions::{PAGE, Version, VersionCursor};
 
-/// One round moves the extents and the next finds that they have moved. A third is needed if compaction moved one in between,
-/// or if they were remote.
+/// Limits the rounds for one set of versions. Normally the first round moves their extents, and the second finds that they have
+/// moved. More are needed if compaction moved an extent in between, or if the extents had to be fetched from the external backup.
 const ROUNDS_MAX: usize = 4;
 
 const NO_DRIVES: &str = "the target's drive class has too few drives or too little free space; see `cairn profile ls`";
@@ -48,7 +48,7 @@ const SETTINGS_CHANGED: &str = "the settings of the bucket have changed, and are
 /// Bounds the keys that a step has in memory.
 const STEP_PAGES_MAX: usize = 256;
 
-/// A step reads no further page of versions once it has this much data to move for each rewrite in flight.
+/// A step stops reading pages of versions once it has examined this many bytes of objects per concurrent rewrite.
 const STEP_BYTES_PER_SLOT: u64 = 256 * MIB;
 
 pub(crate) struct Transition {
@@ -60,7 +60,7 @@ pub(crate) struct Transition {
 
 #[derive(Default)]
 struct Round {
-    /// The versions with outdated extents.
+    /// The versions that had extents left to move, and are examined again in the next round.
     again: Versions,
     /// The operations that change the class of the versions without outdated extents.
     complete: Vec<Operation>,
@@ -143,7 +143,8 @@ struct DueVersions {
 fn due_versions(rows: &impl RowSource, policy: &Policy, versions: &[Version]) -> Result<DueVersions, RowError> {
     let profiles = query::storage_classes(rows)?;
     let by_id = |wanted: ProfileId| profiles.iter().find(|(id, _)| *id == wanted).map(|(_, profile)| profile);
-    // Check the targets again: Object Lock or a geometry may have changed since the rules were accepted.
+    // Check again which storage classes the bucket may use: its Object Lock setting or a profile's geometry may have changed
+    // since the rules were accepted.
     let mut targets = BTreeMap::new();
     let bucket = BucketRow::get(rows, &policy.bucket)?;
     let forbids_remote = bucket.as_ref().is_some_and(|row| row.allows_remote == Some(false));
@@ -164,14 +165,14 @@ fn due_versions(rows: &impl RowSource, policy: &Policy, versions: &[Version]) ->
         }
         let class = by_id(attributes.profile).filter(|_| attributes.headers.class.is_none());
         let is_local = class.is_some_and(|profile| !profile.is_remote());
-        // Ignore the version's class name if a profile has taken that name since, because the data must still move to that
-        // profile.
+        // A version may carry just the name of a class that had no profile. If a profile has been created with that name since,
+        // ignore the version's name, so that its data is still moved to that profile.
         let name = attributes.headers.class.as_deref().filter(has_no_profile);
         let class = class.map(|profile| profile.class.as_str()).or(name).unwrap_or_default();
         let time = (policy.day, policy.now);
         let mut to = due_transition(&policy.rules, time, (key.as_str(), class), version.info(), *newer);
-        // After an interrupted offload, a version can have remote data although it is in its rule's local class. Move that data
-        // back.
+        // An interrupted transition to a remote class can leave some of a version's data remote, while the version keeps its
+        // local class. If the rules now want it in that local class, move the data back.
         if has_offloaded
             && is_local
             && due_transition(&policy.rules, time, (key.as_str(), ""), version.info(), *newer) == Some(class)
@@ -182,7 +183,7 @@ fn due_versions(rows: &impl RowSource, policy: &Policy, versions: &[Version]) ->
         if let Some(id) = to.and_then(|to| targets.get(to)) {
             due.moves.entry(*id).or_default().push_back((key.clone(), row.version));
         } else if let Some(class) = to.filter(|to| INSTANT_ACCESS_CLASSES.contains(to) && has_no_profile(to))
-            // Never rename a remote class: its name tells users where the only copy of the data is.
+            // Never give a version in a remote class another class name: the name tells users where the only copy of the data is.
             && by_id(attributes.profile).is_some_and(|profile| !profile.is_remote())
         {
             let (bucket, key, version) = (policy.bucket, key.clone(), row.version);
@@ -202,7 +203,8 @@ impl Transition {
         Self { context, offsite, skipped: SkippedExtents::default(), pages_per_step: 1 }
     }
 
-    /// A page of small versions fills less than one stripe, so a step that has found work reads several pages.
+    /// Does one step of the walk. If the first page has versions to move, it reads several more pages before moving them, because
+    /// one page of small versions does not fill a stripe.
     async fn move_pages(
         &mut self,
         cx: &Context,
@@ -273,7 +275,7 @@ impl Transition {
         versions: Versions,
     ) -> Result<Round, Interruption> {
         let RewriteContext { stripes, status, clock, .. } = &self.context;
-        // A read barrier, so that the views of the batches include the moves of the last round.
+        // This linearizable read also ensures that the stale reads below include the moves of the previous round.
         let target = ProfileRow::get(&stripes.client.read().await.map_err(RepairError::from)?, &profile)?;
         let mut pipeline = Pipeline::new(&self.context, RepairJobKind::Transition);
         let mut round = if target.is_some_and(|target| target.is_remote()) {
@@ -291,7 +293,7 @@ impl Transition {
             interrupted::completed(&view, policy.bucket, profile, versions).await?
         };
         for operations in complete.chunks(PAGE) {
-            // A version that was deleted meanwhile is rejected.
+            // The operation is rejected if the version was deleted meanwhile, which can be ignored.
             let outcomes = stripes.client.propose_slice(operations).await.map_err(RepairError::from)?;
             record(Amount::of(outcomes.iter().filter(|outcome| **outcome == Outcome::Done).count(), 0));
         }

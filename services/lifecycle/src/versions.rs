@@ -60,7 +60,7 @@ pub(crate) struct Page {
     pub next: Option<VersionCursor>,
 }
 
-/// The previous version visited. The next version of the same key became noncurrent when this one was created.
+/// The version that was visited last. The next older version of the same key became noncurrent when this one was created.
 #[derive(Debug, Clone, Encode, Decode)]
 struct PreviousVersion {
     #[n(0)]
@@ -131,8 +131,8 @@ impl VersionCursor {
         key: &ObjectKey,
         next: VersionId,
     ) -> Result<(), RowError> {
-        // The remembered count is an upper bound. Ignore rules that keep more versions than that count plus a page, because they
-        // delete nothing from this page.
+        // Clients can only have lowered the count that the cursor remembers. A rule that keeps more versions than that count plus
+        // a page therefore affects nothing on this page, and can be ignored.
         let reachable = self.previous.as_ref().map_or(0, |previous| previous.older).saturating_add(PAGE as u32);
         let kept = policy.rules.iter().flat_map(kept_versions);
         let kept_max = kept.filter(|kept| *kept <= reachable).max().unwrap_or(0);
@@ -153,14 +153,15 @@ impl VersionCursor {
                 }
                 remaining += u32::from(Some(row.version) <= self.current);
             }
-            // More versions remain than any relevant rule keeps, so the remembered count gives the same decisions.
+            // More newer versions remain than any relevant rule keeps. The exact count then does not matter, so keep the
+            // remembered one.
             if remaining > kept_max {
                 return Ok(());
             }
             let Some(start) = page.next else { break };
             request.start_after = Some(start);
         }
-        // If none of the visited versions remains, forget them, because `next` may have become current meanwhile.
+        // Correct the count. If none of the visited versions remains, forget `previous`, because `next` may have become current.
         self.previous = self
             .previous
             .take()

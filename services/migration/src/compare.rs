@@ -31,13 +31,13 @@ const UNRECORDED_REMOVAL: &str = "the source has versions that are not here, and
 pub struct LocalKey {
     /// Newest first.
     pub versions: Vec<ObjectRow>,
-    /// The imports that clients have removed.
+    /// The imported versions that clients have since removed.
     pub removed: Vec<(VersionId, RemovedImportRow)>,
     pub state: MigrationKeyRow,
 }
 
 impl LocalKey {
-    /// Newest first, including the removed ones.
+    /// The key's imported versions, newest first, including those that clients have removed.
     fn imports(&self) -> Vec<(VersionId, ImportedVersion)> {
         let present = self.versions.iter().filter(|row| self.state.changed_at.is_none_or(|at| row.version < at));
         let mut imports = Vec::from_iter(self.removed.iter().map(|(position, row)| (*position, row.version.clone())));
@@ -57,12 +57,12 @@ pub struct Difference<'a> {
     pub extra: Vec<VersionId>,
     /// Whether the source has a version that cannot be inserted, because its position among the local versions is taken.
     has_conflict: bool,
-    /// Source versions that are taken to predate a client's change only because of their dates. Each pair is the version's time
-    /// by the source's clock, and the latest time that is no conflict by the cluster's clock.
+    /// Source versions that are assumed, from their dates alone, to be older than what is here. Each pair is the version's time
+    /// by the source's clock, and the latest time, by the cluster's clock, that it can have without being a conflict.
     superseded: Vec<(WallTime, WallTime)>,
     /// Whether source versions are absent here, and no record shows whether a client removed them.
     is_uncertain: bool,
-    /// Whether a source version is absent here, and is only assumed to be superseded. It may never have been copied.
+    /// Whether a source version is only assumed to be superseded by what is here. It may never have been copied.
     is_assumed: bool,
 }
 
@@ -91,7 +91,8 @@ pub fn is_null(version: &Listed) -> bool {
 pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &LocalKey) -> Difference<'a> {
     let MigrationKeyRow { changed, null_replaced, next_rank, changed_at, changed_time } = local.state;
     let all_versions = migration.settings.all_versions;
-    // A listing of current versions does not say which ones are null.
+    // If a client has replaced the null version here, the source's null version is not imported. A listing of only the current
+    // versions does not say which ones are null, so in that case none is imported.
     let is_wanted = |version: &Listed| !(null_replaced && (!all_versions || is_null(version)));
     let is_s3 = migration.settings.files.is_none();
     let has_unrecorded = changed && changed_time.is_none();
@@ -104,9 +105,9 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
     let unmatched = |end| (0..end).filter(|at| matched.binary_search(at).is_err()).map(|at| &source[at]);
     if changed {
         if has_unrecorded {
-            // Without records of the removals, resume the copy only if a client merely replaced the null version. Nothing else
-            // interrupts a copy, because read-through copies the whole key before a delete by id. In other cases, resuming could
-            // bring back removed versions.
+            // An older release did not record which imported versions clients removed, so resuming the copy could bring them
+            // back. Resume only if the client merely replaced the null version. No other removal can have interrupted a copy,
+            // because a delete by version id first imports the whole key.
             let removed = &source[rest..source.len().min(rest + free_rank - rest_rank)];
             let is_settled = source.first().is_some_and(|version| migration.progress.settled.covers(&version.key));
             let has_grown = !removed.is_empty() && source.iter().any(|version| version.modified > migration.started);
@@ -127,12 +128,14 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
             difference.has_conflict = unmatched(rest).any(is_wanted);
         }
         if let Some(replaced) = unmatched(source.len()).find(|version| !is_wanted(version)) {
-            // If the client replaced an imported version, the source has overwritten that version since, which is a conflict.
+            // The source has a version that is skipped because a client replaced the null version here. If a null version had
+            // been imported before that, the source has overwritten it since, which is a conflict.
             difference.has_conflict |= imports.iter().any(|(_, import)| import.null || !all_versions);
             difference.superseded.push((replaced.modified, migration.started));
             difference.is_assumed = true;
         }
-        // A version that was imported after the client's change lies beneath it, but may be newer. Record its date for the check.
+        // A version that was imported after the client's change is stored beneath that change, but may really be newer. Record
+        // its date, so that `finding` can compare the two.
         let (own, copies) =
             local.versions.split_at(local.versions.partition_point(|row| Some(row.version) >= changed_at));
         let is_at_source =
@@ -164,7 +167,7 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
 struct Matches {
     /// Their indexes, in ascending order.
     matched: Vec<usize>,
-    /// The first source version after the last match.
+    /// The index of the first source version after the last match.
     rest: usize,
     /// The rank that the version at `rest` would have received.
     rest_rank: usize,
@@ -184,13 +187,15 @@ fn match_imports(
     for (position, import) in imports {
         let rank = rank_of(migration.id, *position).map(usize::from);
         let is_match = |version: &Listed| has_id(migration, import, version) && is_same(import, is_s3, version);
-        // Versions with the same time can look alike. If one of them was removed without a record, only the rank tells which.
+        // Versions with the same time can look alike. If a client removed one of them and that was not recorded, only the
+        // import's rank tells which source version it matches.
         let by_rank = rank.filter(|_| has_unrecorded).and_then(|rank| rank.checked_sub(rest_rank));
         let by_rank = by_rank.filter(|skipped| source.get(rest + skipped).is_some_and(is_match));
         match by_rank.or_else(|| source[rest..].iter().position(is_match)) {
             Some(skipped) => {
                 matched.push(rest + skipped);
-                // Without an ETag or an id, a rewrite in the same second looks like the version that was copied.
+                // This import has no ETag, no id and no milliseconds, so an overwrite at the source within the same second would
+                // look the same. The match is therefore only assumed.
                 if import.size.is_some()
                     && import.etag.is_none()
                     && import.foreign_id.is_none()
@@ -217,7 +222,8 @@ fn whole_seconds(time: WallTime) -> WallTime {
     WallTime(time.0 / 1000 * 1000)
 }
 
-/// An S3 server may report one time with and without milliseconds: in a listing and in a header, or before and after its upgrade.
+/// Whether two times agree, allowing for an S3 server that reports the same time with and without milliseconds: in a listing and
+/// in a header, or before and after its upgrade.
 fn is_same_time(import: &ImportedVersion, is_s3: bool, version: &Listed) -> bool {
     let (here, there) = (import.modified, version.modified);
     here == there || (is_s3 && (here == whole_seconds(there) || whole_seconds(here) == there))

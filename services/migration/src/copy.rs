@@ -41,10 +41,12 @@ const PARTS_IN_FLIGHT: usize = 4;
 /// The part size of an object whose own parts are not known.
 const PART_BYTES: u64 = 64 * MIB;
 
-/// The limit of the state machine. Larger attributes would endanger the other writes of their batch.
+/// The state machine's limit on a version's attributes. It is checked here first, so that an oversized object cannot make the
+/// other writes in its batch fail.
 const ATTRIBUTES_BYTES_MAX: usize = 32 << 10;
 
-/// The administrator who started the migration has authorized its writes, so their guard always holds.
+/// The administrator who started the migration has authorized its writes. Their guard is empty, so they never need to be
+/// authorized again.
 struct Authorized;
 
 impl Reauthorize for Authorized {
@@ -101,7 +103,7 @@ impl Importer {
         Ok((found, body, permits))
     }
 
-    /// Where and how a version is stored. The ETag of the attributes is not set yet.
+    /// Decides where and how a version is stored, and builds its attributes, except for the ETag.
     async fn prepare(
         &self,
         key: &ObjectKey,
@@ -110,7 +112,8 @@ impl Importer {
         is_from_head: bool,
     ) -> Result<(Destination, Attributes), ImportError> {
         let mut attributes = attributes(head, Etag { md5: [0; 16], parts: None });
-        // Fetch the tags also if a HEAD gave no count, which some servers report only for GET. Tolerate servers without tagging.
+        // Fetch the tags if the count says that there are some, or if a HEAD gave no count, which some servers report only for
+        // GET. In the latter case, tolerate a server that does not support tagging.
         if head.tag_count.map_or(is_from_head, |count| count > 0) {
             attributes.tags = match self.source.tags(object).await {
                 Err(error) if head.tag_count.is_none() && error.kind == ErrorKind::Permanent => None,
@@ -124,7 +127,8 @@ impl Importer {
         };
         let is_takeover = self.migration.settings.files.as_ref().is_some_and(|files| files.is_takeover);
         let mode = match encryption {
-            // A taken-over object predates the bucket's default encryption, and must not start to depend on a key.
+            // In a takeover, an unencrypted object stays unencrypted. It predates the bucket's default encryption, and must not
+            // start to depend on a master key.
             None if is_takeover => None,
             Some(EncryptionMode::Customer(_)) => encryption.clone(),
             Some(EncryptionMode::Named(Some(name))) if self.objects.keys().master_keys().named(name).is_some() => {
@@ -173,7 +177,7 @@ impl Importer {
             let head = &found.head;
             let (etag, (to, attributes)) = (parse_etag(&head.etag), self.prepare(key, object, &found, true).await?);
             let sizes = self.part_sizes(object, head.size, etag.and_then(|etag| etag.parts).unwrap_or(0)).await?;
-            // The parts of an SSE-C object show no MD5.
+            // The ETag of an SSE-C object cannot be verified, because the ETags of its copied parts are not their MD5 digests.
             let has_md5 = found.is_etag_md5 && !matches!(found.encryption, Some(EncryptionMode::Customer(_)));
             Ok((to, attributes, etag, sizes.is_some() && has_md5, sizes))
         };

@@ -27,14 +27,15 @@ struct Query {
     all_versions: bool,
     prefix: String,
     delimiter: Option<String>,
-    /// The last key that was examined. A listing that starts inside a common prefix yields that prefix.
+    /// The last key that was examined. If a listing starts after a key inside a common prefix, it still yields that prefix.
     after: Option<String>,
     has_ended: bool,
 }
 
 pub struct FileKeys {
     query: Query,
-    /// `None` at first, and after a call that failed or was dropped.
+    /// The current position in the directories. `None` at first and after a call that failed or was dropped; a new walk then
+    /// starts after `query.after`.
     walk: Option<Walk>,
     entries: VecDeque<Entry>,
     page_keys: usize,

@@ -58,7 +58,7 @@ impl Files {
         work: impl FnOnce(&Arc<Drives>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, S3Error> {
         let (drives, address) = (self.drives.clone(), address.to_owned());
-        // Whatever prevents opening concerns every key.
+        // A failure to open the source affects every key, so report it as `Unavailable` whatever its cause.
         self.block(move || work(&drives.open(&address).map_err(|error| Error::Unavailable(error.to_string()))?)).await
     }
 
@@ -93,7 +93,7 @@ pub struct FileBucket {
     address: Arc<str>,
     pub(crate) name: Arc<str>,
     bandwidth: Bandwidth,
-    /// The destination bucket. The keys that are pending in its [`PruneRow`] count as absent from the source.
+    /// The migration's destination bucket. Keys that its [`PruneRow`] lists as being deleted count as absent from the source.
     pub(crate) destination: Option<(Client, BucketId)>,
 }
 
@@ -115,7 +115,8 @@ impl FileBucket {
         self.run(|drives, _| drives.usage_digests().map(UsageDigests)).await
     }
 
-    /// Fails unless these are the files that a migration has copied, rather than a backup of them at another path.
+    /// Fails unless this is the path from which the migration copied. A target that now names another path may hold only a backup
+    /// of those files.
     pub fn require_source_of(&self, settings: &MigrationSettings) -> Result<(), S3Error> {
         let copied = settings.files.as_ref().map_or("", |files| &files.address);
         if *copied == *self.address {
@@ -226,7 +227,8 @@ pub(crate) fn listed(key: &str, versions: &[Version], all_versions: bool) -> Vec
     if all_versions { all.collect() } else { all.take(1).filter(|newest| !newest.is_delete_marker).collect() }
 }
 
-/// Goes through HTTP headers, so that the metadata has the same meaning as in a copy from the running server.
+/// Describes a version as a HEAD would. The metadata is parsed from HTTP headers, so that it gets the same meaning as in a copy
+/// from a running MinIO.
 fn describe(version: &Version) -> Result<SourceObject, S3Error> {
     let mut headers = HeaderMap::new();
     // The parser requires these two. Their values are replaced below.

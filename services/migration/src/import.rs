@@ -28,14 +28,15 @@ use crate::files::Files;
 use crate::object::SourceKey;
 use crate::source::{Source, SourceKeys};
 
-/// How often a key is compared, and how often a working source may fail to deliver a version, before the key counts as failed.
+/// A key counts as failed after it was compared this many times, or after a working source has failed this many times to deliver
+/// one of its versions.
 const ATTEMPTS_MAX: usize = 5;
 
 pub struct Importer {
     pub(crate) client: Client,
     pub(crate) objects: Arc<ObjectStore>,
     pub(crate) target: Arc<Target>,
-    /// The share to which this importer's use of the target is charged.
+    /// Identifies the account to which this importer's use of the target's limits is charged.
     pub(crate) share: Share,
     pub(crate) source: Source,
     pub(crate) bucket: BucketId,
@@ -93,7 +94,7 @@ impl Importer {
         }
     }
 
-    /// Imports the current version of a key that is pending, if the source has one.
+    /// Imports the source's current version of a key, unless the key already has a version here or a client has deleted it.
     pub async fn import_newest(&self, key: &ObjectKey) -> Result<(), ImportError> {
         for _ in 0..ATTEMPTS_MAX {
             if !self.migration.is_pending(&self.client.read().await?, self.bucket, key)? {
@@ -139,7 +140,8 @@ impl Importer {
             self.require_one_writer(source, &local).await?;
             let difference = compare(&self.migration, source, &local);
             let extra = if deletes { &difference.extra[..] } else { &[] };
-            // List again before adding or removing versions: read-through may have imported one that is newer than the listing.
+            // The given listing may be outdated, so list the key again before adding newer versions or removing any. A client's
+            // read may have imported a version that is newer than that listing.
             if is_stale && (!difference.above.is_empty() || !extra.is_empty()) {
                 continue;
             }
@@ -163,8 +165,8 @@ impl Importer {
             };
             match step.await {
                 Err(ImportError::Changed) => {}
-                // Retry if the key has changed meanwhile: an importer with a newer listing may have added a version with the same
-                // id.
+                // Retry a refusal if the local key has changed meanwhile. An importer with a newer listing may have added a
+                // version with the same id.
                 Err(error @ ImportError::Refused(_)) => {
                     let current = self.retry(|| self.local(key, true)).await?;
                     if current.versions.first().map(|row| row.version) == newest {

@@ -42,7 +42,7 @@ use crate::source::SourceKeys;
 use crate::storage::{MEASURE_INTERVAL, Reservation, SpaceBudget};
 use crate::{compare, copy};
 
-/// The keys of one bucket that are copied or compared at a time, whatever their size and the latency.
+/// How many keys of one bucket may always be in progress at a time, whatever their size and the source's latency.
 const FIXED_PLACES: usize = 64;
 
 /// How many keys the job may run ahead of a slow key.
@@ -117,7 +117,7 @@ async fn run(job: &Migrations, deps: &Deps, target: &Arc<Target>, bucket: Bucket
     }
 }
 
-/// Ends a migration that was finished or cancelled. That does not need its source.
+/// Cleans up after a finished or cancelled migration: aborts its uploads and removes its per-key rows.
 async fn clean(deps: &Deps, bucket: BucketId) -> Result<(), WorkerError> {
     copy::abort_uploads(&deps.client, bucket, 0).await.map_err(TargetError::unavailable)?;
     let clean = [Operation::Migration(bucket, MigrationChange::Clean)];
@@ -155,7 +155,7 @@ struct Pass {
     report: MigrationReportRow,
     saved: (MigrationRow, MigrationReportRow),
     saved_at: Instant,
-    /// The same as the cursor, or a later source key that is not a valid key in Cairn.
+    /// The last key with a result. It is later than the cursor if the source has a key that is not a valid key in Cairn.
     last_key: String,
 }
 
@@ -166,8 +166,8 @@ impl Pass {
         let Some(clock_lag) = self.measure_clock_lag(deps).await? else { return Ok(()) };
         let start = async {
             let turn = importer.target.migrations.acquire(importer.share, 1).await;
-            // Keep interrupted uploads only while copying. The verification aborts the uploads that were not resumed, or whose
-            // proposal committed after the next pass had begun.
+            // When copying, keep interrupted multipart uploads so that they can be resumed. When verifying, abort all that are
+            // left: those that were not resumed, and those whose creation committed only after the next pass had begun.
             let keep = if importer.migration.state == MigrationState::Copying { FIXED_PLACES } else { 0 };
             let kept = importer.retry(|| copy::abort_uploads(&importer.client, importer.bucket, keep)).await?;
             *importer.interrupted.lock() = kept;
@@ -221,7 +221,7 @@ impl Pass {
     /// The milliseconds by which the source's clock may have been behind. `None` if another operation has changed the row.
     async fn measure_clock_lag(&mut self, deps: &Deps) -> Result<Option<u64>, WorkerError> {
         let importer = self.importer.clone();
-        // The time of the log may be ahead of this node's.
+        // The migration's start was dated by the leader, whose clock may be ahead of this node's, so use the later time.
         let now = || deps.clock.wall().max(importer.migration.started);
         let mut measure = Box::pin(importer.retry(|| async { Ok(importer.source.clock_lag(now()).await?) }));
         let lag = loop {
@@ -232,7 +232,7 @@ impl Pass {
                 return Ok(None);
             }
         };
-        // Store the lag, because the clock may be corrected before the last verification.
+        // Store the lag: objects keep the times that the slow clock gave them, even if it is corrected before the verification.
         self.row.progress.clock_lag = lag;
         Ok(Some(lag.unwrap_or(0)))
     }
@@ -269,15 +269,15 @@ impl Pass {
             finding.take_if(|_| findings.len() >= FINDINGS_MAX / 4);
         }
         let key = truncate(key, OBJECT_KEY_BYTES_MAX);
-        // Drop the findings of keys that no longer exist. For other keys an earlier failure is kept below, because its reason
-        // says more than the resulting difference.
+        // The walk went from `last_key` straight to `key`, so the keys between them no longer exist: drop their findings. If
+        // `key` failed earlier, the `match` below keeps that finding, which says more than the difference that it caused.
         findings.retain(|(other, _)| *other <= self.last_key || *other >= key);
         self.last_key.clone_from(&key);
         let finding = finding.map(|finding| finding.stored_in(self.importer.client.machine_version()));
         match (findings.binary_search_by(|(other, _)| other.cmp(&key)), finding) {
             (Ok(at), None) => drop(findings.remove(at)),
             (Ok(at), Some(finding)) if is_remark || !findings[at].1.is_difference() => findings[at].1 = finding,
-            // Add no remark once the list of findings is half full, so that room is left for failures.
+            // A remark is a finding that is not a difference. Remarks may fill only half of the list, to leave room for failures.
             (Err(_), _) if is_remark && findings.len() >= FINDINGS_MAX / 2 => {}
             (Err(at), Some(finding)) if findings.len() < FINDINGS_MAX => findings.insert(at, (key, finding)),
             _ => {}
@@ -331,7 +331,7 @@ pub(crate) fn truncate(mut text: String, bytes: usize) -> String {
     text
 }
 
-/// The size of the whole source. Keys that are pruned before they are counted make it too low.
+/// Counts the versions and bytes of the whole source. The result is too low if keys are pruned before they are counted.
 async fn count(importer: &Importer) -> Volume {
     tokio::time::sleep(COUNT_DELAY).await;
     let MigrationRow { settings, progress, .. } = &importer.migration;
@@ -361,7 +361,7 @@ async fn reserve(
             None => {}
             reservation => return Ok(reservation),
         }
-        // Count only the missing versions: some may be here already, or may have been replaced by a client.
+        // The whole key does not fit, so try again with only the versions that still have to be copied.
         let Ok(name) = ObjectKey::new(key.name.as_str()) else { return Ok(None) };
         let difference = compare::compare(migration, &key.versions, &importer.local(&name, false).await?);
         let missing = difference.beneath.iter().map(|(_, version)| version).chain(&difference.above);

@@ -13,7 +13,7 @@ pub struct SourceKey {
     pub name: String,
     /// Newest first.
     pub versions: Vec<Listed>,
-    /// Why the versions are not known. The key may have some.
+    /// Why the key's versions could not be read. If this is set, an empty `versions` does not mean that the key has none.
     pub problem: Option<String>,
     /// See `Finding::Leftover`.
     pub has_leftovers: bool,
@@ -60,7 +60,7 @@ impl From<ObjectHead> for SourceObject {
 /// Exactly the requested bytes, or an error.
 pub type SourceBody = BoxStream<'static, Result<Bytes, S3Error>>;
 
-/// The ETag as it is stored, unless the source uses a format that S3 does not.
+/// Parses an ETag of the form `MD5` or `MD5-PARTS`. Returns `None` for any other format.
 pub fn parse_etag(text: &str) -> Option<Etag> {
     let (digits, parts) = match text.split_once('-') {
         Some((digits, parts)) => (digits, Some(parts.parse().ok()?)),
@@ -81,7 +81,7 @@ pub fn attributes(head: &ObjectHead, etag: Etag) -> Attributes {
     attributes
 }
 
-/// An ETag in a format that S3 does not use is replaced by its hash until the object is imported.
+/// Like [`parse_etag`], but hashes an ETag of another format. Clients see that hash until the object is imported.
 pub fn etag(text: &str) -> Etag {
     parse_etag(text).unwrap_or_else(|| {
         let hash = blake3::hash(text.as_bytes());

@@ -96,7 +96,7 @@ struct Round<'a> {
     source: FileBucket,
     /// The migration's row at the start of the round.
     migration: MigrationRow,
-    /// As it is committed.
+    /// The pruning's row, as it was last committed.
     row: PruneRow,
 }
 
@@ -212,8 +212,8 @@ impl Round<'_> {
         removal.await
     }
 
-    /// Fails if another open migration has a source bucket of the same name, even at another target, which may name the same
-    /// files. Also fails if this migration has begun another pass, whose copies the backups may lack.
+    /// Fails if another open migration copies files from a source bucket of the same name: even another target may point to the
+    /// same files. Also fails if this migration has begun a new pass, because the backups may lack what that pass copies.
     async fn require_sole_reader(&self) -> Result<(), WorkerError> {
         let mut result = Ok(());
         let own = &self.migration;

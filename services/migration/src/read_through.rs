@@ -40,7 +40,7 @@ const IMPORTS_MAX: usize = 64;
 
 const PAGE_KEYS_MAX: usize = 1000;
 
-/// Has the result once the import has ended.
+/// Holds `None` while the import runs, and then its result.
 type RunningImport = watch::Receiver<Option<Result<(), RemoteError>>>;
 
 pub struct ReadThrough {
@@ -59,7 +59,7 @@ fn failed(error: impl ToString) -> RemoteError {
     RemoteError(error.to_string())
 }
 
-/// `None` if the source cannot have a key with this prefix.
+/// Lists a page. Returns `None` if the source (MinIO) rejects the prefix as an invalid name.
 async fn list(source: &RemoteBucket, query: ListQuery<'_>) -> Result<Option<ObjectPage>, RemoteError> {
     match source.list(query).await {
         Err(error) if matches!(&*error.code, "XMinioInvalidObjectName" | "XMinioInvalidResourceName") => Ok(None),
@@ -67,9 +67,9 @@ async fn list(source: &RemoteBucket, query: ListQuery<'_>) -> Result<Option<Obje
     }
 }
 
-/// `None` if the source cannot have this key.
+/// Whether a listing of the source shows `key`. Returns `None` if the source rejects the key as an invalid name.
 async fn is_listed(source: &RemoteBucket, key: &str) -> Result<Option<bool>, RemoteError> {
-    // Request two keys. With a limit of one, MinIO looks the prefix up as an object, and lists it under the name that was sent.
+    // Request two keys: with a limit of one, MinIO does a lookup instead, and may report another object under the name `key`.
     let page = list(source, ListQuery { prefix: key, max_keys: Some(2), ..ListQuery::default() }).await?;
     Ok(page.map(|page| page.objects.iter().any(|listed| listed.key == key)))
 }
@@ -177,7 +177,7 @@ impl ReadThrough {
         Importer::new(&self.deps, &self.files, target, transfer::share(), bucket, migration).map_err(failed)
     }
 
-    /// Starts an import, unless it is running.
+    /// Starts an import of `key`, or returns the same import if it is already running.
     async fn start(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> Result<RunningImport, RemoteError> {
         let importer = self.open(bucket)?;
         let permit = self.permits.acquire(importer.share, 1).await;

@@ -39,13 +39,13 @@ impl S3Keys {
 
     /// The next key's versions, at most [`RANKS_MAX`] + 1 of them. After an error, the call can be repeated.
     pub async fn next(&mut self) -> Result<Option<Vec<Listed>>, S3Error> {
-        // The first key is complete once another one follows it.
+        // The versions of the first key may continue on the next page, so read until another key follows.
         while !self.has_ended && self.entries.front().map(|it| &it.key) == self.entries.back().map(|it| &it.key) {
             self.entries.truncate(usize::from(RANKS_MAX) + 1);
             self.read_page().await?;
         }
         let Some(first) = self.entries.front() else { return Ok(None) };
-        // The cursor and the comparison depend on the order.
+        // The job's cursor and its merge with the local keys both require ascending keys.
         if self.last_key.as_ref().is_some_and(|last| *last >= first.key) {
             return Err(S3Error::new(ErrorKind::Configuration, "the source does not list its keys in ascending order"));
         }

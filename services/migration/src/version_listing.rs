@@ -1,6 +1,6 @@
 //! Adds the versions that are still in a source of files to a page of ListObjectVersions.
 //!
-//! Each version is listed at the position that its import will give it, so a listing marker stays valid after the import.
+//! Each version is listed at the position that it will have once it is imported, so a listing marker stays valid.
 
 use core::cmp::Reverse;
 
@@ -23,7 +23,7 @@ use crate::source::Source;
 /// Bounds the keys of the source that are read for one page. Clients may have deleted any number of them.
 const SCANNED_MAX: usize = 4096;
 
-/// The order of a listing. `None` follows all versions of a name.
+/// The sort key of a listing: by name, and then newest version first. `None` sorts after all versions of its name.
 type Position<'a> = (&'a str, Reverse<Option<VersionId>>);
 
 fn of_entry(entry: &VersionEntry) -> Position<'_> {
@@ -53,8 +53,8 @@ pub(crate) async fn extend(
     let settings = &importer.migration.settings;
     let start = request.start_after.as_ref().map(of_marker);
     let mut added = Vec::new();
-    // Read the marker's key only if it fits the prefix and the delimiter. The client chooses it, and is authorized for no other
-    // keys.
+    // The rest of the marker's key belongs on this page. Read that key only if it matches the prefix and the delimiter: the
+    // client chooses the marker, and must not see keys outside the listing that it was authorized for.
     if let Some(VersionStart::Version { key, .. } | VersionStart::Before(key)) = &request.start_after
         && key.strip_prefix(request.prefix).is_some_and(|rest| request.delimiter.is_none_or(|it| !rest.contains(it)))
     {

@@ -16,7 +16,7 @@ use crate::listing::{Page, REQUESTS_IN_FLIGHT, missing_packs};
 /// The object data of a restore point.
 #[derive(Debug, Default)]
 pub struct PointData {
-    /// To be applied when the recovery begins.
+    /// The operations that record the packs found or missing at the location. They are applied when the recovery begins.
     pub proposals: Vec<Vec<Operation>>,
     pub bytes: u64,
     /// The part of `bytes` that the backup location lacks.
@@ -50,7 +50,8 @@ impl PointData {
             data.proposals.push(operations(&backup, vec![PackChange::SetLost(pack.file.id, true)]));
         }
         let mut found = BTreeSet::new();
-        // If the point's file is missing or damaged, the queued data counts as missing.
+        // The point's file lists the packs with the extents that `rows` still has queued for upload. Without it, they stay
+        // missing.
         let files = unless_damaged(repository.read_point(point).await)?;
         let has_list = files.is_some();
         let mut tables = read_tables(repository, files.unwrap_or_default());

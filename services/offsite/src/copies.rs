@@ -1,5 +1,5 @@
-//! The external backup under one version of its settings. Changes of the rows are rejected once the settings have changed, so nothing
-//! that was learned about one location is recorded for another.
+//! The external backup, opened with one version of its settings. Changes to the pack rows are rejected once the settings have
+//! changed, so what was learned about one location is never recorded for another.
 
 use std::ops::{ControlFlow, Range};
 
@@ -34,15 +34,15 @@ impl Copies {
         self.backup.owner.as_ref().map_or(LogIndex(0), |owner| owner.timeline)
     }
 
-    /// Whether the location has accepted this cluster's log up to `index`. Only the extents of that history may be uploaded: a clone
-    /// of a running machine gives the same ids to other bytes.
+    /// Whether the log up to `index` has been written to the backup location. Upload an extent only after its log entry: a clone
+    /// of a running machine gives the same extent ids to other bytes, and the location accepts the log of only one of the two.
     pub(crate) fn has_shipped(&self, index: LogIndex) -> bool {
         let progress = &self.backup.progress;
         progress.failure.is_none() && progress.last.is_some_and(|last| last.index >= index.max(self.backup.configured))
     }
 
-    /// Whether this cluster still writes `timeline`, and no clone of the cluster has been refused as a writer. A clone may need
-    /// any pack.
+    /// Whether this cluster is still the writer of `timeline` at the location, and the location has refused no clone of it. Packs
+    /// may be deleted only then, because such a clone may need any of them.
     pub(crate) async fn is_sole_owner(&self, timeline: LogIndex) -> Result<bool, BackupError> {
         let ownership = self.repository.ownership().await?;
         Ok(ownership.rival(timeline).is_none() && self.is_owner(&ownership, timeline).await?)
@@ -58,7 +58,7 @@ impl Copies {
             && ownership.admits(&backup, generation))
     }
 
-    /// Whether the shipper is writing to this backup, so that waiting for it can succeed.
+    /// Whether the metadata backup is writing to this location, so that a wait for [`Self::has_shipped`] can end.
     pub(crate) fn is_being_written(&self) -> bool {
         self.backup.progress.failure.is_none() && self.backup.options().as_of.is_none()
     }
@@ -98,14 +98,14 @@ impl Copies {
         result
     }
 
-    /// The rows after the `previous` page. Empty at the end.
+    /// The page of pack rows that follows the page `previous`. It is empty at the end of the table.
     pub(crate) async fn next_packs(&self, previous: &[PackRow]) -> Result<Vec<PackRow>, RowError> {
         tokio::task::yield_now().await;
         pack_rows(&self.client.read_stale(), previous.last().map(|pack| pack.file.id), None, PACK_ROWS_PER_PAGE)
     }
 }
 
-/// Up to `limit` rows after `after`, and not beyond `last`.
+/// Up to `limit` pack rows with ids greater than `after` and at most `last`.
 pub(crate) fn pack_rows(
     rows: &impl RowSource,
     after: Option<WriteId>,
@@ -123,7 +123,8 @@ pub(crate) fn pack_rows(
     Ok(packs)
 }
 
-/// No restore point of the current timeline precedes this index, or ever will. `None` until the shipper has listed the location.
+/// A lower bound on the log index of every present and future restore point of the current timeline. `None` until the metadata
+/// backup has listed the restore points at the location.
 pub(crate) fn horizon(view: &View) -> Result<Option<LogIndex>, RowError> {
     let backup = BackupRow::of(view, BackupTarget::External)?;
     let timeline = current_timeline(view, &backup)?;
@@ -166,7 +167,7 @@ pub(crate) fn operations(backup: &BackupRow, changes: Vec<PackChange>) -> Vec<Op
         .collect()
 }
 
-/// Returns when the local rows have the changes.
+/// Commits `changes`, and waits until this node has applied them.
 pub(crate) async fn commit(client: &Client, backup: &BackupRow, changes: Vec<PackChange>) -> Result<(), BackupError> {
     if changes.is_empty() {
         return Ok(());

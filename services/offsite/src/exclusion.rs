@@ -32,7 +32,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// The tables whose rows have content.
 const TABLES: [Table; 4] = [Table::Object, Table::OlderVersion, Table::Past, Table::Part];
 
-/// Whether the extent was lost in a restore because it had no copy. Its bucket is then unknown, and the verdict reports the loss.
+/// Whether the extent has no copy in a pack, and its stripe was on the drives from before a restore. Such an extent cannot be
+/// uploaded, and its bucket cannot be determined. The verdict reports the loss.
 fn was_lost_with_the_site(rows: &impl RowSource, extent: &ExtentRow) -> Result<bool, RowError> {
     let (ExtentPlace::Stripe { stripe, .. }, None) = (&extent.place, extent.packed()) else { return Ok(false) };
     for placed in StripeRow::require(rows, stripe)?.positions.iter() {
@@ -73,8 +74,8 @@ impl Offsite {
                         .await;
                 // Ignore a stripe that cannot be read here, because the upload will report it.
                 for entry in read.into_iter().flatten().flatten().filter(|entry| buckets.contains_key(&entry.bucket)) {
-                    // Never skip an extent whose copy was lost, or that loss would be reported indefinitely. Never skip a small
-                    // extent either: it may have been inline when the sweep examined the versions that share it.
+                    // Do not skip an extent whose pack is lost: only a new upload clears that loss. Do not skip a small one
+                    // either: another bucket may share it, and the walk of that bucket ignored it if it was still inline.
                     let is_skipped = |row: &ExtentRow| row.packed().is_none() && row.length > INLINE_BYTES_MAX;
                     excluded.extend(ExtentRow::get(&view, &entry.extent)?.filter(is_skipped).map(|_| entry.extent));
                 }

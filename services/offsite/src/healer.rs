@@ -38,7 +38,7 @@ struct Losses {
     pack_bytes: u64,
     configured: LogIndex,
     is_recovering: bool,
-    /// The log index of the last scan, if it found lost stripes whose data is certain to be in the backup.
+    /// The log index of the last reconciliation scan, if that scan found lost stripes whose data is in the backup.
     scan: Option<LogIndex>,
     /// Advances during a recovery to force periodic passes, because no other job then notices that a pack has disappeared.
     period: u64,
@@ -69,7 +69,8 @@ impl Job for Healer {
         self.keep_scan_current(&ledger)?;
         let Redundancy { stripes_lost, stripes_in_backup, as_of_index, .. } = status.redundancy();
         let is_recovering = RecoveryRow::unfinished(&self.offsite.client().read_stale())?.is_some();
-        // A recovery checks remote data even if no loss is known: it has no stripes, so a scan cannot find its loss.
+        // During a recovery, check the packs of remote storage classes even if no loss is known. That data has no stripes, so a
+        // reconciliation scan cannot notice its loss.
         let checks_remote = is_recovering && ledger.totals.remote_bytes > 0;
         if stripes_lost + stripes_in_backup + ledger.totals.lost_bytes == 0 && !checks_remote {
             (self.losses, self.after) = (None, None);

@@ -13,16 +13,16 @@ use crate::copies::{Copies, horizon, is_needed, pack_rows, unless_damaged};
 
 const ROWS_PER_PAGE_MAX: usize = 65_536;
 
-/// For requests that transfer little.
+/// The number of concurrent requests that transfer little data, such as reads of a table of contents.
 pub(crate) const REQUESTS_IN_FLIGHT: usize = 8;
 
 #[derive(Default)]
 pub(crate) struct Page {
-    /// Not listed, or with another size.
+    /// The packs that have a row, but are not in the listing or have another size there.
     missing: Vec<PackRow>,
-    /// Deleted by someone else, and readable only until their lock ends.
+    /// The packs that something other than Cairn has deleted. They stay readable only until their Object Lock expires.
     hidden: Vec<PackRow>,
-    /// Listed, although they count as lost.
+    /// The packs that are in the listing although their rows mark them as lost.
     returned: Vec<PackRow>,
     /// Listed packs that have no row, and that no session can still commit.
     pub unknown: Vec<PackFile>,
@@ -102,7 +102,7 @@ impl Copies {
         Ok(())
     }
 
-    /// Returns where the next page begins.
+    /// Like [`Self::compare_after`], but only for one page. Returns where the next page begins.
     pub(crate) async fn compare_page(
         &self,
         after: Option<WriteId>,

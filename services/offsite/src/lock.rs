@@ -17,7 +17,7 @@ use crate::copies::Copies;
 use crate::listing::REQUESTS_IN_FLIGHT;
 use crate::transfer::{Offsite, while_allowed};
 
-/// With this many failures among the files of one list, the location itself has failed.
+/// After this many failures in one batch of files, assume that the whole location is failing, and skip the rest of the batch.
 const FAILURES_MAX: usize = 64;
 
 pub(crate) struct LockRenewal(pub Arc<Offsite>);
@@ -30,7 +30,7 @@ impl Job for LockRenewal {
     async fn step(&mut self, cx: &Context, (): &mut ()) -> Result<Step, JobError> {
         let is_locked = BackupRow::of(&self.0.client().read_stale(), BackupTarget::External)?.is_locked();
         let Some(copies) = (if is_locked { self.0.open()? } else { None }) else { return Ok(Step::Idle) };
-        // Wait until the shipper uses the new settings. A round that began earlier may still write files without a lock.
+        // Wait until the metadata backup has run with the new settings. A run that began earlier may still write unlocked files.
         if !copies.has_shipped(copies.backup.configured) && copies.is_being_written() {
             return Ok(Step::Idle);
         }

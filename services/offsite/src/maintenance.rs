@@ -24,7 +24,7 @@ use crate::transfer::{Offsite, ROWS_PER_PAGE, lacks_copy, row_in_pack, while_all
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// How long a pack that was found without a row is kept. It may belong to a history that an operator still wants.
+/// How long to keep a pack that was found without a row. It may belong to another generation that an operator wants to restore.
 const UNKNOWN_DAYS: u32 = 7;
 
 /// The minimum age of a pack before it is rewritten. Many providers charge for at least this many days of storage.
@@ -32,13 +32,13 @@ const REWRITE_DAYS: u32 = 30;
 
 const SMALL_PACK_BYTES: u32 = MIB as u32;
 
-/// In parts per million.
+/// The share of the packs that is read and verified each day, in parts per million.
 const DAILY_SAMPLE: u64 = 1000;
 
-/// How often lost packs are looked for: every ten minutes by default.
+/// How often to check whether lost packs have reappeared: every ten minutes by default.
 const INTERVALS_PER_SEARCH: u32 = 60;
 
-/// A collection reads every pack row, so the next collection is delayed by one interval per this many packs.
+/// Deleting dead packs reads every pack row, so the next attempt is delayed by one interval for each this many packs.
 const PACKS_PER_INTERVAL: u64 = 10_000;
 
 const DELETE_BATCH: usize = 64;
@@ -48,7 +48,7 @@ pub(crate) struct Maintenance {
     next_check: Instant,
     next_search: Instant,
     next_collection: Instant,
-    /// What the last collection depended on.
+    /// The retention with which dead packs were last deleted. Another attempt is skipped while it is unchanged.
     collected: Option<Retention>,
     /// The ledger's `last_loss` when remote extents were last moved out of lost packs.
     evacuated: Option<LogIndex>,
@@ -118,8 +118,8 @@ impl Maintenance {
         let totals = self.offsite.ledger()?.totals;
         let now = Instant::now();
         if now >= self.next_check {
-            // Reschedule first, so that a check that keeps failing cannot block the deletion of dead packs. The location may be
-            // full.
+            // Reschedule first, so that a check that keeps failing does not run at every step. It would block the deletion of
+            // dead packs below, which a full location needs to free space.
             self.next_check = now + HOUR;
             self.collected = None;
             let is_writable = copies.has_shipped(LogIndex(0));
@@ -163,7 +163,7 @@ impl Maintenance {
         Ok(())
     }
 
-    /// The latest stored time at which a row is certain to be at least `days` old.
+    /// The cutoff for times stored in rows: a time at or before it is certain to be at least `days` days ago.
     fn older_than(&self, days: u32) -> Result<WallTime, RowError> {
         let client = self.offsite.client();
         let confirmed = client.confirmed_time();

@@ -1,4 +1,4 @@
-//! Reads the packs at a new location before the backup moves there, because the operator deletes the old one next.
+//! Verifies the packs at a new location before the backup is switched to it, because the operator may then delete the old one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,8 +18,8 @@ const ROWS_PER_PAGE: usize = 4096;
 /// A step starts no read after this time, so that it ends within the timeout of its request.
 const STEP_TIME: Duration = Duration::from_secs(10);
 
-/// A check starts over if its next step does not arrive within this time. The limit leaves room for steps that a load balancer
-/// sends to other nodes.
+/// A check starts over if this node gets no request for its next step within this time. The limit is generous, because a load
+/// balancer may send several steps in a row to other nodes.
 const PAUSE_MAX: Duration = Duration::from_secs(120);
 
 /// The packs that were found intact at a location.

@@ -32,7 +32,7 @@ const TRANSFERS_MAX: u64 = 4;
 /// How often the jobs look for work, and check whether a transfer may go on.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The rows that a walk reads without yielding: those of four full packs.
+/// How many rows a walk reads before it yields: about the extents of four full packs.
 pub(crate) const ROWS_PER_PAGE: usize = 16_000;
 
 /// Extents that are further apart are read separately.
@@ -59,7 +59,7 @@ pub struct Offsite {
 
 cairn_core::opaque_debug!(Offsite, pack_bytes_max);
 
-/// Stored bytes, with their entries in the table of contents of their source.
+/// The stored bytes of extents, each with its entry from the table of contents of the stripe or pack that it was read from.
 type Extents = Vec<(TocEntry, Bytes)>;
 
 impl Offsite {

@@ -25,10 +25,10 @@ use tokio::time::Instant;
 use crate::copies::{self, Copies};
 use crate::transfer::{Offsite, POLL_INTERVAL, ROWS_PER_PAGE, lacks_copy, while_allowed};
 
-/// A minute by default.
+/// The time between two cuts, in backup intervals: a minute by default.
 const INTERVALS_PER_CUT: u32 = 6;
 
-/// A sweep that has found unreadable extents is repeated after this many times its duration.
+/// A sweep that has found unreadable extents is repeated after a pause of this many times the duration of that sweep.
 const SWEEP_PAUSE_FACTOR: u32 = 10;
 const SWEEP_PAUSE_INTERVALS_MAX: u32 = 360;
 
@@ -38,12 +38,13 @@ type QueueKey = (LogIndex, ExtentId);
 
 pub(crate) struct Uploader {
     offsite: Arc<Offsite>,
-    /// The values of `configured` and `last_loss` when the whole listing was last compared with the rows.
+    /// The backup's `configured` and the ledger's `last_loss` when all packs at the location were last checked against their
+    /// rows.
     compared: Option<(LogIndex, Option<LogIndex>)>,
-    /// Before the next cut, the listed packs after this id are compared with their rows.
+    /// The packs with greater ids are the recent ones. Before each cut, the uploader checks that the location still lists them.
     recent_after: Option<WriteId>,
     next_cut: Instant,
-    /// When the recent packs are next compared, even if no cut is due.
+    /// When to check next that the location still lists the recent packs, even if no cut is due.
     next_comparison: Instant,
     /// The queue is empty up to this key. Scans start here, so that they need not step over deleted rows.
     uploaded: Option<QueueKey>,
@@ -70,7 +71,7 @@ impl Job for Uploader {
             return Ok(self.drain(&ledger).await?);
         }
         let copies = if ledger.is_enabled || ledger.totals.remote_bytes > 0 { offsite.open()? } else { None };
-        // If the location fails, stay idle without an error, because the shipper reports it.
+        // While the metadata backup cannot write to the location, stay idle. That job reports the error.
         let Some(copies) = copies.filter(|copies| copies.has_shipped(LogIndex(0))) else { return Ok(Step::Idle) };
         tokio::select! {
             biased;
@@ -172,10 +173,10 @@ impl Uploader {
         Ok(Step::More)
     }
 
-    /// Compares the newest and the oldest packs with the rows: a rollback of the location removes the newest first, and an
-    /// expiration rule the oldest. The newest are those since the last live pack of the previous call.
+    /// Checks that the location still lists the newest and the oldest packs: a rollback of the location loses the newest first,
+    /// and an expiration rule the oldest. The newest begin at the last pack that was live at the previous call.
     async fn compare_recent(&mut self, copies: &Copies) -> Result<(), BackupError> {
-        // Probe first, so that nothing is uploaded to an emptied backup location, even if the shipper has not noticed yet.
+        // Probe first, so that nothing is uploaded to a location that was emptied, even before the metadata backup notices that.
         copies.repository.probe().await?;
         if self.recent_after.is_some() && self.offsite.ledger()?.sweep.is_none() {
             copies.compare_page(None, false).await?;

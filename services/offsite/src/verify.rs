@@ -14,7 +14,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::copies::{Copies, horizon, is_needed, unless_damaged};
 
-/// The sample that includes every pack.
+/// The sample size, in parts per million, that includes every pack.
 pub const PARTS_PER_MILLION_ALL: u64 = 1_000_000;
 
 pub(crate) const PACKS_IN_FLIGHT: usize = 4;
@@ -24,15 +24,16 @@ const PROBLEMS_MAX: usize = 100;
 pub struct PackVerification {
     pub packs: u64,
     pub bytes: u64,
-    /// An estimate.
+    /// An estimate of what `bytes` will be when the whole sample has been read.
     pub total_bytes: u64,
     pub problems: Vec<String>,
 }
 
 impl Copies {
-    /// Has the shipper replace the files of the metadata that are damaged or missing. Returns false if this cluster may not write.
+    /// Deletes the damaged files of the metadata backup, and requests that they and the missing ones be written again. Returns
+    /// false if there is nothing to replace, or if this cluster may not write to the location.
     pub async fn replace_metadata(&self, found: &Verification, entropy: &dyn Entropy) -> Result<bool, BackupError> {
-        // A recovery clears the points.
+        // `points` is `None` after a recovery, until the metadata backup has listed the location again.
         let Some(points) = self.backup.progress.points.filter(|_| found.has_files_to_replace()) else {
             return Ok(false);
         };
@@ -110,7 +111,7 @@ impl Copies {
         Ok(result)
     }
 
-    /// Returns the size of the file.
+    /// Verifies one pack, and marks it as lost if it is damaged. Returns the size of its file in either case.
     async fn verify_one(&self, file: PackFile) -> Result<u64, BackupError> {
         let checked = self.repository.verify_pack(&file).await.and_then(|toc| self.compare_with_rows(&file, &toc));
         unless_damaged(self.record_damage(&file, checked).await).map(|_| file.bytes.into())
@@ -135,7 +136,8 @@ impl Copies {
     }
 }
 
-/// During a recovery the rows list no restore points. They are themselves the point to verify, so their cut decides.
+/// Whether a restore point has all object data. Rows that were restored from a backup list no restore points: they are themselves
+/// the point to verify, so their last cut must be complete.
 fn has_complete_point(rows: &View, ledger: &CopyLedgerRow) -> Result<bool, BackupError> {
     let backup = BackupRow::of(rows, BackupTarget::External)?;
     if RecoveryRow::unfinished(rows)?.is_some() || backup.options().as_of.is_some() {

@@ -38,10 +38,10 @@ const INVITATION_PREFIX: &str = "cairn-standby-";
 /// How many changed keys of each bucket a plan names.
 const SAMPLE_KEYS: usize = 5;
 
-/// What `allow` gives to `follow`.
+/// The contents of the pairing token, which `cairn standby allow` prints and `cairn standby follow` reads.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Invitation {
-    /// That of the primary.
+    /// The URL at which the standby reaches the primary.
     #[n(0)]
     pub url: String,
     #[n(1)]
@@ -65,7 +65,8 @@ pub struct FollowPlan {
     pub missing_master_keys: Vec<String>,
     /// This node's master keys that the primary lacks.
     pub unshared_master_keys: Vec<String>,
-    /// The buckets with unsent changes, which will get a snapshot. Each has some of its changed keys, if those are known.
+    /// The buckets with changes that the new primary never received, each with a sample of the changed keys, if those are known.
+    /// A snapshot of each is taken before the primary's state replaces it.
     pub unsent: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -150,7 +151,8 @@ impl Standby {
         if !BucketRow::page(&view, None, 1)?.is_empty() || EntityRow::page(&view, None, 2)?.len() > 1 {
             return Err(refused("a new standby must be empty, but this site has buckets, users or policies"));
         }
-        // Only this site can derive the pair's key, so it can repeat the command after a lost response, and no other site can.
+        // Mix this site's cluster secret into the pair's key. If a response is lost, this site can then derive the same key and
+        // repeat the command, but another site that has the token cannot.
         let secret = blake3::derive_key(
             "cairn 2027 key of a pair v1",
             &[&invitation.secret[..], &*self.deps.cluster_secret].concat(),

@@ -25,7 +25,7 @@ use crate::{Result, Standby, paired_site, settings};
 const ROUNDS_MAX: usize = 8;
 const ABORTS_PER_STEP: usize = 512;
 
-/// What the standby knows of the primary. It is valid for one term and epoch, and a new follower fetches it again.
+/// The standby's cached state of the primary. It is valid for one term and epoch, after which a new `Follower` fetches it again.
 pub(crate) struct Follower {
     standby: Arc<Standby>,
     site: Site,
@@ -34,7 +34,7 @@ pub(crate) struct Follower {
     synced: Option<LogIndex>,
     catalog: Catalog,
     is_catalog_applied: bool,
-    /// The primary's buckets that may differ.
+    /// The primary's buckets that may differ from their copies at this site.
     pending: BTreeMap<BucketId, Head>,
 }
 
@@ -74,8 +74,8 @@ impl Follower {
         self.pending.extend(heads);
         self.apply().await?;
         self.synced = self.since;
-        // If data is unreadable, the copy is incomplete although the rows are equal. Fail the pass, so that the lag grows and the
-        // primary reports a lapse too.
+        // If this site has lost data, its copy is incomplete although its rows equal the primary's. Fail the pass, so that the
+        // lag grows and the primary also reports the problem.
         if self.standby.deps.is_unreadable.load(Ordering::Relaxed) {
             return Err(unavailable("it cannot read all of its data; see `cairn status` at the standby"));
         }
@@ -121,7 +121,7 @@ impl Follower {
             .await
     }
 
-    /// A bucket that fails does not stop the others.
+    /// Copies the primary's identities, targets and pending buckets. A bucket that fails does not stop the others.
     async fn apply(&mut self) -> Result<()> {
         let (mut result, mut old_targets) = (Ok(()), Vec::new());
         if !self.is_catalog_applied {
@@ -170,7 +170,7 @@ impl Follower {
             for ((bucket, key, upload), _) in UploadRow::page(&view, None, ABORTS_PER_STEP)? {
                 operations.push(Operation::AbortUpload { bucket, key, upload });
             }
-            // This site may have been promoted since the pass began.
+            // If this site was promoted since the pass began, the jobs and uploads are those of the new primary: leave them.
             if operations.is_empty() || paired_site(&view)?.fence() != self.site.fence() {
                 return self.standby.track_buckets(&view).await;
             }
@@ -259,7 +259,7 @@ impl Standby {
         result.and(self.abandon_manifests().await)
     }
 
-    /// Releases what interrupted rounds have fetched of versions that no longer exist.
+    /// Abandons the manifests that interrupted rounds left unfinished, which frees the extents that were fetched for them.
     async fn abandon_manifests(&self) -> Result<()> {
         let (view, session) = (self.view().await?, self.deps.client.session());
         let mut operations = Vec::new();

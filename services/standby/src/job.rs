@@ -27,7 +27,7 @@ pub(crate) const ROLE_INTERVAL: Duration = Duration::from_millis(100);
 /// A planned switch that takes longer is given up.
 pub(crate) const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Without any response for this long, the running transfers are given up.
+/// A standby restarts its workers, and so cancels its transfers, if the primary has not responded for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// With more lag than this, no planned switch begins, and a primary reports that it cannot reach the standby.

@@ -52,13 +52,13 @@ const TRANSFER_BYTES: u64 = 3 * EXTENT_BYTES_MAX;
 const TRANSFERS_MAX: usize = 8;
 
 pub struct Deps {
-    /// Has the gateway's session.
+    /// A metadata client that uses the gateway's session.
     pub client: Client,
     pub cluster_secret: Zeroizing<[u8; 32]>,
     pub targets: Arc<Targets>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
-    /// `None` uses the network.
+    /// A replacement for the HTTP client. With `None`, requests go over the network.
     pub transport: Option<Arc<dyn S3Transport>>,
     /// The memory for transfers. It is the budget for client uploads, which is unused at a standby.
     pub transfer_bytes: u64,
@@ -75,7 +75,7 @@ pub struct Standby {
     connections: Mutex<Option<(PeerAddress, HttpClient)>>,
     last_response: Mutex<Instant>,
     transfers: Semaphore,
-    /// The manifests that this node has begun since all buckets were last equal.
+    /// The manifests that this node has begun to copy since the last successful pass. Those left unfinished are abandoned.
     manifests: Mutex<BTreeSet<ManifestId>>,
 }
 

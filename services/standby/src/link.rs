@@ -22,7 +22,7 @@ use crate::{Result, Standby, paired_site};
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Enough for all concurrent transfers on a link of 2 Mbit/s. The job ends them sooner if the link is cut.
+/// Long enough for all concurrent transfers on a link of 2 Mbit/s. If the link fails, the job cancels them after `SILENCE_MAX`.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long a primary that starts waits to hear whether it has been replaced.
@@ -34,7 +34,7 @@ const LAG_STEP_MS: u64 = 500;
 
 const PROBLEM_CHARACTERS_MAX: usize = 2000;
 
-/// Where a request goes, and what it says about this site.
+/// What a request to the other site needs: that site's address, the pair's key, and the header with this site's state.
 pub(crate) struct Link {
     pub address: PeerAddress,
     pub key: PairKey,
@@ -76,7 +76,7 @@ impl Standby {
         Ok(Link { address, key: PairKey { secret: Zeroizing::new(secret), has_odd_terms: site.has_odd_terms }, header })
     }
 
-    /// Also validates the address.
+    /// Returns the cached HTTP client for `address`, or creates one. Fails if the address is invalid.
     pub(crate) fn connections(&self, address: &PeerAddress) -> Result<HttpClient> {
         let mut cached = self.connections.lock();
         if let Some((_, client)) = cached.as_ref().filter(|(known, _)| known == address) {

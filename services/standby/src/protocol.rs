@@ -61,13 +61,13 @@ pub enum Request {
     Hello,
     #[n(1)]
     Describe,
-    /// Uses up the invitation, and gives the pair this key.
+    /// Accepts the invitation, which can be used only once, and replaces its secret with this key of the pair.
     #[n(2)]
     Accept(#[n(0)] [u8; 32]),
-    /// Ends this epoch.
+    /// Asks the primary to begin a new epoch, which invalidates the base of every bucket, if this is its current epoch.
     #[n(3)]
     Diverge(#[n(0)] u64),
-    /// What has changed after `since`? The standby has everything up to `synced`.
+    /// Requests the changes after the primary's log index `since`, and reports that the standby has applied all up to `synced`.
     #[n(4)]
     Poll {
         #[n(0)]
@@ -103,19 +103,19 @@ pub enum Response {
     /// The tokens show that one of the sites was rolled back or cloned.
     #[n(2)]
     Diverged,
-    /// The standby has missed this token.
+    /// The primary's current token (see [`Tokens`]), which the standby missed because a response was lost.
     #[n(3)]
     Token(#[n(0)] u64),
     #[n(4)]
     Overview(#[n(0)] Overview),
     #[n(5)]
     Update(#[n(0)] Box<Update>),
-    /// `None` if the change rows are no longer kept.
+    /// `None` if the request selected changed keys, but the primary no longer has the change feed back to that position.
     #[n(6)]
     Keys(#[n(0)] Option<KeyPage>),
     #[n(7)]
     Manifest(#[n(0)] Vec<Piece>),
-    /// The stored length and the frames of each extent.
+    /// The stored length and the compression frames of each extent. The bytes of the extents follow the CBOR of the response.
     #[n(8)]
     Extents(#[n(0)] Vec<(u32, Option<Frames>)>),
     #[n(9)]
@@ -127,7 +127,7 @@ cairn_core::opaque_debug!(Response);
 /// What a site needs to know before it begins to follow, or asks for a switch.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Overview {
-    /// Their names and fingerprints.
+    /// The name and the fingerprint of each master key.
     #[n(0)]
     pub master_keys: Vec<(String, String)>,
     /// The ids of the root keys that would be copied, and hashes of their secrets.
@@ -140,17 +140,17 @@ pub struct Overview {
     pub has_jobs: bool,
 }
 
-/// One view of the primary.
+/// The response to a poll: what has changed at the primary, up to the log index `index`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Update {
     #[n(0)]
     pub state: RoleState,
     #[n(1)]
     pub index: LogIndex,
-    /// It was committed after the index.
+    /// A random number that the primary committed after `index`. If the primary is rolled back, it no longer has this token.
     #[n(2)]
     pub token: u64,
-    /// `None` if it has not changed.
+    /// `None` if no identity or setting has changed since the previous poll.
     #[n(3)]
     pub catalog: Option<Catalog>,
     /// The heads of the buckets that have changed, or of all buckets if `catalog` is set.
@@ -164,12 +164,13 @@ pub struct Update {
 pub struct Head {
     #[n(0)]
     pub changed: LogIndex,
-    /// The last change that has no change row. If the standby's base is older, all keys must be compared.
+    /// The index of the last change that is not in the change feed, such as a rewrap of data keys. If the bucket was last equal
+    /// at both sites before this index, all keys must be compared.
     #[n(1)]
     pub rewritten: LogIndex,
 }
 
-/// Everything but the versions. The secrets in it are not encrypted.
+/// All identities and settings that a standby copies. The secrets in it are in plaintext.
 #[derive(Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Catalog {
     #[n(0)]
@@ -184,8 +185,8 @@ pub struct Catalog {
     pub targets: BTreeMap<String, TargetRow>,
     #[n(5)]
     pub buckets: BTreeMap<BucketId, BucketSettings>,
-    /// The bases that the sender recorded while it was the standby. They are keyed by the receiver's bucket ids, and `local`
-    /// refers to the receiver.
+    /// For each bucket, the indexes at which it was last equal at both sites, as the sender recorded them while it was the
+    /// standby. The keys are the receiver's bucket ids, and `local` is the receiver's index.
     #[n(6)]
     pub bases: BTreeMap<BucketId, Base>,
 }
@@ -225,10 +226,11 @@ cairn_core::opaque_debug!(SentKey);
 /// Which keys of a bucket to read.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Selection {
-    /// The keys with a change after this position, each with its versions down to the first that is unchanged since this base.
+    /// The keys with a change after this position of the change feed. Each is sent with its newest versions only, down to the
+    /// first one that is unchanged since this log index.
     #[n(0)]
     Changed(#[n(0)] VersionId, #[n(1)] LogIndex),
-    /// Those after this one.
+    /// All keys after this one, or from the start if it is `None`.
     #[n(1)]
     All(#[n(0)] Option<ObjectKey>),
     #[n(2)]
@@ -256,7 +258,7 @@ pub struct KeyVersions {
 #[derive(Clone)]
 pub struct PairKey {
     pub secret: Zeroizing<[u8; 32]>,
-    /// Tells the two sites apart, so that neither accepts its own messages.
+    /// True at exactly one of the two sites. It is an input of each message's key, so that neither accepts its own messages.
     pub has_odd_terms: bool,
 }
 

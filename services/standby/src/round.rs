@@ -1,4 +1,5 @@
-//! A round makes one bucket equal to its source. The same code makes the first copy, follows, fails back, and undoes a round.
+//! A round makes one bucket equal to its source, which is normally the primary's bucket. The same code makes the first copy,
+//! follows later changes, resynchronizes a former primary, and undoes an interrupted round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,7 +76,7 @@ impl Round {
         Operation::Receive(self.site.fence(), Received::Round(Box::new(change)))
     }
 
-    /// Compares the keys that have changed at either site. Returns false if the change rows do not tell which those are.
+    /// Synchronizes the keys that have changed at either site. Returns false if the change feeds cannot tell which those are.
     async fn compare_changes(&self, base: Option<Base>) -> Result<bool> {
         let tracking = tracking(&self.standby.view().await?, self.bucket)?;
         match (self.source, base) {
@@ -83,7 +84,8 @@ impl Round {
             (Source::Peer(id, head), Some(base))
                 if base.peer_bucket == id && head.rewritten <= base.peer && tracking.rewrapped <= base.local =>
             {
-                // Compare this site's changes first: the primary's changes omit old versions, so those must already be equal.
+                // Undo this site's own changes first. The primary sends a changed key without its unchanged older versions, so
+                // those must already be equal at both sites.
                 Ok(self.compare_own_changes(base.local, tracking.changed).await?
                     && (head.changed <= base.peer
                         || self.compare(Selection::Changed(end_of(base.peer), base.peer)).await?))
@@ -119,7 +121,7 @@ impl Round {
         }
     }
 
-    /// Returns false if the source no longer has the change rows.
+    /// Makes the selected keys equal to the source's. Returns false if the source no longer has the changes to select them by.
     async fn compare(&self, mut selection: Selection) -> Result<bool> {
         let mut fetched = self.fetch(Some(selection.clone())).await?;
         while let Some(page) = fetched {

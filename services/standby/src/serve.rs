@@ -22,7 +22,7 @@ use crate::error::{refused, unavailable};
 use crate::protocol::{Head, Header, NO_REQUEST, Overview, PASS_HEADER, RESPONSE_BYTES_MAX, Request, Response, Update};
 use crate::{Result, Standby, paired_site, settings, versions};
 
-/// The bytes of extents, and the memory that is reserved for them and for their encrypted copy.
+/// The extent bytes of a response, and the memory that is reserved for them and for their encrypted copy.
 #[derive(Default)]
 struct Data(Vec<Bytes>, Option<Reservation>);
 
@@ -38,13 +38,13 @@ impl AsRef<[u8]> for Reserved {
 }
 
 impl Standby {
-    /// Whether a request has the pair's pass in its headers. If not, its body need not be read.
+    /// Whether a request's [`PASS_HEADER`] has the value that the pair's key yields. If not, its body need not be read.
     pub fn admits(&self, headers: &HeaderMap) -> bool {
         let pass = headers.get(PASS_HEADER).and_then(|pass| blake3::Hash::from_hex(pass).ok());
         pass.is_some_and(|pass| self.link(&self.deps.client.read_stale()).is_ok_and(|link| link.key.pass() == pass))
     }
 
-    /// An error must not be shown to the sender, who may be a stranger.
+    /// Responds to an encrypted message. Do not reveal a returned error to the sender, who may not be authenticated.
     pub async fn serve(&self, message: Bytes) -> Result<Bytes> {
         let key = self.link(&self.view().await?)?.key;
         let request_salt = message.first_chunk().copied().unwrap_or(NO_REQUEST);
@@ -163,7 +163,8 @@ impl Standby {
         let mut changes = Vec::from_iter(
             synced.filter(|synced| *synced > site.hold).map(|synced| StandbyChange::Hold(fence, synced)),
         );
-        // Commit a new token before reporting a new index. Otherwise a rollback could reuse that index unnoticed.
+        // Commit a new random token before reporting a new index. If this site is later rolled back and reaches the same index
+        // with other changes, the standby then notices that the tokens differ.
         let unchanged = since.filter(|_| catalog.is_none() && heads.is_empty());
         let mut token = fence.token;
         if unchanged.is_none() {

@@ -44,7 +44,8 @@ pub(crate) fn bucket(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket
     Ok(BucketSettings { name, owner, created, versioning, lock, quota, rate_limit, history, feed, configs })
 }
 
-/// The bases of the current epoch, converted to the other site's point of view. Includes deleted buckets.
+/// For each bucket, including deleted ones, the indexes at which it was last equal at both sites in the current epoch. The result
+/// is for the other site: it has that site's bucket ids, and `local` and `peer` are swapped.
 pub(crate) fn bases(view: &View, site: &Site) -> Result<BTreeMap<BucketId, Base>> {
     let reverse = |(id, history): (BucketId, HistoryRow)| {
         let base = history.tracking.filter(|tracking| tracking.epoch == Some(site.tokens.epoch))?.base?;
@@ -118,7 +119,8 @@ impl Standby {
         Ok(catalog)
     }
 
-    /// Removals of keys come first and additions last, so that no key works with permissions that are only half copied.
+    /// Plans the changes that make this site's identities equal to `wanted`. Access keys are removed first and added last, so
+    /// that no key works while its permissions are only half copied.
     pub(crate) fn plan_identities(&self, view: &View, own: &Catalog, wanted: &Catalog) -> Result<Vec<Received>> {
         let is_same = |a: &SentKey, b: &SentKey| (a.owner, &a.secret, a.expires) == (b.owner, &b.secret, b.expires);
         let mut changes = Vec::new();
@@ -163,8 +165,8 @@ impl Standby {
         Ok(changes)
     }
 
-    /// Whether a key of the primary has the id of a local site key, but another owner or secret. Such a key is not copied. If
-    /// both match, the site key becomes an ordinary root key, unless it is the last site key.
+    /// Whether an access key of the primary must not be copied because a local site key has its id. The exception is a key with
+    /// the same owner and secret: it turns the site key into an ordinary root key, provided that another site key remains.
     pub(crate) fn conflicts_with_site_key(&self, view: &View, id: &String, key: &SentKey) -> Result<bool> {
         let Some(own) = AccessKeyRow::get(view, id)?.filter(|row| row.is_site_key.is_some() && !row.retired) else {
             return Ok(false);
@@ -210,7 +212,7 @@ impl Standby {
             for (id, _) in
                 own.entities.iter().filter(|(id, own)| own.entity.kind() == kind && !wanted.entities.contains_key(id))
             {
-                // An account stays, without keys, while history keeps one of its buckets.
+                // Keep a deleted account, without its keys, for as long as it owns a bucket that is retained for its history.
                 if OwnerRow::get(view, &id.to_string())?.is_none_or(|owner| owner.buckets == 0) {
                     changes.push(setting(IdentityChange::Delete(*id)));
                 }

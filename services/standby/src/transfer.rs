@@ -39,7 +39,7 @@ const PROPOSAL_OPERATIONS: f64 = 1024.0;
 /// The limit on the data in one batch or request. A single step or extent may exceed it.
 const BATCH_BYTES: f64 = 8.0 * MIB as f64;
 
-/// The most pieces of one version. An object of 5 TiB normally has half as many.
+/// The most extent ranges and parts in the manifests of one version. An object of 5 TiB normally has half as many.
 const PIECES_MAX: usize = 1 << 20;
 
 const ATTEMPTS: usize = 3;
@@ -79,7 +79,7 @@ struct Owner {
     size: u64,
     is_encrypted: bool,
     profile: ProfileId,
-    /// Tells the versions of a key apart.
+    /// The write id of the object's first extent or its manifest, by which a salvage tells the versions of a key apart.
     write: Option<WriteId>,
 }
 
@@ -128,7 +128,7 @@ impl Round {
         }
     }
 
-    /// Whether the sites have diverged, so that an id known here may name other data at the primary.
+    /// Whether a rollback or clone has ever made the sites diverge, so that an id known here may name other data at the primary.
     fn distrusts_ids(&self) -> bool {
         self.site.tokens.has_diverged && !self.site.is_primary()
     }
@@ -153,7 +153,7 @@ impl Round {
         Ok(())
     }
 
-    /// A version gets the profile with the name of its storage class, or else that of the bucket.
+    /// Gives each version the local profile with the name of its storage class or, if there is none, the bucket's profile.
     fn choose_profiles(&self, view: &View, steps: &mut [RoundStep]) -> Result<()> {
         let profiles = ProfileRow::all(view)?;
         let default = match BucketConfigRow::get(view, &(self.bucket, ConfigKind::Profile))?.map(|row| row.config) {
@@ -175,7 +175,7 @@ impl Round {
         Ok(())
     }
 
-    /// The step, preceded by those that build its manifests.
+    /// Returns `step`, preceded by the steps that build the manifests of its version, each with the extents that it needs.
     async fn expand(&self, step: RoundStep) -> Result<Vec<Item>> {
         let RoundStep::Put(key, _, SentVersion { object: Some(object), .. }) = &step else {
             return Ok(vec![(step, Vec::new())]);
@@ -234,11 +234,11 @@ impl Round {
         Ok(())
     }
 
-    /// Makes the missing extents of a batch durable.
+    /// Fetches the extents that a batch lacks, and writes them to new stripes. Returns the stripes and the operations to commit.
     async fn prepare(self, batch: Vec<Item>) -> Result<(Vec<UncommittedStripe>, Vec<Operation>)> {
         let view = self.standby.view().await?;
         let (mut missing, mut present) = (BTreeMap::<ProfileId, Vec<Needed>>::new(), Vec::new());
-        // In this order, the extents of one of the primary's stripes are adjacent.
+        // Sort by extent id. Extents that share a stripe at the primary are then adjacent, and are fetched in one request.
         for (id, needed) in BTreeMap::from_iter(batch.iter().flat_map(|(_, needed)| needed).map(|it| (it.0.extent, it)))
         {
             match ExtentRow::get(&view, &id)? {

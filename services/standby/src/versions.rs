@@ -20,10 +20,10 @@ use crate::Result;
 use crate::error::{StandbyError, refused, unavailable};
 use crate::protocol::{KeyPage, KeyVersions, Selection};
 
-/// Keeps a request below its limit of 1 MiB, even if all keys have the maximum length.
+/// The most keys in a page. A request that names this many stays below its limit of 1 MiB, even with the longest keys.
 const PAGE_KEYS: usize = 960;
 
-/// A page ends after the key with which it exceeds this size.
+/// A page ends with the key that takes it beyond this size.
 const PAGE_BYTES: usize = 2 << 20;
 
 /// The versions of a key must fit in one response. This is enough for about 50,000.
@@ -33,8 +33,8 @@ pub(crate) fn expired() -> StandbyError {
     unavailable("the state that the standby was copying has expired, so it continues with a newer one")
 }
 
-/// The index of the last change that has no change row: a rewrap or, with Object Lock, a clock correction, which can extend
-/// retention periods.
+/// The index of the bucket's last change that is not in its change feed: a rewrap of a data key or, with Object Lock, a clock
+/// correction, which can extend retention periods.
 pub(crate) fn rewritten(clock: &ClockRow, bucket: &BucketRow, tracking: &Tracking) -> LogIndex {
     let correction = clock.corrections.last().filter(|_| bucket.lock.is_some());
     correction.map_or(tracking.rewrapped, |correction| correction.index.max(tracking.rewrapped))
@@ -116,7 +116,8 @@ impl Reader {
         version
     }
 
-    /// A page of keys. At an earlier index, it includes keys that had no versions then.
+    /// A page of the keys after `after`. When the reader is at an earlier index, the page may include keys that had no versions
+    /// then.
     pub(crate) fn keys_after(&self, after: Option<&ObjectKey>) -> Result<Vec<ObjectKey>> {
         let mut cursor = Cursor::new(&self.view, Table::Object, &bucket_prefix(Table::Object, self.bucket));
         if let Some(after) = after {
@@ -151,7 +152,7 @@ pub(crate) fn changes(
     Ok(Some(page))
 }
 
-/// `None` if the selection needs change rows that are no longer kept.
+/// Reads a page of the selected keys as of `index`. `None` if the selection needs changes that the change feed no longer has.
 pub(crate) fn page(
     view: &View,
     bucket: BucketId,
@@ -160,7 +161,7 @@ pub(crate) fn page(
     key_bytes_max: usize,
 ) -> Result<Option<KeyPage>> {
     let reader = Reader { key_bytes_max, ..Reader::new(view, bucket, Some(index))? };
-    // Each key comes with the position below which its versions are unchanged.
+    // Pair each key with the position below which its versions are unchanged, or with `None` to read all its versions.
     let whole = |keys: Vec<ObjectKey>| keys.into_iter().map(|key| (key, None)).collect();
     let mut positions = Vec::new();
     let keys: Vec<(ObjectKey, Option<VersionId>)> = match &selection {

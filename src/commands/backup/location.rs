@@ -11,7 +11,7 @@ use cairn_node::recovery::ExternalSettings;
 use cairn_s3_client::signature::REGION;
 use clap::Args;
 
-/// The URL is an argument of the command itself.
+/// The URL of the location is not among these options: each command declares its own argument for it.
 #[derive(Debug, Args)]
 pub struct LocationArgs {
     /// The file with the key that encrypts the backup
@@ -35,7 +35,7 @@ pub struct LocationArgs {
 }
 
 impl LocationArgs {
-    /// Opens the backup of `cluster` at `url` from this process. The location is first accessed by a call of the repository.
+    /// Opens the backup of `cluster` at `url` in this process, without accessing the location yet.
     pub fn open(&self, url: &str, cluster: ClusterId, context: &StoreContext) -> anyhow::Result<Repository> {
         let store = Location::parse(url, self.s3_access(url)?)?.open(context)?;
         Ok(Repository::new(store, cluster, Some(self.key()?)))

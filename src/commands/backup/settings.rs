@@ -22,7 +22,7 @@ use super::location::LocationArgs;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Text};
 
-/// Three rounds at the default interval.
+/// How long `take-over` waits for the warning about a rival to clear: three runs of the backup at the default interval.
 const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 const WINDOW_SECONDS_DEFAULT: u64 = 24 * 3600;
@@ -169,7 +169,8 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
     output::print(connection.json, &enabled, describe(&enabled).into())
 }
 
-/// Whether no backup uses `location`. A refusal does not prove that: the request may have been a retry of one that succeeded.
+/// Whether the server confirms that no backup uses `location`. A refused request to enable it does not prove that, because the
+/// request may have been a retry of one that succeeded.
 async fn is_unused(client: &Client, location: &str) -> bool {
     let status = client.call(endpoints::GET_BACKUPS, &Empty {}).await;
     status.is_ok_and(|status| status.backups.iter().all(|it| it.location.as_deref() != Some(location)))
@@ -214,7 +215,8 @@ fn describe(enabled: &EnabledExternal) -> Text {
     text
 }
 
-/// The key is durable before the server writes anything with it. Returns whether it is new.
+/// Creates a random key file unless `path` exists, and returns whether it did. The file is synced, so that a crash cannot lose a
+/// key with which the server has already encrypted files.
 fn create_key_if_missing(path: &Path) -> anyhow::Result<bool> {
     takeover::require_outside_data(path)?;
     if !path.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
@@ -233,8 +235,8 @@ pub async fn take_over(yes: bool, connection: &ConnectionArgs) -> anyhow::Result
     output::notice("no other copy of this cluster will be backed up to the location, so do this only on production");
     output::confirm(yes, "Make this cluster the owner of the external backup?")?;
     let taken = client.call(endpoints::TAKE_OVER_BACKUP, &Empty {}).await?;
-    // If the timeline stays the same, wait for the next round. It clears the warning about a rival cluster, unless the rival is
-    // still running.
+    // If no new timeline was needed, wait until the backup has run once more. That run clears the warning about a rival cluster,
+    // unless the rival is still running.
     let started = Instant::now();
     while taken.timeline.is_none() && started.elapsed() < DISMISSAL_TIMEOUT {
         let status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;

@@ -51,7 +51,7 @@ pub async fn run(ChangesArgs { bucket, mut after, prefix, follow, connection }: 
     let (client, path) = (connection.client()?, format!("/{}", BucketName::new(bucket)?));
     let encode = |text: &str| url_encoding::encode(text).replace('/', "%2F");
     let prefix = prefix.map_or_else(String::new, |prefix| format!("&prefix={}", encode(&prefix)));
-    // The first request does not wait. It turns `now` into a cursor, from which a failed request can be repeated.
+    // Do not long-poll in the first request: it must quickly turn `now` into a fixed cursor, so that a retry misses no change.
     let (mut wait, mut has_cursor, mut is_failing) = (0, false, false);
     loop {
         let query = format!("after={}&cairn-changes={prefix}&wait={wait}", encode(&after));

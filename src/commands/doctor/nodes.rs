@@ -41,7 +41,7 @@ pub fn check(nodes: &[NodeCheck]) -> (Vec<String>, Vec<String>) {
     (problems, advice)
 }
 
-/// The next step of an incomplete migration to TLS between nodes.
+/// If only some nodes require TLS between nodes, advises the next step toward requiring it on all.
 fn tls_migration_advice(nodes: &[NodeCheck]) -> Option<String> {
     let with_mode = |tls| {
         let names = nodes.iter().filter(|node| node.tls == Some(tls)).map(NodeCheck::name);
@@ -102,7 +102,7 @@ mod tests {
         let hour = 3_600_000;
         let (problems, _) = check(&[node(1, 0), node(2, hour), node(3, 5)]);
         assert!(problems.len() == 1 && problems[0].contains("10.0.0.2:7000 is 3599 s ahead"), "{problems:?}");
-        // As measured by the node whose clock is wrong.
+        // The same skew, as node 2 measures it against its own wrong clock.
         let (problems, _) = check(&[node(1, -hour), node(2, 0), node(3, -hour)]);
         assert!(problems.len() == 1 && problems[0].contains("10.0.0.2:7000 is 3600 s ahead"), "{problems:?}");
     }

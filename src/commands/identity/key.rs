@@ -105,7 +105,7 @@ async fn add_root(scope: Scope) -> anyhow::Result<()> {
     let heading = format!("Created a root key of account {} ({})", created.name, created.id);
     output::print(connection.json, &created, render::new_key(&heading, &created.key, scope.server_variables()))?;
     let dir = connection.directory();
-    // Local commands switch to the new key, so that they can remove the old one.
+    // Save the new key in the local credentials file. Later commands then sign with it, and can remove the old key.
     if created.id == DEFAULT_OWNER && connection.endpoint.is_none() && matches!(Credentials::read(&dir), Ok(Some(_))) {
         let key =
             Credentials { access_key: created.key.access_key.clone(), secret_key: created.key.secret_key.clone() };

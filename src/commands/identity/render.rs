@@ -68,7 +68,7 @@ pub fn identity(identity: &Identity) -> String {
     text.into()
 }
 
-/// Everything but the exports is a comment, so that the whole text can be pasted into a shell.
+/// Renders a new key as shell `export` lines. All other lines are comments, so the whole text can be pasted into a shell.
 pub fn new_key(heading: &str, key: &NewKey, server: anyhow::Result<BTreeMap<&str, String>>) -> String {
     // Print the key even if the endpoint cannot be determined, because the secret is shown only once.
     let mut variables = server.unwrap_or_else(|error| {

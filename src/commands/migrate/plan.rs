@@ -104,7 +104,7 @@ async fn plan(
 }
 
 fn render(plans: &[BucketPlan]) -> String {
-    // An omission that several buckets share is printed once, at the end.
+    // A setting that is not copied for several buckets is printed once, at the end, instead of under each bucket.
     let mut shared = BTreeMap::<&String, Vec<&str>>::new();
     for plan in plans {
         for omission in BTreeSet::from_iter(&plan.omitted) {
@@ -144,7 +144,7 @@ pub async fn show(args: PlanArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the destination buckets.
+/// Shows the plan, asks for confirmation, and starts the migrations. Returns the names of the destination buckets.
 pub async fn start(args: &PlanArgs, no_read_through: bool, yes: bool) -> anyhow::Result<Vec<String>> {
     let client = args.connection.client()?;
     let plans = plan(&client, args).await?;

@@ -39,7 +39,7 @@ pub struct Offer {
     profile_changed: bool,
 }
 
-/// The plan for `geometry`, or else for a better one that the drives allow.
+/// The effect of changing STANDARD to `geometry` or, with `None`, to a better geometry that the drives allow, if there is one.
 pub async fn plan(client: &Client, geometry: Option<String>) -> anyhow::Result<Option<GeometryChange>> {
     Ok(client.call(endpoints::PLAN_STANDARD, &StandardPlanRequest { geometry }).await?.change)
 }
@@ -74,7 +74,8 @@ fn render(change: &GeometryChange) -> String {
     table.render() + &output::escape(&outlook)
 }
 
-/// Offers the geometry that a new drive allows. Without consent it changes nothing and succeeds, as scripts expect.
+/// Offers to change STANDARD to a better geometry after a drive was added. If the user declines or cannot be asked, nothing
+/// changes and the command still succeeds, so that scripts keep working.
 pub async fn offer(client: &Client, args: &OfferArgs, json: bool) -> anyhow::Result<Offer> {
     let print = |text: &str| {
         if !json {
@@ -119,7 +120,7 @@ pub async fn offer(client: &Client, args: &OfferArgs, json: bool) -> anyhow::Res
     Ok(Offer { better_profile: Some(change), profile_changed: true })
 }
 
-/// Requests a repair scan, and returns a log index that the scan will have reached.
+/// Requests a reconciliation scan. Returns the next log index: the results of a scan at a lower index may be out of date.
 async fn request_scan(client: &Client) -> anyhow::Result<u64> {
     let index = client.call(endpoints::GET_STATUS, &Empty {}).await?.metadata.applied_index;
     client.call(endpoints::CONTROL_REPAIR, &RepairCommand::Run).await?;
@@ -151,7 +152,8 @@ pub async fn wait_until_reencoded(client: &Client) -> anyhow::Result<()> {
             progress.message("counting the data to re-encode");
         } else if let Some(job) = job {
             progress.remaining(job.bytes_left, &jobs::summary(job));
-            // Garbage collection may unblock the job by freeing space. Wait for it, and scan again before giving up.
+            // If the job is blocked, garbage collection may yet free the space it needs. Fail only when no garbage is left, and
+            // the job is still blocked at the same point after another scan.
             let has_garbage =
                 status.drives.iter().any(|drive| drive.state == DriveState::Active && drive.garbage_bytes > 0)
                     && status.unfinished_recovery().is_none();
@@ -169,7 +171,8 @@ pub async fn wait_until_reencoded(client: &Client) -> anyhow::Result<()> {
                     "all readable data is re-encoded, but some objects are unreadable: delete them or upload them again"
                 );
             }
-            // Wait for weak metadata to recover only on a single node. A cluster needs more voters, so waiting cannot help.
+            // On a single node, also wait until the metadata is as redundant as the data. In a cluster that takes more voters, so
+            // waiting would not help.
             let is_weak =
                 status.nodes.len() == 1 && verdict.findings.iter().any(|it| it.kind == FindingKind::WeakMetadata);
             if verdict.level.is_healthy() && !is_weak {

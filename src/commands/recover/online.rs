@@ -18,7 +18,8 @@ use crate::output::{self, Progress, Text};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// `--wait` polls this many more times while drives are unlisted: their node may have just joined, which starts another pass.
+/// How many more times `--wait` polls if the count of unreadable objects is ready, but some drives could not be listed. Their
+/// node may have just joined, and the server then counts again.
 const UNLISTED_POLLS: u32 = 8;
 
 #[derive(Debug, Subcommand)]

@@ -6,7 +6,8 @@ use cairn_admin_api::format::counted_phrase;
 use crate::output::Text;
 use cairn_admin_api::format::duration;
 
-/// The counts compare each stripe with its own geometry, so they would mislead if `has_weak_stripes`.
+/// `has_weak_stripes` says that some stripes were written with less redundancy than their profile. The counts are then omitted,
+/// because they would show such a stripe as complete if it has all its own chunks.
 pub fn render(degraded: &DegradedObjects, has_weak_stripes: bool, now_ms: u64) -> String {
     let Some(since_ms) = degraded.since_ms else { return String::new() };
     let age = duration::elapsed(now_ms.saturating_sub(since_ms) / 1000);

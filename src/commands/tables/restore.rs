@@ -47,7 +47,7 @@ impl RestoreArgs {
     /// The command that restores the same tables to `moment`.
     fn command(&self, moment: &str) -> String {
         let bucket = &self.bucket;
-        // Escape backticks in the name. One would end the quoted command early, so it would get no connection options.
+        // Escape backticks in the name: `with_connection` would take one for the end of the command, and not add `--endpoint`.
         let name = self.table.as_ref().map(|id| quote(&id.to_string()).replace('`', r"'$'\x60''"));
         let table = name.map(|name| format!(" --table {name}")).unwrap_or_default();
         format!("`cairn tables restore {bucket} --to {moment}{table}`")
@@ -61,7 +61,7 @@ struct Report<'a> {
     plan: &'a Plan,
     /// The snapshot that undoes the restore; null if nothing was changed.
     undo: Option<String>,
-    /// Why the result may differ from the moment, besides the skipped tables.
+    /// The reasons, other than skipped tables, why the result may differ from the state at `to`.
     problems: Vec<String>,
 }
 
@@ -142,8 +142,8 @@ async fn overwritten_keys(
     }
 }
 
-/// Takes a snapshot and returns its name. Only an administrator's snapshot is protected, because other callers could not delete a
-/// protected one.
+/// Takes a snapshot and returns its name. It is protected only if the caller is an administrator, because any other caller could
+/// then not delete it.
 async fn take_snapshot(transport: &HttpTransport, bucket: &str) -> anyhow::Result<String> {
     let history = transport.admin(endpoints::GET_HISTORY, &BucketRequest { bucket: bucket.to_owned() }).await?;
     let request = CreateSnapshotRequest {

@@ -23,7 +23,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Each PUT is a server-side copy, which may have to rewrite a file of several gigabytes.
 const PUT_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// A page of a diff has 1,000 keys, and JSON escaping can turn each byte of a key into six.
+/// The limit on a response of the admin API. The largest is a page of a diff: 1,000 keys, each up to six times longer in JSON.
 const ADMIN_BYTES_MAX: u64 = 8 * MIB;
 
 /// How long one request waits for rate limits, in total.

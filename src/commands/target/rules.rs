@@ -1,4 +1,5 @@
-//! `cairn notification` and `cairn replication`. Rules are changed with ordinary S3 requests, which keep the bucket's other rules.
+//! `cairn notification` and `cairn replication`. To change a rule, they read the bucket's whole configuration with an S3 request,
+//! edit it, and write it back.
 
 use std::process::ExitCode;
 
@@ -239,7 +240,7 @@ async fn list(kind: ConsumerKind, ListArgs { bucket, connection }: ListArgs) -> 
     let (mut rules, mut table) = (Vec::new(), Table::new(&["TARGET", "ARN", "FILTER", "SENDS"]));
     for rule in &configuration.children {
         let (Some(target), Some(arn)) = (target_of(rule), arn_of(rule)) else { continue };
-        // A rule without a filter element replicates deletes implicitly.
+        // In S3's older schema, a rule has no `Filter` element, and replicates delete markers by default.
         let has_deletes =
             rule.text("DeleteMarkerReplication/Status").map_or(rule.get("Filter").is_none(), |it| it == "Enabled");
         let sends = match kind {
@@ -271,7 +272,7 @@ fn with_advice(error: ClientError, kind: ConsumerKind) -> anyhow::Error {
     )
 }
 
-/// Adds or replaces one rule, or without `new`, removes all rules of the target.
+/// Adds `new`, replacing a rule with the same target and filter. If `new` is `None`, removes all rules of the target.
 async fn change(kind: ConsumerKind, args: &RuleArgs, new: Option<Element>) -> anyhow::Result<ExitCode> {
     let (client, bucket, target) = (args.connection.client()?, BucketName::new(&args.bucket)?, &args.target);
     let is_replication = kind == ConsumerKind::Replication;

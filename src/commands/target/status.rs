@@ -30,7 +30,7 @@ pub struct StatusArgs {
     connection: ConnectionArgs,
 }
 
-/// Fetches all pages of consumers and merges them. The result has the log index of the first page.
+/// Fetches all pages of consumers, and keeps those of `kind`, if it is set. The result has the log index of the first page.
 async fn list(
     client: &Client,
     mut request: ListConsumersRequest,

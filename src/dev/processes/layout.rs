@@ -30,10 +30,8 @@ const TIMEOUTS: Timeouts = Timeouts {
 /// The directory cannot be used for a multi-process cluster. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum LayoutError {
-    /// It belongs to a single-process server.
     #[error("{0} was created for one process: omit --processes, or choose another --dir")]
     SingleProcess(PathBuf),
-    /// `--processes` differs from the existing number of nodes.
     #[error("{dir} was created for {existing} processes; --processes {requested} cannot change that")]
     ProcessCountMismatch { dir: PathBuf, existing: u16, requested: u16 },
     #[error("cannot listen on {address}: {source}")]
@@ -48,7 +46,6 @@ pub enum LayoutError {
     Drive(#[from] DirError),
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The root key cannot be used.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
     #[error(transparent)]
@@ -78,7 +75,7 @@ pub struct Layout {
     credentials: Credentials,
     bootstrapped: bool,
     _ports: [Vec<Port>; 3],
-    /// Held until the last node has exited. Two supervisors would stop each other's nodes.
+    /// Held until the last node has exited, because a second `cairn dev` in this directory would stop the nodes of the first.
     _lock: File,
 }
 
@@ -125,7 +122,7 @@ impl Layout {
             match DriveDir::inspect(&RealFs, &drive_dir(dir, number)) {
                 Ok(DirState::Drive { identity, .. }) => identities.push(identity),
                 Err(error @ DirError::Older { .. }) => return Err(error.into()),
-                // Any other problem concerns one node, which reports it.
+                // Ignore any other problem here: it affects only that drive's node, which reports it when it starts.
                 _ => {}
             }
         }
@@ -135,11 +132,11 @@ impl Layout {
         let peer_ports: Vec<Port> =
             (1..=requested).map(|number| peer_port(dir, number, listen.ip())).collect::<Result<_, _>>()?;
         let consoles = console_ports(&shared.console, listen, requested)?;
-        // With no drive yet, an existing file is that of an interrupted first start.
+        // If cluster.json exists but no drive does, the first start was interrupted: keep that file as it is.
         if !identities.is_empty() || !cluster_path(dir).exists() {
             key_files::load_or_create_cluster_file(dir, identities, None, &SystemEntropy)?;
         }
-        // Save the key before the bootstrap: a key that exists only in the log would lock the user out.
+        // Save the root key before the cluster is formed with it. Otherwise a crash could leave the user without any key.
         let credentials = match (from_env, Credentials::read(dir)?) {
             (Some(from_env), _) => from_env,
             (None, Some(known)) => known,
@@ -165,7 +162,6 @@ impl Layout {
         Ok(Self { nodes, credentials, bootstrapped, _ports: [s3, consoles, peer_ports], _lock: lock })
     }
 
-    /// The nodes, in order.
     pub fn nodes(&self) -> &[NodeSpec] {
         &self.nodes
     }
@@ -205,7 +201,7 @@ fn console_ports(settings: &ConsoleSettings, s3: SocketAddr, count: u16) -> Resu
     }
 }
 
-/// The peer address of a node: the previous one if it is still free.
+/// Claims the port on which a node listens for its peers: the one in its node.toml if that is still free, or else a random one.
 fn peer_port(dir: &Path, number: u16, ip: IpAddr) -> Result<Port, LayoutError> {
     let path = node_dir(dir, number).join("node.toml");
     let before = if path.exists() { Settings::from_file(&path).resolve()?.peer_listen } else { None };

@@ -1,8 +1,8 @@
 //! Chooses the ports on which the node processes will listen.
 //!
-//! A port is unbound until its node starts, and again while that node is down. Each port is therefore claimed by binding
-//! the UDP port of the same number, which nodes do not use and which the kernel releases when this process exits, so that
-//! no development cluster chooses it twice.
+//! A node's TCP port is unbound until the node starts, and again while it is down, so another `cairn dev` could choose it too. To
+//! prevent that, this process claims each port by binding the UDP port of the same number. Nodes do not use UDP, and the kernel
+//! releases the claim when this process exits.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
@@ -28,7 +28,8 @@ impl Port {
     fn claim(address: SocketAddr) -> Result<Self, LayoutError> {
         let claimed = || -> io::Result<Self> {
             let claim = UdpSocket::bind(address)?;
-            // Claim first, because this test binds the port briefly.
+            // Check that the TCP port is free only after claiming it. The check binds the port briefly, which could otherwise
+            // make a node of another cluster fail to start.
             TcpListener::bind(address)?;
             Ok(Self { address, _claim: claim })
         };

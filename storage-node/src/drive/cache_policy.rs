@@ -6,8 +6,8 @@
 //! | was read recently | through the page cache | direct, and the cache is filled later |
 //! | was put into the page cache | from there | from there |
 //!
-//! Filling the page cache takes longer than a direct read from flash, but adds no time to a read from a hard disk. The policy
-//! tracks what is cached by itself, because probing the page cache starts to fill it on a miss.
+//! On flash, a read that fills the page cache is slower than a direct read; on a hard disk it is not. The policy keeps its own
+//! record of what is cached, because even a non-blocking probe makes the kernel start to load the missing pages.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -16,8 +16,8 @@ use std::time::Duration;
 use cairn_core::ChunkName;
 use cairn_core::chunk::CHUNK_BYTES_MAX;
 
-/// Shorter reads always use the page cache. Chunks are also tracked in regions of this size. A read counts for the regions that
-/// begin within its range, so consecutive reads share no region.
+/// Shorter reads always use the page cache. This is also the size of the regions in which reads of a chunk are recorded. A read
+/// marks only the regions that begin within its range, so a sequential scan does not look like a repeated read.
 pub(super) const LONG_READ_BYTES_MIN: u32 = 256 * 1024;
 
 /// The threshold for a fast read: above the speed of a hard disk, and below that of filling the page cache.
@@ -26,7 +26,7 @@ const FAST_BYTES_PER_SECOND: f64 = 300e6;
 /// A drive is slow after this many slow reads in a row. A read from flash can be slow too, if it waits in a queue or for a core.
 const SLOW_READS_MIN: u32 = 64;
 
-/// The rate at which a fast drive fills the cache. It takes about 1 % of a core.
+/// The rate limit for filling the page cache in the background, on a fast drive. At this rate, filling takes 1 % of a core.
 const FILL_BYTES_PER_SECOND: f64 = 8e6;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub(super) struct CachePolicy {
 }
 
 impl CachePolicy {
-    /// For a drive that can expect `bytes` of the page cache.
+    /// `bytes` is this drive's share of the page cache.
     pub fn new(bytes: u64) -> Self {
         let regions =
             || RecentRegions { young_regions_max: bytes / u64::from(LONG_READ_BYTES_MIN), ..Default::default() };
@@ -89,7 +89,7 @@ impl CachePolicy {
         self.slow_reads = if is_slow { self.slow_reads.saturating_add(1) } else { 0 };
     }
 
-    /// Records that the kernel has evicted a part of a chunk. The whole chunk must prove to be hot again.
+    /// Records that the kernel has evicted part of a chunk. No part of the chunk is cached again until it is read repeatedly.
     pub fn record_eviction(&mut self, name: &ChunkName) {
         for regions in [&mut self.read, &mut self.cached] {
             regions.young.remove(name);

@@ -43,8 +43,8 @@ impl DriveInner {
                 Ok(true)
             }
             Err(error) => match &*error {
-                // The record cannot be confirmed as this chunk's, so its blocks remain until the segment is removed.
-                // The delete still succeeds, because the next open would not index the record either.
+                // The record's header is damaged, so it may not be this chunk's, and is not punched. Its space is freed with its
+                // segment. The delete still succeeds, because the next start would not index the record either.
                 JournalError::Damaged { .. } | JournalError::WrongName { .. } => {
                     tracing::warn!(drive = %self.id, %name, %error, "deleted a chunk whose record is corrupt");
                     Ok(true)
@@ -114,7 +114,6 @@ impl DriveInner {
         Ok(locations.into_keys().filter(|other| *other != name).collect())
     }
 
-    /// Removes a chunk from the index and the header cache.
     fn unindex(&self, name: &ChunkName, location: RecordLocation) -> Result<(), ChunkError> {
         let before = self.index.remove(name).map_err(|error| self.index_error(&error))?;
         assert_eq!(before, Some(location), "the name has been locked since the lookup");
@@ -134,7 +133,7 @@ impl DriveInner {
         Ok(())
     }
 
-    /// A failed punch counts as a fault, but does not make the drive read-only unless it poisoned the journal.
+    /// A failed punch counts as a fault. It makes the drive read-only only if the journal now refuses all writes (is poisoned).
     pub(super) fn punch_error(&self, name: ChunkName, error: &JournalError) -> ChunkError {
         if let (JournalError::Io { .. }, None) = (error, self.journal.poisoned()) {
             self.faults.record_fault(Some(name), error.fault());

@@ -32,7 +32,7 @@ const INLINE_BYTES_MAX: u32 = 1024 * 1024;
 /// The journal's envelope and the fixed part of a chunk's header are shorter than this.
 const FIXED_HEADER_BYTES_MAX: u64 = 256;
 
-/// Longer chunks rarely hold small objects.
+/// Chunks up to this size may hold small objects, and so have small blocks. Longer chunks nearly always have large blocks.
 const SHARED_CHUNK_BYTES: u64 = 2 * 1024 * 1024;
 
 /// Retries for a read whose chunk has moved. A chunk rarely moves twice, but concurrent readers can put its old location back
@@ -55,7 +55,8 @@ enum ReadMode {
 /// Why a read returned no data.
 enum ReadMiss {
     NotCached,
-    /// The header is not cached, but the data may be: the header of a direct read never enters the page cache.
+    /// The chunk's header is not in the page cache, which does not show that its data was evicted: a header that was read with
+    /// direct I/O never entered that cache.
     HeaderNotCached,
     Failed(ChunkError),
 }
@@ -198,7 +199,7 @@ impl DriveInner {
                 }
             }
             Err(JournalError::Gone(_)) if !self.reader().segments().contains(&segment) => {}
-            // The segment is still being written, or its footer is unreadable.
+            // The segment's footer cannot list its chunks: it is not written yet, or is unreadable. Scan the whole index instead.
             footer => {
                 tracing::debug!(segment, error = ?footer.err(), "listing a segment's chunks from the index");
                 let mut page = self.index.page(None, INDEX_PAGE)?;
@@ -252,8 +253,8 @@ impl DriveInner {
             };
             read.map_err(|error| self.read_error(name, location, &error))?
         };
-        // Without hole punching, segment rewrites move chunks, so any cached location may be stale. Checking the index detects
-        // that, because the index changes before the old record is deleted.
+        // Check that the chunk is still at `location` if a delete has overlapped the read. Without hole punching, always check:
+        // segment rewrites then move chunks, and they update the index before they delete the old record.
         if !self.filesystem.punches || self.deletes.load(Ordering::SeqCst) != deletes {
             self.ensure_not_deleted(name, location)?;
         }
@@ -328,8 +329,8 @@ impl DriveInner {
         let record = with_retry(|| self.read_on_device(name, location)).map_err(|error| {
             let chunk_error = self.read_error(name, location, &error);
             if !matches!(chunk_error, ChunkError::NotFound(..)) {
-                // Have the next start inspect the segment. Otherwise it would list the unreadable chunk again, from the journal's
-                // index file.
+                // Make the next start scan this segment. Otherwise it would trust the journal's index file, and list the
+                // unreadable chunk as present again.
                 self.journal.inspect_at_next_start(location.segment);
             }
             chunk_error
@@ -371,7 +372,8 @@ impl DriveInner {
             }
             JournalError::Io { source, .. } => {
                 self.faults.record_fault(Some(name), super::io_fault(source));
-                // If the whole device is unresponsive, the error may be transient. If other reads succeed, these blocks are bad.
+                // Report the chunk as damaged only if the error is confined to its blocks. If other parts of the device cannot be
+                // read either, the error may be transient, so report the drive as unavailable.
                 let is_local = error.is_media_error() || source.kind() == io::ErrorKind::UnexpectedEof;
                 if !is_local || !self.reader().is_device_readable(location) {
                     return self.unavailable(error.to_string());
@@ -408,8 +410,8 @@ impl DriveInner {
         if let Some(slot) = self.reads.try_acquire(1) {
             return self.join_result(reading(slot).await)?;
         }
-        // Wait in a separate task. A caller that reads from several drives may not be polling this future when the
-        // permit is granted.
+        // No slot is free, so wait for one in a separate task. Slots are granted in order, so if the caller stopped polling this
+        // future, as one that reads from several drives may, it would block all later reads.
         let inner = self.clone();
         let waiting = tokio::spawn(async move {
             let slot = inner.reads.acquire(1).await.map_err(|QueueFull| ChunkError::Busy(inner.id))?;
@@ -424,8 +426,8 @@ fn with_retry<T>(read: impl Fn() -> Result<T, JournalError>) -> Result<T, Journa
     read().or_else(|error| if error.is_media_error() { read() } else { Err(error) })
 }
 
-/// A length that covers the headers of nearly all chunks. The exact length depends on the block size, which is recorded only in
-/// those headers.
+/// An estimate of a record's header length that is enough for nearly all chunks. The header has one checksum per block, so its
+/// exact length depends on the block size, which is known only once the header has been read.
 fn likely_header_bytes(location: RecordLocation) -> u64 {
     let small_blocks = location.length.min(SHARED_CHUNK_BYTES).div_ceil(SMALL_BLOCK_BYTES.into());
     let blocks = small_blocks.max(location.length.div_ceil(LARGE_BLOCK_BYTES.into()));

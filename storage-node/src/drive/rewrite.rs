@@ -1,4 +1,5 @@
-//! Frees the space of deleted chunks where hole punching may not, by copying the live chunks out of their segment (ADR 0149).
+//! Frees the space of deleted chunks on filesystems where hole punching may not free it, by copying the live chunks out of a
+//! partly deleted segment (ADR 0149).
 //!
 //! ```text
 //! lock name -> read and verify -> append the copy (write, sync) -> read it back -> index -> delete the old record
@@ -8,8 +9,8 @@
 //! start then keeps the copy.
 //!
 //! Rewriting gains nothing where hole punching has worked, and loses space where a filesystem snapshot keeps the old segment. So
-//! each round of rewriting is also a test: if the free space has grown, the next round is larger; otherwise a growing pause
-//! follows.
+//! each round measures its effect: if the free space has grown, the next round rewrites more segments. Otherwise the job pauses,
+//! for longer each time.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ const SETTLE_SECONDS: u32 = 40;
 
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// Bounds the number of bytes that a rewrite copies per byte freed.
+/// A segment is never rewritten with less than this share deleted, which bounds the bytes copied per byte freed.
 const THRESHOLD_PERCENT_MIN: u64 = 5;
 
 /// Bounds the space that a round wastes if a new filesystem snapshot keeps the old segments from being freed.
@@ -136,8 +137,9 @@ impl SegmentRewriter {
         }
     }
 
-    /// A pause ends early if the free space has changed by a quarter, as when a snapshot is deleted. A pause of `PAUSE_MAX` is
-    /// extended while the drive is unchanged and not full, so that the disk can spin down.
+    /// Whether the pause after a round that freed nothing continues. It ends early if the free space has changed by a quarter, as
+    /// when a filesystem snapshot is deleted. The longest pause lasts while the drive is unchanged and not full, so that the disk
+    /// can spin down.
     fn is_paused(&self, space: Space, threshold: u64) -> bool {
         self.paused.as_ref().is_some_and(|paused| {
             let is_idle = self.pause == PAUSE_MAX
@@ -160,7 +162,8 @@ impl SegmentRewriter {
         };
         while !records.is_empty() {
             let started = Instant::now();
-            // In a task of its own, so that a stop cannot leave a copy that is missing from the index.
+            // Move the batch in a task of its own, so that cancelling this job cannot leave a copy that is missing from the
+            // index.
             records = drive.join_result(tokio::spawn(drive.clone().move_batch(records, self.sink.clone())).await)??;
             // Pause for as long as the batch took, so that clients get at least half of the disk's time.
             sleep(started.elapsed()).await;

@@ -17,7 +17,7 @@ use crate::head_cache::CachedHead;
 use crate::name_locks::NameGuard;
 use crate::verify::record_name;
 
-/// A healthy disk writes one group, at most 64 MiB, in far less time.
+/// A write that is pending for this long counts as hung. A healthy disk writes one group, at most 64 MiB, in far less time.
 const WRITE_HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The space that a drive must find before it accepts chunks again, after it has hit a filesystem quota.
@@ -55,7 +55,7 @@ impl DriveInner {
         let location = self.journal.append(append).await.map_err(|error| self.write_error(&error))?;
         drop(permit);
         let name = *head.name();
-        // The record is already durable, so an index error means an unknown outcome for the caller.
+        // The record is already durable, so if the index fails now, the caller gets an error although the chunk is stored.
         let before = self.index.insert(&name, location).map_err(|error| self.index_error(&error))?;
         assert_eq!(before, None, "the name has been locked since the lookup");
         self.add_to_totals(location);
@@ -99,8 +99,8 @@ impl DriveInner {
         self.hung_for().map(hung).map_or(Ok(()), Err)
     }
 
-    /// After a write has hit a quota that the free space does not show, refuses chunks until a test allocation succeeds. The rest
-    /// of the quota is thus kept for the metadata.
+    /// After a write has hit a filesystem quota, fails until a test allocation succeeds. Chunks are refused meanwhile, so that
+    /// what is left of the quota stays available for the metadata.
     pub(super) fn ensure_within_quota(&self) -> Result<(), ChunkError> {
         let _probing = self.quota_probe.lock();
         if self.is_over_quota.load(Ordering::Relaxed) {

@@ -11,7 +11,8 @@ use super::{Directory, DriveFiles};
 
 #[derive(Debug)]
 pub(super) struct DriveFile {
-    /// Shared by all handles of the file. Declared before `file`, so that it is dropped before the file is closed.
+    /// Shared by all handles of the file. It is declared before `file` so that it is dropped first: the inode number may be
+    /// reused once the file is closed.
     pub identity: Arc<FileIdentity>,
     pub file: Arc<dyn File>,
     pub drive: Arc<DriveFiles>,

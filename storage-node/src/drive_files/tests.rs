@@ -125,7 +125,7 @@ fn harmless_changes_do_not_detach() {
         "rm -r disk/index disk/runs/1.run; touch disk/notes disk/lock disk/$OPEN; mv disk new; ln -sfn new link",
     );
     let (files, path) = (fixture.dir.files(), fixture.dir.path());
-    // The identity of a closed file changes, as when overlayfs copies it up.
+    // Below, a closed segment is replaced by a copy, as when overlayfs copies it up. That must not detach the drive.
     fixture.dir.check();
     fixture.shell("replace new/$CLOSED");
     files.open(&path.join(segment(0))).unwrap().sync_data().unwrap();

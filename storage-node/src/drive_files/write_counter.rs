@@ -1,8 +1,8 @@
 //! Detects that a drive's files were overwritten in place with an older copy, which leaves their identities unchanged.
 //!
-//! The lock file's length is a counter. Each check of the drive increments it if the drive was written since the last check, so
-//! an older copy has an earlier count. A length needs no block on a full disk, cannot be damaged like content, and is not changed
-//! by `chown` or `touch`.
+//! The lock file's length serves as a counter. Each check of the drive increments it if the drive was written since the last
+//! check, so restoring an older copy changes it unexpectedly. Unlike content, a length needs no block on a full disk and cannot
+//! rot. Unlike a timestamp, it is not changed by `chown` or `touch`.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,9 +16,9 @@ const COUNT_MAX: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct WriteCounter {
-    /// Weak, because the drive must be unlocked when it is closed.
+    /// A weak reference, so that this counter does not keep the drive locked after it is closed.
     lock_file: Weak<dyn File>,
-    /// Unknown after a change has failed.
+    /// The length that the lock file should have. `None` if it is unknown, because setting it has failed.
     count: Mutex<Option<u64>>,
     was_written: AtomicBool,
 }

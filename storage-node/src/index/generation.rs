@@ -6,9 +6,8 @@
 //! index/broken-N/    the most recently failed database, kept for diagnosis
 //! ```
 //!
-//! A failed generation is renamed before `current` points to its successor. A crash can therefore leave at worst a
-//! dangling pointer, which yields an empty index. Like sled itself, this module uses the real filesystem directly;
-//! everything in it can be rebuilt.
+//! A failed generation is renamed before `current` is pointed at its successor. After a crash between the two, `current` names a
+//! missing database, which is then created empty. Like sled itself, this module bypasses the simulated filesystem.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! A sorted run of chunk index entries, each encoded as its difference from the previous one.
+//! A leaf of the in-memory chunk index: sorted entries, each encoded as its difference from the previous one.
 //!
 //! ```text
 //! | flags | position | one variable-length difference for each field that has its bit set in the flags |
@@ -12,7 +12,7 @@ use cairn_journal::RecordLocation;
 
 pub(super) type Entry = (ChunkName, RecordLocation);
 
-/// The session and counter of the stripe, the location, and the session and counter of the write.
+/// The numbers of an entry: the stripe id's session and counter; segment, offset and length; the write id's session and counter.
 type Fields = [u64; 7];
 
 /// Set if the write id is the stripe's id, as for every chunk that was never moved. The last two fields are then omitted.
@@ -47,7 +47,8 @@ impl Leaf {
         self.entries(base).find(|(other, _)| other >= name).filter(|(other, _)| other == name).map(|(_, at)| at)
     }
 
-    /// Inserts, replaces or removes an entry, and returns its old location. Only its successor is encoded again.
+    /// Inserts or replaces an entry, or removes it if `location` is `None`, and returns its old location. Of the other entries,
+    /// only the next one is encoded again.
     pub fn set(
         &mut self,
         base: &ChunkName,

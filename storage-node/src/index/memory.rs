@@ -11,7 +11,7 @@ use cairn_journal::RecordLocation;
 use super::leaf::{Entry, Leaf};
 use super::{ChunkIndex, IndexError};
 
-/// Leaves are kept small, because a put of a new name usually decodes a whole leaf twice.
+/// Leaves are kept small, because storing a new chunk usually decodes a whole leaf twice: for the lookup and for the insertion.
 const LEAF_ENTRIES_MAX: usize = 24;
 
 /// A leaf with fewer entries is merged with its predecessor, because each leaf has about 120 bytes of overhead.
@@ -75,7 +75,6 @@ impl Tree {
 }
 
 impl fmt::Debug for MemoryIndex {
-    /// Prints only the number of entries.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "MemoryIndex({} chunks)", self.tree.read().count)
     }
@@ -152,7 +151,7 @@ mod tests {
         assert_eq!(index.tree.read().leaves.len(), 1);
     }
 
-    /// A full drive of which half was rebuilt in random order, before and after most chunks are deleted.
+    /// Measures a realistic worst case: a full drive, half of whose chunks were rebuilt in random order, as most are deleted.
     #[test]
     fn chunk_takes_at_most_32_bytes() {
         let mut random = StdRng::seed_from_u64(2);

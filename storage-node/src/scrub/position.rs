@@ -16,7 +16,7 @@ const CONTEXT: &str = "cairn 2026 drive scrub position v1";
 const CHECKSUM_AT: usize = 88;
 const BYTES: usize = CHECKSUM_AT + 16;
 
-/// The saved state is the same as the reported progress.
+/// The state that is saved in `scrub.position` is the same as the progress that the drive reports.
 pub(crate) type Position = ScrubProgress;
 
 impl Position {

@@ -103,8 +103,8 @@ impl ScrubTask {
                 Position::default()
             }
         };
-        // Damage reports from before the restart may have been lost. Run another pass immediately, rather than weeks
-        // later.
+        // If the last pass found damage, the reports may have been lost in the restart, because they are kept only in memory. Run
+        // another pass immediately, rather than weeks later.
         let mut rescan_needed = position.damaged > 0;
         loop {
             self.publish(&position);
@@ -206,7 +206,7 @@ impl ScrubTask {
         }
     }
 
-    /// Waits for `duration` or an interruption. A manual request stays pending until its pass starts.
+    /// Waits for `duration`, a stop, or a request for a manual pass. That request stays marked as new until its pass starts.
     async fn wait(&mut self, duration: Duration) -> Wakeup {
         if self.stop.is_cancelled() {
             return Wakeup::Stopped;

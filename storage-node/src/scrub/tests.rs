@@ -252,7 +252,7 @@ fn scrub_until(
     })
 }
 
-/// The receiver of the reports may have restarted too.
+/// The damage must be reported again, because the receiver of the first report may have restarted too and lost it.
 #[test]
 fn damage_found_before_restart_triggers_another_pass() {
     let files = disk();
@@ -304,7 +304,7 @@ fn manual_pass_starts_immediately_at_requested_rate() {
         let second = wait_until(&drive, |progress| progress.pass == 2 && progress.finished).await;
         assert_eq!((second.chunks, second.damaged, reports.recv().await.unwrap().0), (20, 1, name(3, 0)));
         assert!(now() - requested_at < Duration::from_secs(4), "ten times as fast: {:?}", now() - requested_at);
-        // A request between passes.
+        // A request between passes starts the next pass at once.
         let requested_at = now();
         drive.scrub_now(122_880);
         wait_until(&drive, |progress| progress.pass == 3 && progress.finished).await;

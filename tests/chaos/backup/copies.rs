@@ -138,7 +138,7 @@ async fn repeated_recovery_does_not_return_the_first_attempt() {
     expect(site.testbed.run("real", &format!("{scan} --timeline 0")), 0, "up to index");
 }
 
-/// The clone writes to the backup first, when the production server is already running and has listed the backup.
+/// Clones a running server, and lets the clone write to their backup first, after the original has listed the backup's files.
 async fn lose_the_location_to_a_clone() -> (Site, Server, Server) {
     let (mut site, real) = Site::new("1d").await;
     real.stop();

@@ -19,10 +19,10 @@ use crate::recover::body;
 
 const FILL: &str = "Fill the drives";
 
-/// Packs then have 16 MiB, and the memtable fills soon.
+/// With this memory limit, a pack holds 16 MiB and the memtable fills quickly.
 const SMALL_MEMORY: &str = "memory = \"512MiB\"";
 
-/// A short grace period selects the intervals of `cairn dev`, for compaction and lifecycle rules too.
+/// A short grace period also makes the server use the short intervals of `cairn dev` for compaction and lifecycle rules.
 const SHORT_INTERVALS: &str = "timeouts.grace_seconds = 5";
 
 pub(super) const REMOTE_RULES: &str = "<LifecycleConfiguration><Rule><Filter><Prefix>cold</Prefix></Filter><Status>Enabled</Status>\
@@ -40,7 +40,7 @@ fn count_on_packs(requests: &[String], method: &str) -> usize {
     requests.iter().filter(|request| request.starts_with(&format!("{method} /backups/cairn/packs/"))).count()
 }
 
-/// Contents that begin with their number.
+/// Returns `length` bytes that repeat `number`.
 fn numbered(number: u32, length: usize) -> Bytes {
     number.to_le_bytes().repeat(length / 4).into()
 }
@@ -325,7 +325,7 @@ async fn overwrite(home: &std::path::Path) {
     let s3 = site.s3();
     s3.make_bucket("hot").await.ok();
     let mut pace = tokio::time::interval(Duration::from_millis(100));
-    // More than the drives hold.
+    // In total, write more data than the drives can hold.
     for number in 0..(2 * DRIVE_BYTES / OBJECT_BYTES as u64) as u32 {
         if number == KEYS {
             site.back_up(&format!("--data --rate {OBJECT_BYTES}"));

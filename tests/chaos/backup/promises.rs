@@ -52,7 +52,7 @@ impl Site {
         (self.launch(machine).start(), output)
     }
 
-    /// Leaves an empty mount point.
+    /// Simulates an unmounted backup disk by replacing the backup directory with an empty one.
     fn unmount(&self) {
         fs::rename(&self.location, self.location.with_extension("away")).unwrap();
         fs::create_dir(&self.location).unwrap();
@@ -76,7 +76,7 @@ fn shipped(server: &Server) -> u64 {
     index
 }
 
-/// Runs three more backup rounds, so that the location records what the drives no longer keep.
+/// Runs three more backup rounds, so that the backup has time to record which data the drives no longer keep.
 async fn pass_rounds(server: &Server) {
     for _ in 0..3 {
         server.s3().put("films", "note", "text".into()).await.ok();

@@ -38,7 +38,7 @@ fn piece(number: usize) -> String {
     format!("run-{number:032x}-0-0")
 }
 
-/// `count` is the number of files for the listing.
+/// Runs the conformance suite on an empty store. The check of listings writes `count` files.
 async fn check_conformance(store: &dyn BackupStore, count: usize) {
     assert_eq!(store.list().await.unwrap(), []);
     store.put(LABEL_NAME, "label".into()).await.unwrap();
@@ -80,7 +80,7 @@ async fn s3_store_conforms() {
     let key = server.credentials();
     let region = "us-east-1".to_owned();
     let s3 = S3Access { access_key: key.access_key, secret_key: key.secret_key, region, ..access(server.endpoint()) };
-    // More than one page.
+    // With 1,010 files, a listing takes more than one page.
     check_conformance(&*open("s3://backups/a b&ä", Some(s3), &real_context()), 1010).await;
 }
 
@@ -154,7 +154,7 @@ async fn power_failure_leaves_a_whole_file_or_none_and_no_lasting_temporary_file
             let listed = store.list().await.unwrap().len();
             files.list(Path::new("/mnt/backup")).unwrap().len() - listed
         };
-        // What a crash leaves for certain.
+        // The crash may not have left a temporary file, so add one. It must be removed only once it is old.
         files.create(Path::new("/mnt/backup/.cairn-tmp-0-0")).unwrap();
         leftovers += extra_files().await;
         clock.advance(Duration::from_secs(7200));

@@ -24,11 +24,11 @@ use crate::workload::BUCKET;
 /// for a quorum.
 pub const CLIENTS_PER_NODE: usize = 3;
 
-/// Longer than a node waits for a quorum, so that the response it sends after that wait is checked too.
+/// The request timeout. It is longer than a node waits for a quorum, so the response after that wait is checked too.
 const TIMEOUT: Duration = Duration::from_secs(12);
 const ROUND_LENGTH: Duration = Duration::from_secs(10);
 
-/// How many rounds (sets of keys) are kept and read. Beyond that a random round is deleted, so some data outlives many faults.
+/// The number of rounds (sets of keys) that are kept. The round to delete is chosen at random, so some data outlives many faults.
 const ROUNDS_KEPT: usize = 24;
 
 /// Upper bounds of object sizes, and their weights: inline, packed, in a stripe of its own, and in two parts.
@@ -44,7 +44,7 @@ pub struct Progress {
 
 struct Workload {
     progress: Arc<Progress>,
-    /// For each node, the SDK and a client for commits, which the SDK cannot send.
+    /// For each node, the checked client, and a plain client for the atomic commits that the first cannot send.
     nodes: Vec<(Client, S3)>,
     /// The last one is the current round.
     rounds: RefCell<Vec<Rc<Round>>>,
@@ -112,7 +112,7 @@ impl Workload {
 struct Session<'a> {
     workload: &'a Workload,
     number: u64,
-    /// Counted from 0.
+    /// The index of the client's node, counted from 0.
     node: usize,
 }
 
@@ -216,8 +216,8 @@ impl Session<'_> {
         let document = json!({ "token": token, "members": members }).to_string();
         let mut result = self.commit(self.node, &document).await;
         if matches!(result, Err(Failure::Unknown(_))) {
-            // Retry to learn the outcome. If the first attempt succeeded, the token makes the retry succeed. If a condition
-            // fails, it never holds again, so the first attempt cannot succeed later.
+            // Retry to learn the outcome. If the first attempt succeeded, the token makes the retry succeed too. If the retry
+            // fails on a condition, that condition never holds again, so the first attempt cannot succeed later either.
             let retried = self.commit(generator.random_range(0..self.workload.nodes.len()), &document).await;
             if matches!(retried, Ok(()) | Err(Failure::Condition)) {
                 result = retried;

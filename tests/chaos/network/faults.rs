@@ -44,7 +44,8 @@ const FAULTS: [(&str, Fault); 10] = [
     ("disk corrupted", Fault::Corruption),
 ];
 
-/// In seconds: below and above the session timeout, the limit of S3 signatures, a day, and ten years.
+/// Clock offsets in seconds. They lie on both sides of the session timeout, of the skew that SigV4 allows, and of a day. The last
+/// is ten years.
 const CLOCK_JUMPS: [i64; 5] = [5, 120, 3600, 100_000, 315_000_000];
 
 /// All faults, or those whose names contain one of the comma-separated words in `CAIRN_FAULTS`.
@@ -63,7 +64,7 @@ pub enum Injected {
     Paused(Vec<usize>),
     Clock(usize),
     Filled(Filler),
-    /// Repairing corruption is the cluster's job.
+    /// There is nothing to undo, because the cluster itself must repair corruption.
     Corrupted,
 }
 
@@ -144,7 +145,8 @@ impl Injector<'_> {
                         Ok(place) => {
                             places.push(format!("{} {place}", path.strip_prefix(self.bad_drive).unwrap().display()))
                         }
-                        // The file has no data any more, or its data has become a hole on a full disk.
+                        // The file was deleted or emptied meanwhile, or the range has become a hole and the disk is too full to
+                        // write it.
                         Err(error) => assert!(matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StorageFull)),
                     }
                 }

@@ -13,12 +13,12 @@ use serde_json::Value;
 
 use super::router::{PEER_PORT, address, namespace};
 
-/// With three, a node keeps both copies of its log when one drive has failed.
+/// The drives of each node. With three, a node can still keep two copies of its log after one drive has failed.
 const DRIVES: usize = 3;
 
 const DISK_BYTES: u64 = 384 << 20;
 
-/// Short enough that some faults outlast them, so that sessions are fenced, voters replaced and drives rebuilt.
+/// Some faults last longer than these timeouts, so that sessions are fenced, voters replaced and drives rebuilt.
 const TIMEOUTS: [&str; 4] = ["--grace-seconds", "20", "--session-seconds", "15"];
 
 pub fn endpoint(node: usize) -> String {
@@ -39,7 +39,7 @@ pub struct Nodes {
 
 impl Nodes {
     pub fn start(count: usize, home: &Path, logs: &Path) -> Self {
-        // A copy, so that a build during the run does not change the program that is restarted.
+        // Run a copy of the binary, so that a build during the test does not change what restarted nodes run.
         fs::copy(crate::CAIRN, home.join("cairn")).unwrap();
         fs::write(home.join("clock.c"), include_str!("clock.c")).unwrap();
         super::shell(&format!("cd {} && cc -O2 -shared -fPIC -o clock.so clock.c", home.display()));
@@ -103,7 +103,7 @@ impl Nodes {
         file.write_all_at(&offset_seconds.to_ne_bytes(), 0).unwrap();
     }
 
-    /// No fault of this test is a reason for a node to exit.
+    /// None of the faults that this test injects may make a node exit.
     pub fn assert_none_crashed(&mut self) {
         let exited = self.running.iter_mut().find_map(|(node, child)| Some((*node, child.try_wait().unwrap()?)));
         if let Some((node, status)) = exited {

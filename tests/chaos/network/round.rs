@@ -45,7 +45,7 @@ impl Round {
         self.keys.iter().map(|key| self.history.begin(client, key, Request::Get)).collect()
     }
 
-    /// Records a listing, and checks what can be checked without the other operations.
+    /// Records a listing as a read of every key, and makes the checks that need only the listing itself.
     pub fn end_listing(&self, reads: Vec<OperationId>, listing: &[Listed]) -> Result<(), String> {
         for (read, key) in reads.into_iter().zip(&self.keys) {
             let found = listing.iter().find(|entry| entry.key == *key);

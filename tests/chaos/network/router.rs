@@ -15,12 +15,12 @@ use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 
 pub const PEER_PORT: u16 = 7000;
 
-/// The clients' host number. No rule names it, so they reach the nodes on both sides of a partition.
+/// The host number of the clients. No fault rule applies to it, so they reach the nodes on both sides of a partition.
 const CLIENTS: usize = 100;
 
 const MTU: usize = 9000;
 
-/// Further packets are dropped, as by any router with a full queue.
+/// The most packets that can be delayed at once. Further ones are dropped, as by any router with a full queue.
 const DELAYED_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy)]
@@ -42,9 +42,9 @@ pub struct Rule {
 }
 
 pub struct Router {
-    /// By host number, the last byte of the address.
+    /// The TUN devices by host number, which is the last byte of the address.
     devices: BTreeMap<usize, File>,
-    /// By the name of the fault.
+    /// The active rules, by the name of the fault that added them.
     pub rules: RwLock<BTreeMap<&'static str, Vec<Rule>>>,
 }
 

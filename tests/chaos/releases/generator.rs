@@ -1,7 +1,7 @@
 //! Writes the archive of the current release: `CAIRN_RELEASE=write cargo verify -p cairn --test chaos releases::generator`.
 //! `CAIRN_LONG=1` checks that the generator works, and keeps nothing.
 //!
-//! Add what a new release can store. Keep the archive small: ciphertext cannot be compressed.
+//! When a release can store something new, add it here. Keep the archive small: ciphertext cannot be compressed.
 
 mod version_11;
 
@@ -28,7 +28,7 @@ const CUSTOMER_KEY: [(&str, &str); 3] = [
     ("x-amz-server-side-encryption-customer-key-md5", "tP/LI3N87DFaSk0aoqYgzg=="),
 ];
 
-/// The subresource and the content of each bucket configuration. No rule applies to an object.
+/// The subresource, root element and content of each bucket configuration. None of their rules matches an archived object.
 const CONFIGURATIONS: [(&str, &str, &str); 5] = [
     ("tagging", "Tagging", "<TagSet><Tag><Key>team</Key><Value>storage</Value></Tag></TagSet>"),
     (
@@ -50,7 +50,7 @@ const CONFIGURATIONS: [(&str, &str, &str); 5] = [
     ),
 ];
 
-/// Compressible, and different at each offset that a chunk or a block can have.
+/// Returns compressible bytes with a period of 61, so that a chunk or a block read from the wrong offset differs.
 pub fn contents(seed: u8, length: usize) -> Bytes {
     (0..length).map(|at| (at % 61) as u8 ^ seed).collect()
 }
@@ -102,7 +102,7 @@ impl Writer<'_> {
         target
     }
 
-    /// Uploads parts. Returns the request that completes the upload, and the read of the object.
+    /// Uploads the parts of a multipart upload. Returns the request that completes it, and the expected read of the object.
     async fn upload(&self, path: &str, sizes: &[usize]) -> (Exchange, Exchange) {
         let created = self.send("POST", &format!("{path}?uploads="), &[], Bytes::new()).await;
         let id = str::from_utf8(created.body()).unwrap().split(['<', '>']).skip_while(|it| *it != "UploadId").nth(1);
@@ -250,7 +250,7 @@ async fn write_server(home: &Path) -> Expected {
     // Disable the backup, so that a server started from the archive does not write to the backup's directory.
     cli(&server, "backup disable --yes").await;
     writer.checkpoint().await;
-    // These changes are only in the log.
+    // These changes come after the checkpoint, so the archive has them only in the log.
     writer.object("/filler/0", 1000, &[]).await;
     writer.object("/filler/tail", 100_000, &[]).await;
     writer.send("DELETE", "/filler/1", &[], Bytes::new()).await;

@@ -43,7 +43,7 @@ async fn every_event_arrives_in_order_while_nodes_and_targets_are_killed() {
     let kill = async {
         let faults = [Behavior::LoseResponse, Behavior::Fail(Reply::Raw(b"")), Behavior::Accept];
         for _ in 0..if long() { 8 } else { 1 } {
-            // Kill each node once, so that the holder of the lease is among those killed.
+            // Kill each node once, so that the node that delivers the events is certain to be killed.
             let mut nodes = cluster.nodes();
             nodes.shuffle(&mut generator);
             for node in nodes {

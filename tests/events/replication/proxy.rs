@@ -33,7 +33,7 @@ impl Proxy {
         proxy
     }
 
-    /// Also closes the open connections, at their next request.
+    /// Forwards new connections to `upstream`. Each open connection is closed at its next request.
     pub fn redirect(&self, upstream: &str) {
         self.state.lock().unwrap().upstream = upstream.trim_start_matches("http://").trim_end_matches('/').to_owned();
     }

@@ -47,7 +47,7 @@ async fn rolled_back_replica_receives_new_writes_and_is_repaired() {
     assert_eq!(replica.bucket.contents().await, site.bucket.contents().await);
 }
 
-/// To the copy of the source that did not write, the other copy's changes look like a rollback of all its drives.
+/// The original source cannot tell its clone's changes at the replica from its own writes that a rollback has undone.
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_by_another_copy_of_the_source_are_reported_and_kept() {
     let site = Site::standalone().await;

@@ -36,7 +36,7 @@ pub fn body(size: usize) -> Bytes {
     Bytes::from(Vec::from_iter(random.chunks(1000).flat_map(|chunk| [chunk, chunk])).concat()).slice(..size)
 }
 
-/// Returns the last response, or `None` if one did not arrive.
+/// Uploads an object, in parts if it is large. Returns the last response, or `None` if a request got no response.
 pub async fn upload(s3: &S3, path: &str, size: usize, headers: Headers<'_>) -> Option<hyper::Response<Bytes>> {
     let request = async |method, query: &str, headers: Headers<'_>, body| {
         let response = s3.exchange(method, path, query, &[headers, customer_key(path)].concat(), body).await.ok()?;

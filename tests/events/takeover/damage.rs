@@ -7,7 +7,7 @@ use super::content::{self, LARGE, body};
 use super::{COPYING, PAUSED, Site, assert_same, files, is_finished, migrations, prune, stop};
 use crate::migration::{VERSIONING, cli, send};
 
-/// A second call restores the file.
+/// Flips one bit in the middle of a file. A second call restores the file.
 fn flip(file: &Path) {
     let mut bytes = fs::read(file).unwrap();
     let middle = bytes.len() / 2;

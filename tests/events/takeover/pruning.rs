@@ -42,7 +42,8 @@ async fn plain_tree_is_migrated_and_only_equal_files_are_pruned() {
 
     s3.put("data", "replaced", "by a client".into()).await.ok();
 
-    // This file is newer than the client's write, but is imported as the older version. Only the file shows the conflict.
+    // The source file `late` is newer than the client's write, but is imported as the older version. Only the file's modification
+    // time still shows that conflict, so pruning must keep the file.
     send(&s3, "PUT", "/data", "versioning=", VERSIONING).await;
     s3.put("data", "late", "by a client".into()).await.ok();
     let late = fs::File::create(file("late")).unwrap();

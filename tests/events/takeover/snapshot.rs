@@ -58,7 +58,7 @@ impl Snapshot {
         assert_same(&expected, &found, when);
     }
 
-    /// Sends only requests that copy nothing.
+    /// Compares the listings and the objects. It sends no request that would make the migration copy a key.
     pub async fn assert_current(&self, server: &Server, when: &str) {
         for page in [FULL_PAGE, 2] {
             assert_same(
@@ -90,7 +90,7 @@ async fn buckets(s3: &S3) -> Vec<String> {
     listing.get("Buckets").unwrap().all("Bucket").map(|it| format!("/{}", it.text("Name").unwrap())).collect()
 }
 
-/// Joins all pages.
+/// Lists a bucket, and joins all pages into one document.
 async fn list(s3: &S3, bucket: &str, parameters: &[(&str, &str)], page_keys: usize) -> Element {
     let mut query = BTreeMap::from_iter(parameters.iter().map(|&(name, value)| (name, value.to_owned())));
     query.insert("max-keys", page_keys.to_string());

@@ -241,7 +241,7 @@ async fn id_of_a_service_account_gives_it_no_access() {
     let policy = json!({"Version": "2012-10-17", "Statement": grants}).to_string();
     send(&root, "PUT /plain policy=", &[], policy).await.ok();
 
-    // An imported service account must not take the key of a user whose name is the service account's id.
+    // The import must be refused if a user already has the access key of a service account, even a user of that name.
     add_administrator(&server, "app", &[import_key("app", "another-secret")]).await;
     for flags in ["", " --adopt"] {
         assert_refused(&server, &format!("{import}{flags}"), "access key app belongs to user app");
@@ -277,7 +277,7 @@ async fn imported_and_local_identities_merge_only_on_request() {
     }
     assert_refused(&server, &import, "policy reader, group team, user bob: already here");
 
-    // Recreate what release 0.2.0 imported for a service account: a user named after the access key, who owns that key.
+    // Recreate what release 0.2.0 imported for a service account: a user that is named after the access key and owns it.
     let inline = json!({"put_inline": {"name": "minio-service-account", "document": document}});
     add_administrator(&server, "ops", &[inline, import_key("ops", "ops-secret")]).await;
     assert_refused(&server, &apply("[users.ops]"), "user ops: imported from MinIO");

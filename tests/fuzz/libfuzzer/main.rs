@@ -41,7 +41,7 @@ fn file_in(variable: &str, key: &[u8]) -> Option<PathBuf> {
     Some(PathBuf::from(std::env::var_os(variable)?).join(name))
 }
 
-/// The start of a failure's message without its numbers. Failures of one kind probably have the same cause.
+/// Classifies a failure by its place and the start of its message, without numbers. Failures of one kind probably have one cause.
 fn kind_of(failure: &str) -> String {
     let (place, message) = failure.split_once('\n').unwrap_or(("", failure));
     place.chars().chain(message.chars().filter(|c| !c.is_ascii_hexdigit()).take(32)).collect()

@@ -228,7 +228,7 @@ pub fn journal(mut input: &[u8]) -> bool {
     intact == 12
 }
 
-/// For each structure, a change that writes the bytes that are already there.
+/// One sample for each structure, which overwrites eight bytes with the values that they already have.
 pub fn journal_samples() -> Vec<Vec<u8>> {
     let unchanged = |(structure, &(file, at)): (u8, &(usize, usize))| {
         Some([&[structure, 40, 8], JOURNAL[file].1.get(at + 40..at + 48)?].concat())

@@ -145,7 +145,7 @@ fn signing_key() -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&SECRET).unwrap()
 }
 
-/// `$PublicKey`, with which the fixture defines an identity provider.
+/// Defines the variable `$PublicKey`, which the fixture uses as the key of its identity provider.
 pub fn key_set_variable() -> Variables {
     [("PublicKey", BASE64.encode(signing_key().public_key()))].into()
 }

@@ -116,7 +116,7 @@ pub fn raft_samples() -> Vec<Vec<u8>> {
 }
 
 const RUN: Header = Header { id: RunId(1), after: LogIndex(0), index: LogIndex(9) };
-/// The placeholders in a run set for the length and the hash of its run.
+/// An input's run set can contain these placeholders, which are replaced by the length and the hash of its run.
 const RUN_LENGTH: &[u8; 8] = b"$length$";
 const RUN_HASH: &[u8; 32] = &[b'#'; 32];
 
@@ -262,8 +262,8 @@ pub fn operations(input: &[u8]) -> bool {
     true
 }
 
-/// The fixture's batches, and one batch per golden operation. Each such operation gets the fixture's ids, and replaces the
-/// fixture's last request.
+/// The fixture's batches, and one batch for each operation in the golden file. Such an operation is given the fixture's bucket
+/// and session ids, and takes the place of the fixture's last client request.
 pub fn operations_samples() -> Vec<Vec<u8>> {
     let mut batches: Vec<_> = (0..=u8::MAX).zip(FIXTURE.batches.iter().map(|(_, batch)| batch.clone())).collect();
     let (step, last) = batches.iter().rfind(|(_, batch)| batch.proposals[0].authors.is_some()).unwrap().clone();

@@ -91,7 +91,7 @@ thread_local! {
 }
 
 impl Target {
-    /// Runs an input from the state of the fixture.
+    /// Resets the node to the state of the fixture, and runs an input.
     pub fn check(&self, input: &[u8]) -> Result<bool, String> {
         if server::has_kept_changes() {
             server::discard();

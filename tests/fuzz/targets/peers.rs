@@ -32,7 +32,7 @@ fn pool(network: &SimulatedNetwork) -> Arc<Pool> {
     Pool::new(PEER, key(), network.endpoint(PEER_IP.into()), SeededEntropy::new(0))
 }
 
-/// Appends the MAC to the first 64 bytes of a handshake message.
+/// Builds a handshake message from 64 bytes of `fields` and a MAC. `before` is the preceding message, if any.
 fn handshake(before: &[u8], fields: &[u8]) -> Vec<u8> {
     let fields: Vec<u8> = fields.iter().copied().chain([0; 64]).take(64).collect();
     [&fields[..], blake3::keyed_hash(key().handshake_key().expose(), &[before, &fields].concat()).as_bytes()].concat()
@@ -260,7 +260,7 @@ pub fn raft_call_samples() -> Vec<Vec<u8>> {
     calls.map(|(name, header, payload)| [name.as_bytes(), &cbor(&header), payload].join(SEPARATOR)).into()
 }
 
-/// Stands for a byte string in the argument of [`cbor`].
+/// Returns the JSON value that [`cbor`] encodes as this byte string.
 fn bytes(bytes: &[u8]) -> Value {
     format!("0x{}", hex::encode(bytes)).into()
 }

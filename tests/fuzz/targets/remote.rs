@@ -91,7 +91,7 @@ pub fn s3(input: &[u8]) -> bool {
 /// The node migrates a bucket from [`Remote`], and serves the objects that it reads and imports.
 pub fn migration(input: &[u8]) -> bool {
     let is_accepted = responding_with(input, || super::requests::run(&sample_file("migration")[0]));
-    // Every input needs an empty bucket.
+    // Discard the node, because the next input needs an empty bucket to migrate into.
     super::server::discard();
     is_accepted
 }

@@ -19,7 +19,7 @@ pub fn run(input: &[u8]) -> bool {
     send_all(input).is_some_and(|responses| responses.iter().all(|response| (200..400).contains(&response.status)))
 }
 
-/// Many generated samples name something that does not exist, so it suffices that the request is decoded.
+/// An input counts as accepted if its request is decoded, because many generated samples name things that do not exist.
 pub fn admin(input: &[u8]) -> bool {
     let errors = ["invalid type", "unknown field", "invalid query string", "SignatureDoesNotMatch"];
     send_all(input).is_some_and(|responses| !errors.iter().any(|error| responses[0].text.contains(error)))
@@ -66,7 +66,7 @@ async fn probe(session: &mut Session<'_>, may_wait: bool) -> bool {
     is_usable
 }
 
-/// The server is healthy, so nothing that a client sends is an internal error.
+/// Sends a request, and fails on a 500: the server is healthy, so no request may cause an internal error.
 async fn send(session: &mut Session<'_>, request: &[u8], may_wait: bool) -> Option<Response> {
     let (response, line) = (session.send(request).await, cut(request, b"\n").0.escape_ascii());
     assert!(response.is_some() || may_wait, "no response to {line}");

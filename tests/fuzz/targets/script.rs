@@ -35,10 +35,10 @@ pub const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remov
 const VARIABLES: [&str; 8] =
     ["ID", "UploadId", "VersionId", "ETag", "NextContinuationToken", "AccessKeyId", "SecretAccessKey", "SessionToken"];
 
-/// Longer than any wait that a request can ask for.
+/// Longer than any wait that a valid request can specify, so that only a hang causes a timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(100);
 
-/// Some responses are endless streams.
+/// How long to read a response body. The limit is needed because some responses are endless streams.
 const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub type Variables = BTreeMap<&'static str, String>;
@@ -195,7 +195,7 @@ fn names<T>(headers: &BTreeMap<Vec<u8>, T>) -> Vec<&[u8]> {
     headers.keys().map(Vec::as_slice).collect()
 }
 
-/// Signature Version 4 over bytes that need not be valid.
+/// A SigV4 signer that also signs malformed requests.
 struct Signer<'a> {
     secret_key: &'a str,
     date: String,
@@ -210,7 +210,7 @@ impl Signer<'_> {
         hex::encode(self.scope.split('/').chain([text]).fold(format!("AWS4{}", self.secret_key).into_bytes(), mac))
     }
 
-    /// `context` is what the string to sign has between the scope and the hash of the content.
+    /// In the string to sign, `context` goes between the scope and the hash of the content.
     fn sign_content(&self, kind: &str, context: &str, content: &[u8]) -> String {
         let hash = hex::encode(Sha256::digest(content));
         self.sign(&format!("AWS4-HMAC-SHA256{kind}\n{}\n{}\n{context}{hash}", self.date, self.scope))

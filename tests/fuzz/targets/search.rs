@@ -3,8 +3,8 @@
 
 use super::{NEXT_INPUT, Target, server};
 
-/// How many inputs share a node after its first change. With a higher limit, too many inputs would no longer find what the
-/// fixture has created.
+/// How many inputs share a node once it has changed. With a higher limit, too many inputs would find that earlier ones had
+/// deleted or changed the fixture's buckets and users.
 const SHARING_INPUTS_MAX: usize = 64;
 
 #[derive(Debug)]

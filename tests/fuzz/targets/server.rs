@@ -185,7 +185,7 @@ impl Server {
         let master_keys = cairn_objects::MasterKeys::parse(super::identity::MASTER_KEYS).unwrap();
         let gateway = GatewayConfig { master_keys, domains: vec!["s3.test".into()], ..Default::default() };
         let node = NodeRuntime::join(env, options, cairn_repair::RepairConfig::for_dev(), gateway).await.unwrap();
-        // The daemons take their leases.
+        // Wait until the background daemons have acquired their leases.
         sleep(Duration::from_secs(1)).await;
         Box::new(Self { initial: position(&node), kept: Cell::new(None), node, network, clock })
     }

@@ -249,7 +249,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Whether a status shows fully redundant stripes. Voters may still be down, which repair cannot change.
+/// Whether a status shows fully redundant stripes. It ignores voters that are down, since repair cannot fix that.
 pub fn is_rebuilt(status: &serde_json::Value) -> bool {
     let is_about_voters = |finding: &serde_json::Value| {
         ["node_down", "metadata_degraded", "weak_metadata", "shared_disk"].iter().any(|kind| finding["kind"] == *kind)

@@ -15,13 +15,13 @@ use cairn_journal::FileSystem;
 use cairn_journal::files::is_full;
 use cairn_journal::files::real::RealFs;
 
-/// Set in the namespace, to the directory for the test's files.
+/// This variable is set only inside the namespace. It names the directory for the test's files.
 const HOME: &str = "CAIRN_TEST_NAMESPACE_HOME";
 
 const FILESYSTEM: &str = "CAIRN_TEST_FILESYSTEM";
 
-/// Runs `test` where it may mount, with an empty directory. `name` is the calling test's, as the test binary lists it. The mounts
-/// vanish with the namespace. Skips with a message where namespaces are not allowed.
+/// Runs `test` in a mount namespace, with an empty directory. `name` is the full name of the calling test. The mounts vanish with
+/// the namespace. If namespaces are not allowed, the test is skipped with a message.
 pub fn in_mount_namespace(name: &str, test: impl FnOnce(&Path)) {
     with_filesystem(name, std::env::var(FILESYSTEM).ok(), test);
 }
@@ -95,7 +95,7 @@ pub fn leave_free(disk: &Path, free_bytes: u64) {
     ballast.allocate(available - free_bytes).expect("the space is available");
 }
 
-/// Another program that fills filesystems to the last block and keeps taking whatever is freed. Dropping it deletes its files.
+/// Simulates another program that fills filesystems completely and takes any space that is freed. Dropping it deletes its files.
 #[derive(Debug)]
 pub struct Filler {
     paths: Vec<PathBuf>,

@@ -35,7 +35,7 @@ impl Server {
 /// User plus system CPU time from a `stat` file in `/proc`.
 fn cpu_seconds(stat: &str) -> f64 {
     let text = std::fs::read_to_string(stat).expect("the process is running");
-    // The name may contain any character. `utime` and `stime` are the 12th and 13th fields after it.
+    // Split after the process name, which may contain any character. `utime` and `stime` are the 12th and 13th fields after it.
     let fields: Vec<&str> = text.rsplit(") ").next().expect("fields").split(' ').collect();
     let ticks: u64 = fields[11..13].iter().map(|field| field.parse::<u64>().expect("a number")).sum();
     ticks as f64 / rustix::param::clock_ticks_per_second() as f64

@@ -127,7 +127,7 @@ impl Minio {
                 Err(error) => panic!("MinIO did not come up: {error}; it printed:\n{printed}"),
             }
         }
-        // Users and bucket metadata are loaded in the background.
+        // Wait until MinIO is ready, because it loads users and bucket metadata in the background.
         while !self.is_ready() {
             assert!(started.elapsed() < START_TIMEOUT, "MinIO is not ready; it printed:\n{printed}");
             std::thread::sleep(Duration::from_millis(20));

@@ -71,7 +71,7 @@ impl S3 {
         Self { http: HttpClient::new(Some(ca_pem), Reach::Any).expect("a valid certificate"), ..self }
     }
 
-    /// Signs by a clock that is this many seconds ahead.
+    /// Signs requests with a time that is this many seconds ahead of the real one.
     pub fn with_clock_offset(self, clock_offset_seconds: i64) -> Self {
         Self { clock_offset_seconds, ..self }
     }
@@ -170,7 +170,7 @@ fn http_client() -> HttpClient {
     HttpClient::with_tls(Trust::plaintext(), Reach::Any)
 }
 
-/// Tests set shorter timeouts of their own. This one is needed because a request can stay pending after its server was killed.
+/// The long timeout is a last resort: a request can stay pending after its server was killed. Tests set shorter ones.
 async fn send(http: &HttpClient, request: hyper::Request<Bytes>) -> Result<hyper::Response<Bytes>, String> {
     Box::pin(http.send(request, Duration::from_secs(300), usize::MAX)).await.map_err(|error| error.to_string())
 }

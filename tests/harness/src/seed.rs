@@ -23,7 +23,7 @@ impl Seed {
     }
 }
 
-/// Not generic, so that it is compiled here, with optimization, and not in each test program.
+/// Returns random bytes. This is not generic, so that it is compiled in this optimized crate and not in each test program.
 pub fn bytes(generator: &mut StdRng, length: usize) -> bytes::Bytes {
     let mut bytes = vec![0; length];
     generator.fill_bytes(&mut bytes);

@@ -66,7 +66,7 @@ impl Launch {
         command.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY");
         // The tests expect the same status in a container as outside of one.
         command.env("CAIRN_PERSISTENT_ROOT", "true");
-        // The sizes of the buffers must not depend on the machine.
+        // Fix the memory budget, so that the sizes of the server's buffers do not depend on the machine.
         command.env("CAIRN_MEMORY", "8GiB").envs([RARE_BACKUPS]);
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command
@@ -248,7 +248,7 @@ impl Server {
         stdout_and_code(&self.cli_command(args).output().expect("the program starts"))
     }
 
-    /// Non-blocking variant of [`Self::cli`], which would stall any client futures joined in the same task.
+    /// Like [`Self::cli`], but does not block, so that other futures of the same task keep running.
     pub async fn cli_async(&self, args: &[&str]) -> (String, i32) {
         let mut command = tokio::process::Command::from(self.cli_command(args));
         command.stdin(Stdio::null()).kill_on_drop(true);

@@ -183,7 +183,7 @@ impl Testbed {
             self.start_with(machine, more);
             token = self.run_ok("one", "cairn node token").trim().to_owned();
         }
-        // Voters are promoted one at a time, and two voters tolerate no failure.
+        // Wait for three voters. They are promoted one at a time, and with only two the cluster would tolerate no failure.
         let started = Instant::now();
         while machines.len() >= 3 && self.voters() < Some(3) {
             assert!(started.elapsed() < TIMEOUT, "the cluster did not reach three voters");

@@ -39,7 +39,7 @@ async fn rotated_root_key_survives_a_restart() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
-    // As on a node that was down during the rotation.
+    // Restart with the old key file, as on a node that was down during the rotation.
     let (launch, _) = server.stop();
     old.write(&launch.dir).unwrap();
     let server = launch.start();

@@ -15,7 +15,7 @@ pub struct Span {
     pub parent: String,
     pub name: String,
     pub nanos: (u64, u64),
-    /// Includes those of the resource.
+    /// The attributes of the span, together with those of its OpenTelemetry resource.
     pub attributes: BTreeMap<String, String>,
     pub error: Option<String>,
 }

@@ -15,7 +15,7 @@ const START_MS: i64 = 1_700_000_000_000;
 pub struct MachineClock {
     start: Instant,
     wall_offset_ms: AtomicI64,
-    /// In parts per million.
+    /// The drift of the monotonic clock, in parts per million.
     drift: i64,
 }
 

@@ -16,8 +16,8 @@ use super::{POLL_INTERVAL, SERVE_TIMEOUT, World, bootstrapped, run};
 const ASIDE: &str = "/aside";
 
 impl World {
-    /// Errors during a start can destroy a node's log. So if other faults can also destroy logs, this chooses only one machine,
-    /// whose failure the cluster still tolerates.
+    /// Chooses the machines whose drive directories are replaced. That can destroy a node's log, so if other faults of this run
+    /// can destroy logs too, it chooses only one machine whose failure the cluster still tolerates.
     pub(super) fn machines_to_detach(&self) -> Vec<&Machine> {
         let may_destroy_logs = self.faults.borrow().may_destroy_logs;
         let numbers = if may_destroy_logs { vec![self.machine_to_risk().number] } else { self.one_or_all_machines() };
@@ -39,7 +39,7 @@ impl World {
         self.faults.borrow_mut().replaced.clear();
     }
 
-    /// Swaps the drive with a directory that has the same file names and is no drive, and later swaps them back.
+    /// Swaps the drive with a copy that lacks `drive.json`, and so is not a drive. Later swaps them back.
     pub(super) async fn swap_directories(&self, machines: &[&Machine]) {
         let (drive, aside) = (Path::new(DRIVE), Path::new(ASIDE));
         // Skip drives that are not formatted yet: the substitute directory would be empty, and would become the drive.

@@ -22,7 +22,7 @@ use super::{POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World};
 
 const DAMAGED_DISKS_MAX: usize = 2;
 
-/// Longer than it takes to declare a drive lost.
+/// How long to wait for repair to begin. It is longer than it takes to declare a drive lost.
 const REPAIR_START_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A node forgets the findings of a scrub when it restarts, so the scrub is repeated at this interval.
@@ -51,7 +51,7 @@ impl World {
         &self.machines[number]
     }
 
-    /// A random machine that may lose data.
+    /// Chooses a machine whose data a fault may destroy, and records it for [`Self::repair_damage`].
     pub(super) fn machine_to_damage(&self) -> &Rc<Machine> {
         let machine = self.machine_to_risk();
         self.faults.borrow_mut().damaged.insert(machine.number);
@@ -64,8 +64,8 @@ impl World {
         if is_all { (0..self.machines.len()).collect() } else { vec![self.random_machine().number] }
     }
 
-    /// Disk errors during a start make a node discard its log and its vote. Doing so needs a quorum, so any machine may be chosen
-    /// unless other faults destroy logs.
+    /// Makes a disk fail reads, writes and syncs at random. Errors during a start make a node discard its log and its vote, but
+    /// only with a quorum of the others, so any machine may be chosen unless other faults also destroy logs.
     pub(super) fn disk_errors(&self) {
         let may_destroy_logs = self.faults.borrow().may_destroy_logs;
         let machine = if may_destroy_logs { self.machine_to_risk() } else { self.random_machine() };
@@ -114,7 +114,7 @@ impl World {
         }
     }
 
-    /// Returns when the disk continues.
+    /// Makes the disk hang for a random period, and returns the time at which it resumes.
     pub(super) fn hang_disk(&self, machine: &Machine) -> Instant {
         let time = self.draw(|rng| rng.random_range(500..60_000));
         self.note(&format!("the disk of machine {} hangs for {time} ms", machine.number));
@@ -215,7 +215,8 @@ impl World {
         true
     }
 
-    /// Returns whether a machine was lost for good. Machine 0 and five voters always remain, for the final checks.
+    /// Cuts the power of a machine, and returns whether it stays off for good. Machine 0 and five voters always remain for the
+    /// final checks.
     pub(super) fn lose_a_machine(&self) -> bool {
         let Some(machine) = self.machine_to_lose() else { return false };
         let has_spare = self.machines.len() == 6 || self.faults.borrow().has_spare_member;

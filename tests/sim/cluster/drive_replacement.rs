@@ -106,7 +106,7 @@ pub(super) async fn add_drive(world: &World, machine: &Machine, old: Option<&Pat
         let mut fresh = machine.add_disk();
         for number in 0_u64.. {
             let s3 = machine.wait_until_running().await.s3;
-            // A drive failure is detected only by a write.
+            // Write an object first, because the node detects the failure of the old drive only when it writes to it.
             let (path, body) = (format!("/{BUCKET}/large-{}", number % 8), vec![7; 300 * KIB as usize]);
             s3.send("PUT", &path, "", Bytes::from(body)).await;
             let request = serde_json::json!({ "path": fresh, "replaces": name }).to_string();

@@ -91,7 +91,7 @@ pub struct FaultMix {
     pub kinds: Vec<FaultKind>,
     faults: usize,
     pause: Duration,
-    /// How long the faults stay active after the last one has begun. The pauses alone are too short for some timeouts to expire.
+    /// How long the faults stay active after the last one has begun. Without this, some timeouts would never get to expire.
     hold: Duration,
 }
 
@@ -118,16 +118,17 @@ pub struct FaultState {
     active: BTreeMap<FaultKind, Option<Instant>>,
     /// The machines that may have lost data.
     pub damaged: BTreeSet<usize>,
-    /// The machines whose open directories have been deleted. Until they restart, they can read only already open LSM runs.
+    /// The machines whose drive directories were replaced by copies. Until they restart, they can read only the LSM runs that
+    /// they already have open.
     pub replaced: BTreeSet<usize>,
-    /// The machines whose current disks count toward the number of failures that the cluster tolerates.
+    /// The machines that faults may damage. Their number is limited to the failures that the cluster tolerates.
     pub at_risk: Vec<usize>,
     /// Whether this simulation's fault mix can destroy a node's log.
     pub may_destroy_logs: bool,
     pub has_lost_a_disk: bool,
     /// Whether a Raft member may be lost for good although the cluster has storage-only nodes.
     pub has_spare_member: bool,
-    /// A drive that returned errors stays failed until an operator restarts its node.
+    /// The machines to restart after the faults, because a drive that returned errors stays failed until its node restarts.
     pub needs_restart: BTreeSet<usize>,
     pub corrupt_reserves: BTreeSet<usize>,
     pub filling: BTreeSet<usize>,
@@ -194,8 +195,8 @@ impl World {
         &self.machines[number]
     }
 
-    /// Injects a fault. Returns the time at which faults of this kind stop having an effect, or `None` if they persist. `end` is
-    /// the previous such time.
+    /// Injects a fault. Returns when faults of this kind stop having an effect, or `None` if they last until they are healed.
+    /// `end` is what the previous call for this kind returned.
     async fn fault(&self, kind: FaultKind, end: Option<Instant>) -> Option<Instant> {
         match kind {
             Network => {
@@ -289,7 +290,7 @@ impl World {
         }
     }
 
-    /// Returns the end of the outage.
+    /// Makes the key service unavailable for a random period, and returns the time at which it is back.
     fn key_service_outage(&self) -> Instant {
         let time = Duration::from_millis(self.draw(|rng| rng.random_range(500..12_000)));
         let outage = Outage { until: Instant::now() + time, is_silent: self.draw(|rng| rng.random_ratio(1, 3)) };

@@ -1,4 +1,4 @@
-//! Every feature against every other. Each seed selects some features, and the [model](super::model) uses them on the same three keys.
+//! Tests the features in combination. Each seed selects some, and the [model](super::model) uses them on the same three keys.
 //!
 //! ```text
 //! use the features -> random faults, and an upgrade -> full redundancy -> a disaster and its recovery -> use them again
@@ -178,7 +178,7 @@ async fn start(world: &World, kinds: &[Kind], members: usize) -> FaultMix {
         };
         assert_eq!(join_all((0..FILLER_OBJECTS).map(put)).await, [200; FILLER_OBJECTS]);
     }
-    // Without a delay, no request could fall between a job's read and its write.
+    // Add network delay. Without it, no client request could run between a background job's read and its write.
     let delay = Duration::ZERO..=Duration::from_millis(world.draw(|rng| rng.random_range(0..3) * 5));
     world.env.network.set_faults(Faults { delay, ..Faults::default() });
     mix
@@ -202,7 +202,7 @@ async fn maintain(world: &World, rewraps: bool) {
     }
 }
 
-/// The client works before the disaster, and both before and after the operator finishes the recovery.
+/// Loses and recovers the metadata. The model client runs before the loss, during the unfinished recovery, and after it.
 async fn recover(world: &World, model: &mut ModelClient<'_>) {
     let pause_jobs = async |paused| {
         let operations = PAUSED_JOBS.map(|name| Operation::PauseJob(name.into(), paused));

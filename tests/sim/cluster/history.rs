@@ -40,7 +40,7 @@ const FEED_SECONDS: u64 = 8;
 /// Simulated bank accounts. Each is an empty object whose ETag is its balance, and is deleted at a balance of zero.
 const ACCOUNTS: [&str; 3] = ["accounts/a", "accounts/b", "accounts/c"];
 
-/// Every transfer and rewind writes this key. Transfers are conditional on its revision, so a delayed one fails.
+/// Every transfer and rewind writes this key. A transfer is conditional on the key's revision, so a delayed transfer fails.
 const FENCE: &str = "fence";
 
 const FORK: &str = "fork";
@@ -124,14 +124,14 @@ impl HistoryClient {
             };
             match result {
                 Ok(Ok(summary)) => trace.note(&format!("history: {summary}")),
-                // The disk has an injected error.
+                // Ignore timeouts, and read errors that an injected disk fault can cause.
                 Ok(Err(RowError::Storage(_) | RowError::Busy(_))) | Err(_) => {}
                 Ok(Err(error)) => panic!("cannot read history: {error:?}"),
             }
         }
     }
 
-    /// After the faults, checks everything until the jobs have ended.
+    /// After the faults, repeats the checks until no rewind or fork is running.
     pub async fn finish(&mut self, machine: &Machine) {
         loop {
             if let Ok(view) = machine.wait_until_running().await.log.read().await
@@ -214,7 +214,7 @@ impl HistoryClient {
         format!("GET {path} -> {status}")
     }
 
-    /// Returns whether no job is running.
+    /// Checks the history in one view. Returns true if no rewind or fork is running.
     fn check(&mut self, view: &View, bucket: BucketId) -> Result<bool, RowError> {
         let present = listing(view, bucket)?;
         self.replay_feed(view, bucket, &present)?;

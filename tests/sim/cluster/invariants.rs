@@ -50,8 +50,8 @@ impl InvariantChecker {
 
     /// Checks the row invariants, and that new chunks were committed only to active drives.
     ///
-    /// The checker reads runs from the simulated disk, so it meets injected read errors too, and then skips this round.
-    /// Any other error, such as a checksum mismatch, fails the test, unless it is a storage error of a damaged disk.
+    /// The checker reads runs from the simulated disk, and skips the check if it meets an injected read error. Any other error,
+    /// such as a checksum mismatch, fails the test, except for a storage error if the disk `is_damaged`.
     pub fn check_rows(&mut self, view: &View, is_damaged: bool) {
         if let Err(error) = self.try_check_rows(view)
             && !(is_damaged && matches!(error, RowError::Storage(_)))

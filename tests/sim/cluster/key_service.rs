@@ -19,10 +19,10 @@ use zeroize::Zeroizing;
 pub const DEFAULT_KEY: &str = "transit";
 pub const REWRAP_KEY: &str = "rotated";
 
-/// Shorter than most outages.
+/// How long a node caches data keys. It is shorter than most outages, so that an outage affects requests.
 const CACHE_TIME: Duration = Duration::from_secs(1);
 
-/// Lets other requests overtake one that needs a key.
+/// The latency of the key service. It lets other requests overtake a request that waits for a key.
 const LATENCY: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Clone, Copy)]

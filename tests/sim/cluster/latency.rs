@@ -50,7 +50,7 @@ impl Latency {
         self.0.lock().unwrap().hung_until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// The delay of one request. Most are much shorter than the longest.
+    /// Returns the delay of one disk request, or `None` if it has none. Most delays are much shorter than `longest`.
     pub fn delay(&self, power: &Power) -> Option<SimulatedDelay> {
         let mut state = self.0.lock().unwrap();
         let time = state.longest.mul_f64(state.rng.random::<f64>().powi(3));

@@ -94,9 +94,10 @@ pub struct Machine {
     pub latency: Latency,
     /// A lost machine cannot be started.
     pub is_lost: Cell<bool>,
-    /// From the next start on, even a short simulation flushes, compacts, purges the log and misses the caches.
+    /// If set, the next start uses buffers so small that even a short run flushes, compacts, purges the log and misses the
+    /// caches.
     pub has_small_buffers: Cell<bool>,
-    /// From the next start on, a few hundred rows form several LSM levels of many runs, with a manifest.
+    /// If set, the next start uses runs so small that a few hundred rows form several LSM levels, with a manifest.
     pub has_small_runs: Cell<bool>,
     pub key_service: KeyServiceLink,
     /// The name of the default key in `key_service`. Takes effect at the next start.
@@ -104,7 +105,7 @@ pub struct Machine {
     pub has_key_file: Cell<bool>,
     /// Takes effect at the next start.
     pub lifecycle_day: Cell<Day>,
-    /// The roles at the next start.
+    /// Whether the node starts as a storage-only node next time.
     pub storage_only: Cell<bool>,
     /// Set while a storage-only node runs and is registered.
     pub storage_node: Cell<Option<NodeId>>,
@@ -113,7 +114,7 @@ pub struct Machine {
     pub metadata_drives: RefCell<Vec<PathBuf>>,
     /// Takes effect at the next start.
     pub backup: Cell<cairn_backup::BackupConfig>,
-    /// The highest version that the node supports. Takes effect at the next start.
+    /// The highest state machine version that the node supports. Takes effect at the next start.
     pub state_machine_version: Cell<u8>,
     env: Rc<SharedState>,
     disk: RefCell<FaultyFs>,
@@ -203,7 +204,7 @@ impl Machine {
         self.switched_on.replace(!self.is_lost.get());
     }
 
-    /// While the power is off, the number of boots so far.
+    /// The number of boots so far if the power is off, and otherwise `None`.
     pub fn off_since_boot(&self) -> Option<u64> {
         self.power.borrow().is_off().then(|| self.boots.get())
     }
@@ -566,7 +567,7 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // The `before_each` hook holds a reference to its disk, which would leak.
+        // Remove the `before_each` hook. It holds a reference to its own disk, so the disk would never be freed.
         self.disk().stop_faults();
     }
 }

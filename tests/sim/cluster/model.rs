@@ -57,7 +57,7 @@ const POSSIBILITIES_MAX: usize = 32;
 /// The number of rounds of random requests that fill the source bucket before a migration starts.
 const SOURCE_ROUNDS: usize = 16;
 
-/// The average number of calls of `ModelClient::turn` between two forks. Migrations and the like use a fraction of it.
+/// The average number of turns between two forks. The intervals of migrations and similar actions are derived from it.
 const TURNS_PER_MOVE: u32 = 30;
 
 /// When the client gives up on a request.
@@ -115,7 +115,7 @@ fn bucket_name(number: usize) -> String {
 pub struct ModelClient<'w> {
     world: &'w World,
     generator: Generator,
-    /// By the number of the bucket.
+    /// The checker of each bucket, by the bucket's number.
     checkers: BTreeMap<usize, Checker>,
     /// The bucket in use.
     bucket: usize,
@@ -179,7 +179,7 @@ impl<'w> ModelClient<'w> {
         self.features.add_to_tables(kind);
     }
 
-    /// A second call continues the work of the first.
+    /// Sends and checks requests until the time in `until`. A second call continues with the state that the first has left.
     pub async fn run(&mut self, until: &Cell<Option<Instant>>) {
         if self.turns == 0 {
             self.plan_setup().await;
@@ -209,7 +209,8 @@ impl<'w> ModelClient<'w> {
         drop(self.features.observe_rows(self.world, &running));
     }
 
-    /// Reads from a random bucket, including earlier buckets, whose objects live long enough to meet slow jobs and all faults.
+    /// Reads from a random bucket, which may be one that is no longer in use. Its objects are old enough to have been through
+    /// slow jobs and many faults.
     async fn revisit(&mut self) {
         let is_useful =
             |it: &Checker| it.possibilities() <= POSSIBILITIES_MAX / 4 && it.state().labels().next().is_some();
@@ -319,7 +320,7 @@ impl<'w> ModelClient<'w> {
         response
     }
 
-    /// Returns the requests whose outcome is unknown.
+    /// Checks a round of responses against the model. Returns the requests whose outcome is unknown.
     fn check(&mut self, bucket: usize, exchanges: Vec<(Request, Option<Response>)>) -> Vec<Request> {
         let (mut steps, mut unknown) = (Vec::new(), Vec::new());
         for (request, response) in exchanges {
@@ -353,7 +354,7 @@ impl<'w> ModelClient<'w> {
             self.setup.clone(),
             self.call(&admin("GET", "migrations", &Value::Null)).await
         );
-        // Complete the open uploads, because the data of their parts cannot be read before that.
+        // Complete the open uploads, because that is the only way to read and verify the data of their parts.
         for upload in self.state().uploads.clone() {
             let parts = Vec::from_iter(upload.parts.iter().map(|(number, data)| (*number, data.md5())).take(1));
             if let Some(id) = upload.id.filter(|_| !parts.is_empty()) {

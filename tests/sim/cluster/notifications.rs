@@ -124,7 +124,7 @@ impl<'w> Subscriber<'w> {
     fn plan(&mut self, view: &View) -> Result<Vec<Operation>, RowError> {
         let Some(bucket) = bucket_id(view)? else { return Ok(Vec::new()) };
         let Some(consumer) = ConsumerRow::get(view, &(bucket, TARGET.into()))? else {
-            // The history client must come first.
+            // Subscribe only after the history client has enabled the bucket's history.
             return Ok(HistoryRow::get(view, &bucket)?.map(|_| subscribe(bucket)).unwrap_or_default());
         };
         self.observe(view, bucket, &consumer)?;
@@ -138,8 +138,8 @@ impl<'w> Subscriber<'w> {
             operations
                 .extend(original.map(|it| Operation::Target(TARGET.into(), TargetChange::Replace(it.changed, it))));
         } else {
-            // Run one expiry with the metadata reported full and the feed off, so that only the changes within the short history
-            // remain.
+            // Force a gap: in one proposal, report the metadata as full, turn the feed's retention off and run an expiry. Only
+            // the changes within the short history window remain.
             let feed = HistoryRow::get(view, &bucket)?.and_then(|history| history.feed);
             let changes = [
                 HistoryChange::SetFeed(None),

@@ -43,7 +43,7 @@ struct RunningPeriod {
     kind: Kind,
     key: ObjectKey,
     version: VersionId,
-    /// By the true time.
+    /// When the period ends, in true time and not by any machine's clock.
     end_ms: i64,
     /// Whether the period may end early, because a majority of the clocks has passed its end.
     is_excused: bool,
@@ -55,7 +55,7 @@ struct Checker<'w> {
     expiring: BucketId,
     /// The true time that has passed while all machines were paused.
     paused_ms: i64,
-    /// How far each clock is ahead of the true time, once it has caught up with the pauses.
+    /// For each machine, how far its clock is ahead of the true time, which includes `paused_ms`.
     errors_ms: [i64; 5],
     periods: Vec<RunningPeriod>,
     keys: u32,

@@ -44,7 +44,7 @@ impl Power {
 pub struct PoweredFiles {
     pub files: FaultyFs,
     pub disks: Disks,
-    /// Of the first disk.
+    /// The latency of the first disk.
     pub latency: Latency,
     pub power: Power,
 }

@@ -60,7 +60,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
             world.form().await;
         }
         let mut mix = world.draw_mix();
-        // The disaster needs every drive.
+        // Replace the faults that reduce redundancy, because the disaster that follows must start with every drive intact.
         for kind in mix.kinds.iter_mut().filter(|kind| kind.affects_redundancy()) {
             *kind = FaultKind::PowerCut;
         }
@@ -198,7 +198,7 @@ async fn recover(world: &World, machine: &Machine, disaster: Disaster) {
         match result {
             None => {}
             Some(Ok(without_consent)) => return assert_eq!(without_consent, [""; 0]),
-            // The interrupted attempt had committed.
+            // An earlier attempt had already committed the recovery when the power failed.
             Some(Err(error)) if error.downcast_ref() == Some(&Refusal::QuorumWithThisNode) => return,
             Some(Err(error)) => panic!("the recovery failed: {error:#}"),
         }
@@ -219,7 +219,7 @@ async fn return_and_rejoin(old: &Machine) {
     old.wait_until_running().await;
 }
 
-/// In random order otherwise.
+/// Returns the voters and then the learners, each in random order.
 async fn machines_with_voters_first(world: &World) -> Vec<&Machine> {
     let mut machines = Vec::new();
     for machine in &world.machines {

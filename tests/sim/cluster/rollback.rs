@@ -30,8 +30,8 @@ impl World {
         sleep(Duration::from_millis(self.draw(|rng| rng.random_range(100..8_000)))).await;
         let Some(last) = machine.running().map(|running| running.metadata.status().last_index) else { return };
         switch_off([machine]).await;
-        // Wait until the other members have all of this machine's entries. Losing an entry whose majority depends on this machine
-        // would amount to rolling back a majority.
+        // Wait until the other members have all of this machine's entries. Otherwise the rollback could leave a committed entry
+        // on only a minority, which Raft cannot tolerate.
         let caught_up = async {
             for other in self.members().filter(|other| other.number != machine.number) {
                 while !other.wait_until_running().await.log.read().await.is_ok_and(|view| view.index() > last) {
@@ -48,8 +48,8 @@ impl World {
     }
 }
 
-/// Whether the wall clock is ahead of the start counter. If it is not, a rolled-back node must learn its counter from a peer,
-/// which other faults can prevent.
+/// Whether the wall clock, in milliseconds, is above the start counter in `member.json`, so that the next start gets an unused
+/// number even after a rollback. If not, the node must learn the counter from a peer, which other faults can prevent.
 fn is_clock_after_last_start(machine: &Machine) -> bool {
     let copy = FaultyFs::from_snapshot(0, FaultPlan::default(), machine.disk().snapshot());
     let record = DriveDir::open(copy.shared(), Path::new(DRIVE)).and_then(|dir| dir.member_record());
@@ -119,7 +119,8 @@ pub fn majority_is_rolled_back(elections: u64, choice: Choice) {
     run_on(elections, (5, true), Some(bootstrapped(5)), scenario);
 }
 
-/// A node's start counter is rolled back after it ran ahead of the clock, so only the peers can reveal the rollback.
+/// A node's start counter, which follows its clock, is rolled back after the clock was a day ahead. The clock then no longer
+/// gives an unused start number, so only the peers can reveal the rollback.
 pub fn start_counter_is_rolled_back() {
     let scenario = async |world: &World| {
         let machine = &world.machines[1];

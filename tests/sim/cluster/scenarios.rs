@@ -123,8 +123,8 @@ pub fn conditional_write_races_with_rewrite() {
     run_scenario(5, scenario);
 }
 
-/// A follower's disk acknowledges writes that it has not stored, and loses power. The log is then intact but shorter than the
-/// leader knows it to be. A stale read at the start has the same effect. The node must serve again without a new election.
+/// A follower's disk acknowledges writes that it has not stored, and loses power. Its log is then intact, but lacks entries that
+/// it has acknowledged to the leader. The node must serve again without a new election.
 pub fn follower_loses_log_tail() {
     let scenario = async |world: &World| {
         world.form().await;
@@ -136,7 +136,7 @@ pub fn follower_loses_log_tail() {
         follower.cut_power();
         sleep(POLL_INTERVAL).await;
         follower.disk().stop_faults();
-        // Endless retries must consume simulated time, or the timeout would never end them.
+        // Add a network delay. Otherwise an endless retry loop would take no simulated time, and the timeout would never fire.
         let delay = Duration::from_millis(10);
         world.env.network.set_faults(Faults { delay: delay..=delay, ..Faults::default() });
         follower.start();
@@ -158,7 +158,7 @@ pub fn epoch_record_rots() {
             let (file, mut front) = (disk.open(&path).unwrap(), [0; 81]);
             for offset in (0..file.len().unwrap().min(4 << 20) / 4096).map(|block| block * 4096) {
                 file.read_exact_at(&mut front, offset).unwrap();
-                // The name follows the envelope.
+                // The record's name follows its 80-byte envelope, and begins with `e` for an epoch record.
                 records.extend((front.starts_with(b"CAIRNREC") && front[80] == b'e').then(|| (path.clone(), offset)));
             }
         }
@@ -240,8 +240,8 @@ pub fn bucket_deletion_races_with_abort() {
     run_scenario(5, scenario);
 }
 
-/// The leader is cut off while there is one voter too many, and so tries to remove a voter that it takes for dead. Its successor
-/// must not receive that change.
+/// The leader is cut off while there is one voter too many, and so tries to remove a voter that it considers dead. The next
+/// leader must not carry out that removal.
 pub fn isolated_leader_plans_a_removal() {
     let scenario = async |world: &World| {
         world.form().await;
@@ -284,7 +284,7 @@ pub fn promotion_is_interrupted() {
         world.env.network.set_faults(Faults { delay: delay..=delay, ..Faults::default() });
         let member = other(1).wait_until_running().await.metadata.status().voter;
         leader.wait_until_running().await.log.demote(member).await.unwrap();
-        // The reconciler promotes it again.
+        // Wait for the demotion, and then for the voter reconciler to begin promoting the member again.
         for count in [4, 5] {
             world.within(SERVE_TIMEOUT, "the voters change", wait_for_voters(other(2), |it| it.len() == count)).await;
         }

@@ -39,7 +39,7 @@ async fn admin(s3: &Client, path: &str, request: Value) -> Value {
     serde_json::from_slice(&body).unwrap()
 }
 
-/// Returns the machine that leads.
+/// Waits until the only leader is in `zone`, and returns the number of its machine.
 async fn wait_for_leader_in(world: &World, zone: usize) -> usize {
     let leads = |machine: &usize| {
         let status = world.machines[*machine].running().map(|running| running.metadata.status());
@@ -65,7 +65,7 @@ async fn spread(world: &World, preferred: usize) -> usize {
         admin(&s3, "nodes/zone", json!({"node": format!("{}:7000", ip(machine)), "zone": ZONES[machine % 3]})).await;
     }
     admin(&s3, "nodes/leader-zone", json!({"zone": ZONES[preferred]})).await;
-    // Enable default encryption: on machines with master keys, only encrypted PUTs are authorized provisionally.
+    // Enable default encryption, because a node with master keys skips the ReadIndex before a PUT only if the PUT is encrypted.
     let encryption = document("encryption").replace('$', "AES256");
     assert_eq!(s3.send("PUT", &format!("/{BUCKET}"), "encryption=", encryption.into()).await.0, 200);
     links_between_zones().for_each(|(from, to)| world.env.network.set_latency(ip(from), ip(to), ROUND_TRIP / 2));
@@ -105,7 +105,7 @@ pub fn latencies() {
         let (near, far) = (client(world, (leader + 3) % MACHINES).await, client(world, 2).await);
         let table = [
             ("PUT", "STANDARD", 4096, [1.0, 2.0]),
-            // This one needs a ReadIndex.
+            // A PUT to this storage class also needs a ReadIndex request to the leader.
             ("PUT", "STANDARD_IA", 4096, [2.0, 4.0]),
             ("PUT", "STANDARD", 70_000, [2.0, 3.0]),
             ("GET", "STANDARD", 70_000, [2.0, 3.0]),
@@ -118,8 +118,8 @@ pub fn latencies() {
         for (method, class, bytes, _) in table {
             let times = [round_trips(&near, method, class, bytes).await, round_trips(&far, method, class, bytes).await];
             println!("{method} of {bytes} bytes, {class}: {times:.2?} round trips");
-            // Round down, because the table omits transfer time: a chunk larger than the connection's window adds half a round
-            // trip.
+            // Round down, because the table counts only whole round trips. A chunk that exceeds the connection's window adds half
+            // of one.
             measured.push((method, class, bytes, times.map(|[shortest, _]| shortest.floor())));
             // The median may be higher, because a request may wait for a call that background work has in flight.
             let [[near_shortest, near_median], [far_shortest, far_median]] = times;
@@ -145,7 +145,8 @@ pub fn preferred_zone_with_a_broken_link() {
         for machine in 0..3 {
             let status = world.status(&world.machines[machine].wait_until_running().await).await.unwrap();
             let verdict = &status["verdict"];
-            // Unlike gossip, the simulation relays no heartbeats, so the two ends of a link declare each other dead.
+            // Unlike gossip, the simulation relays no heartbeats, so the nodes at the two ends of the broken link report each
+            // other as down.
             let kind = if machine == 0 { "broken_link" } else { "node_down" };
             assert!(verdict["findings"].as_array().unwrap().iter().any(|it| it["kind"] == kind), "{verdict}");
             assert_eq!(verdict["metadata"]["zones"], 0, "without the leader's zone, the others form no quorum");
@@ -182,7 +183,7 @@ async fn add_bucket_user(s3: &Client, name: &str) -> Credentials {
     Credentials { access_key: field("access_key"), secret_key: field("secret_key") }
 }
 
-/// A PUT through a node that has not received a change must behave as if it had.
+/// A node that has not yet received a metadata change must handle a PUT as if it had.
 pub fn stale_rows_decide_no_put() {
     let scenario = async |world: &World| {
         let leader = spread(world, 0).await;
@@ -333,7 +334,7 @@ pub fn stale_rows_refuse_no_key() {
     run(4, MACHINES, Some(bootstrapped(MACHINES)), scenario);
 }
 
-/// A node whose only source of keys is a key service cannot encrypt by default, and must not write plaintext instead.
+/// A lagging node without a default key must not store plaintext in a bucket whose default encryption it has not yet received.
 pub fn stale_rows_let_no_plaintext_through_without_a_default_key() {
     let scenario = async |world: &World| {
         world.machines[1].has_key_file.set(false);

@@ -74,7 +74,8 @@ pub fn garbage_collection() {
     run(1, 6, None, scenario);
 }
 
-/// Counts the nodes' share of the rebuild, because the leader would silently take over from nodes that cannot rebuild.
+/// Checks that the nodes rebuild chunks themselves. It counts their share of the work, because the repair leader would silently
+/// do the work of a node that cannot.
 pub fn rebuild_on_every_node() {
     let scenario = async |world: &World| {
         world.machines[5..].iter().for_each(|machine| machine.storage_only.set(true));

@@ -36,10 +36,10 @@ pub const WAREHOUSE: &str = "lake";
 const CLIENTS: usize = 6;
 const PAUSE_MILLIS_MAX: u64 = 200;
 
-/// Few, so that operations collide.
+/// The table names. There are only a few, so that operations collide.
 const NAMES: [&str; 4] = ["a.x", "a.y", "b.x", "b.c.x"];
 
-/// The checker needs all of the history.
+/// The window outlasts the simulation, because the checker reads the warehouse at every log index.
 const HISTORY: HistorySettings = HistorySettings { window: 86_400, guaranteed: 86_400, limit: None, schedule: None };
 
 #[derive(Debug, Clone, Copy)]
@@ -217,7 +217,7 @@ impl Clients<'_> {
     }
 }
 
-/// Too large to be inline, even if it is compressed.
+/// The contents of an Iceberg snapshot's file. They are too large to be stored inline, even if compressed.
 fn snapshot_file() -> Bytes {
     Data(vec![(0, 100_000)]).bytes()
 }

@@ -22,12 +22,12 @@ pub fn is_final(view: &View) -> Result<bool, RowError> {
     Ok(ClusterRow::get(view, &())?.is_some_and(|cluster| cluster.machine_version == STATE_MACHINE_VERSION))
 }
 
-/// Call it before the cluster is formed.
+/// Makes machine 0, which forms the cluster, run the previous release. Call this before the cluster is formed.
 pub fn install_previous_release(world: &World) {
     world.machines[0].state_machine_version.set(STATE_MACHINE_VERSION - 1);
 }
 
-/// Returns when the upgrade is final. It must be refused while the old node runs.
+/// Upgrades machine 0 and returns once the upgrade is finalized. Checks that finalizing is refused before that.
 pub async fn run(world: &World) {
     let old = &world.machines[0];
     sleep(Duration::from_millis(world.draw(|rng| rng.random_range(0..3_000)))).await;
@@ -55,7 +55,7 @@ async fn remove_lost_learner(world: &World) {
         let Some(lost) = world.machines.iter().find(|it| row.address == Some(address(it.number).to_string())) else {
             continue;
         };
-        // A machine that has lost its only disk returns as another node.
+        // A machine that has lost its only disk returns as a new node, so its old learner is lost too.
         let current = lost.running().map(|it| it.metadata.status().voter);
         let is_replaced = members.iter().any(|it| Some(it.member) == current && it.node != learner.node);
         if lost.is_lost.get() || is_replaced {

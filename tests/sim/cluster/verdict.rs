@@ -24,7 +24,7 @@ use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node without a quorum must not block the checks of the other nodes.
+/// Limits each status request, so that a node without a quorum does not block the checks of the other nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How many more drive failures and node failures the data survives, and then the same two for the metadata.
@@ -69,7 +69,8 @@ fn survived(count: usize, cost_if_fatal: impl Fn(&[usize]) -> Option<usize>) -> 
     subsets.filter_map(|subset| cost_if_fatal(&subset)).min().map(|cost| cost as i32 - 1)
 }
 
-/// Asserts that no margin is too high. Returns the claimed and the true ones, or `None` if a fault prevents the check.
+/// Asserts that the verdict claims no margin that is too high. Returns the claimed and the true margins, or `None` if a fault
+/// prevents the check.
 async fn check(world: &World, machine: &Machine) -> Option<(Margins, Margins)> {
     let running = machine.running()?;
     let before = Sample::take(world, &running).ok()?;
@@ -146,7 +147,7 @@ pub async fn margins_are_never_too_high(world: &World) {
     }
 }
 
-/// For use after the faults have stopped.
+/// Waits until every member reports exactly the true margins. Call this after the faults have stopped.
 pub async fn margins_become_exact(world: &World) {
     let is_exact =
         |(claimed, truth): (Margins, Margins)| (0..4).all(|at| truth[at].is_none() || claimed[at] == truth[at]);

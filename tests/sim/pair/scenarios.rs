@@ -1,4 +1,4 @@
-//! Scripted stories of two sites.
+//! Scripted scenarios with a primary and a standby.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -39,7 +39,7 @@ pub const CUSTOMER_KEY: [(&str, &str); 3] = [
     ("x-amz-server-side-encryption-customer-key-md5", "cLyPS3KoaSFGi/joRB3OUQ=="),
 ];
 
-/// Gets a request and its response. Returns what the sender receives instead.
+/// Is called with a request and its response, and returns what the sender receives instead. `None` drops the response.
 pub type Tamper = Box<dyn FnMut(&Bytes, Bytes) -> Option<Bytes> + Send>;
 
 #[derive(Default)]
@@ -103,7 +103,7 @@ pub struct Site {
     pub incoming: Arc<Link>,
     outgoing: Arc<dyn S3Transport>,
     drives: u16,
-    /// The site's first root key, or the site key that `allow` has returned.
+    /// The site's first root key, or the site key that the admin API's `standby/allow` has returned.
     pub key: Credentials,
     running: Option<(NodeRuntime, Power)>,
 }
@@ -135,7 +135,7 @@ impl Site {
             (Arc::new(files), self.entropy.clone(), Some(self.outgoing.clone()));
         let plan = dev_layout::plan(&self.files, dir, Some(self.drives)).unwrap();
         let key = RootKeySources { from_env: Some(self.key.clone()), ..RootKeySources::default() };
-        // Short extents give small objects a manifest.
+        // Use the smallest extents, so that even small objects need a manifest.
         let gateway =
             GatewayConfig { master_keys: self.master_keys.clone(), extent_bytes_max: 0, ..GatewayConfig::default() };
         let started = NodeRuntime::start_dev(env, dir, &plan, &self.cluster, key, RepairConfig::default(), gateway);

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::{BUCKET, Client, World};
 
-/// Shared by all six drives.
+/// The size of the one disk that all six drives share.
 const CAPACITY: u64 = 1 << 30;
 
 /// Initial free space: the headroom that chunks must leave, plus about 30 MiB.
@@ -22,7 +22,7 @@ const FREE_BYTES: u64 = 112 << 20;
 /// How long deleted objects may take to free their space, in simulated time.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// More deletes than fit in the log's share of the reserve, which forces segment reuse.
+/// So many deletes exceed the log's share of the reserve, and so force the log to reuse its segments.
 const DELETES_MIN: usize = 6_000;
 
 /// Long keys make large rows, so that few empty objects fill the metadata.

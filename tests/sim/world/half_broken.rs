@@ -182,8 +182,8 @@ impl Machine {
         }
     }
 
-    /// Checks that `unreadable` lists exactly the objects whose GET fails, and returns their keys. Fetches the list first, so
-    /// that the GETs cannot reveal the damage to the server.
+    /// Checks that the admin API's list of unreadable objects has exactly those whose GET fails, and returns their keys. It
+    /// fetches the list first, so that the server cannot learn of the damage from the GETs.
     async fn check_unreadable(&self, client: &Client) -> BTreeSet<String> {
         let level = until(client, "a scan", |status| status.data.as_of_index.is_some()).await.verdict().level;
         let listed = self.compare_unreadable(client).await;
@@ -217,7 +217,7 @@ impl Machine {
         }
     }
 
-    /// Writes while each write to one disk fails with this probability.
+    /// Boots the server and writes objects, while each read and write of disk `number` fails with probability `chance`.
     fn run_with_errors(&mut self, number: u64, chance: f64) {
         self.boot(async |machine, client| {
             machine.files(number).set_plan(FaultPlan {
@@ -445,7 +445,7 @@ fn dropped_drive_is_still_read_after_another_has_failed_and_after_its_replacemen
             machine.files(3).set_plan(FaultPlan { read_error: 1.0, ..FaultPlan::default() });
             scrub(client).await;
             assert_eq!(machine.compare_unreadable(client).await, BTreeSet::new());
-            // More drives have failed than 2+1 tolerates, and the headline says so.
+            // More drives have failed than 2+1 tolerates, so the verdict must warn although every object is still readable.
             assert_eq!(status(client).await.verdict().level, SafetyLevel::MayBeUnreadable);
         });
     });

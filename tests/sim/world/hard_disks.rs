@@ -59,7 +59,7 @@ impl Machine {
                 backup: Default::default(),
                 ..self.world.environment(clock.clone())
             };
-            // Most rows are then in runs.
+            // Use a small memtable, so that most rows are in runs on the disks.
             env.memory.memtable = 256 << 10;
             let is_new = !std::mem::replace(&mut self.world.has_bucket, true);
             let (node, client) =
@@ -73,7 +73,7 @@ impl Machine {
         })
     }
 
-    /// Replaces the last disk. Returns the rate of its rebuild.
+    /// Replaces the last disk, and returns the rate of the rebuild while clients send `requests_per_second`.
     fn rebuild(&mut self, requests_per_second: u32, automatic: bool) -> f64 {
         self.boot(async |server| _ = post(&server.client, "repair", json!({ "action": "pause" })).await);
         let old = self.paths.pop().unwrap();
@@ -119,7 +119,7 @@ impl Server {
         bytes + body.len()
     }
 
-    /// Returns the rate of `work`, which returns its bytes, as a multiple of the sequential rate of one disk.
+    /// Runs `work`, which returns how many bytes it moved. Returns its rate as a multiple of the sequential rate of one disk.
     async fn measure(&self, what: &str, work: impl Future<Output = usize>) -> f64 {
         self.disks.take_seeks();
         let started = Instant::now();
@@ -128,7 +128,8 @@ impl Server {
         rate / BYTES_PER_SECOND
     }
 
-    /// Visits the objects out of order.
+    /// Sends `count` requests from concurrent clients, and returns their rate like [`Self::measure`]. Reads visit the objects out
+    /// of order.
     async fn load(&self, method: &str, prefix: &str, count: usize, clients: usize, bytes: usize) -> f64 {
         let requests = stream::iter(0..count).map(|number| {
             self.send(method, format!("{prefix}-{}", if bytes == 0 { number * 997 % count } else { number }), "", bytes)
@@ -137,7 +138,7 @@ impl Server {
         self.measure(&format!("{count} {prefix} {method}s by {clients} clients"), total).await
     }
 
-    /// Runs `work` while alternating writes and cold reads at a fixed rate. Also returns the requests' p99 latency.
+    /// Runs `work` while a client alternates writes and uncached reads at a fixed rate. Also returns their p99 latency.
     async fn beside_requests<T>(&self, per_second: u32, first: usize, work: impl Future<Output = T>) -> (T, Duration) {
         let request = async |number: usize| {
             let started = Instant::now();
@@ -164,7 +165,7 @@ impl Server {
         (result, latencies.get(latencies.len() * 99 / 100).copied().unwrap_or_default())
     }
 
-    /// Returns the bytes of one disk.
+    /// Runs a scrub of all disks, and returns the live bytes of one of them.
     async fn scrub(&self) -> usize {
         let reports = async || -> Vec<serde_json::Value> {
             let body = self.client.send("GET", "/.cairn/v1/scrub", "", Bytes::new()).await.1;
@@ -209,7 +210,8 @@ fn run_loads(data_disks: usize, all_disks: u64, read_share_min: f64) {
         machine.rebuild(0, true);
         let shares = [20, 100].map(|rate| machine.rebuild(rate, true) / machine.rebuild(rate, false));
         assert!(shares.iter().all(|share| *share >= 0.4), "{shares:?}");
-        // The disk heads pass over parity chunks without using them, so compare the read rate with `data_disks` disks, not all.
+        // Divide the read rate by `data_disks` and not by all disks, because the heads also spend time passing over parity
+        // chunks.
         assert!(read / data_disks as f64 >= read_share_min && scrub >= 0.7, "reads {read:.2}, scrub {scrub:.2}");
     });
 }

@@ -35,7 +35,7 @@ use crate::seeds::with_large_stack;
 
 const GRACE: Duration = Duration::from_secs(15 * 60);
 
-/// Twice the number of copies.
+/// The most drives that the log uses: twice the number of its copies.
 const LOG_DRIVES_MAX: usize = 6;
 
 struct Machine {
@@ -177,7 +177,7 @@ fn dead_drive_is_rebuilt_after_the_grace_period_and_can_still_be_replaced() {
             let healed = until_healed(client, 7).await;
             assert!(healed.advice.iter().any(|line| line.starts_with("/disk-3 is lost")), "{:?}", healed.advice);
         });
-        // Now three listed drives are dead. The data, the log and the runs survive that only if the first loss was healed.
+        // Fail two more disks. The data, the log and the runs survive three dead disks only if the first loss was healed.
         [1, 2].into_iter().for_each(|number| machine.disks.fail(&disk(number)));
         machine.boot(async |machine, client| {
             machine.replace(client, 3, 9).await;

@@ -183,7 +183,7 @@ fn shutdown_records_the_idle_time() {
         machine.let_disks_spin_down().await;
         drop(machine.client);
         machine.server.stop().await.unwrap();
-        // Wait before restarting: a monitor that was waiting for its drive still holds the drive's lock.
+        // Wait before restarting, because a drive monitor that was waiting for the disk to spin up still holds the drive's lock.
         sleep(Duration::from_secs(1)).await;
         let (server, _) = start(&machine.env, &DISKS, false).await;
         assert_eq!(server.metadata().clock_offsets().late_ms, 0);
@@ -290,7 +290,7 @@ fn idle_server_takes_scheduled_snapshots_on_time() {
     simulate(&[], async |machine| {
         let settings = json!({"window_seconds": 0, "schedule": {"every_seconds": 900, "keep": 9}});
         post(&machine.client, "history/settings", json!({"bucket": "idle", "settings": settings})).await;
-        // From 22:13:20 to 22:45:20.
+        // The simulated time runs from 22:13:20 to 22:45:20, and so touches four 15-minute periods, each with one snapshot.
         sleep(32 * MINUTE).await;
         let view = machine.server.client().read_stale();
         let (bucket, _) = query::bucket_by_name(&view, &BucketName::new("idle").unwrap()).unwrap().unwrap();

@@ -21,8 +21,8 @@ use crate::cluster::latency::Latency;
 use crate::cluster::power::{Power, PoweredFiles};
 use crate::seeds::with_large_stack;
 
-/// Ten times the real durations, because the timer's resolution is 1 ms. Hashing and encoding a MiB really take about 1 ms, and a
-/// synced write to flash up to 1 ms.
+/// These are ten times the real durations, because the timer's resolution is 1 ms. In reality, hashing and encoding a MiB takes
+/// about 1 ms, and a synced write to flash up to 1 ms.
 const CODING_TIME_PER_MIB: Duration = Duration::from_millis(10);
 const WRITE_TIME_MAX: Duration = Duration::from_millis(10);
 

@@ -169,8 +169,8 @@ pub struct BackupStatus {
 /// The object data in the external backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DataBackupStatus {
-    /// Whether all object data is backed up. If not, the backup has only the data of remote storage classes, and data that was
-    /// uploaded under an earlier setting.
+    /// Whether all object data is backed up. If not, the backup has only the data of remote storage classes, and what was
+    /// uploaded while this was still enabled.
     pub enabled: bool,
     /// The newest point that can be restored onto new drives with all its data. Null until there is such a point, and after a
     /// backup file is lost.
@@ -222,7 +222,8 @@ pub struct BackupLock {
 /// This cluster owns the location of its external backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TakenOver {
-    /// The backup timeline that this cluster begins; null if it already owned the location and keeps its timeline.
+    /// The number of the timeline (one history of the log in the backup) that this cluster begins; null if it already owned the
+    /// location.
     pub timeline: Option<u64>,
 }
 

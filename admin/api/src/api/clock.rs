@@ -45,7 +45,6 @@ impl ClockStatus {
         })
     }
 
-    /// The problem and the warning.
     pub fn findings(&self) -> impl Iterator<Item = String> + use<> {
         self.problem().into_iter().chain(self.warning())
     }
@@ -55,10 +54,11 @@ impl ClockStatus {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConfirmClockRequest {
-    /// Confirms that the sole voter was off, so the gap in time counts toward object locks, lifecycle rules and history.
+    /// Confirms that the sole voter was off, so that its downtime counts toward the expiry of object locks, lifecycle periods and
+    /// history.
     pub was_off: bool,
-    /// Confirms that the sole voter's clock was behind ever since it showed this time (0 for always). Dates from then on are
-    /// moved forward by the gap.
+    /// Confirms that the sole voter's clock has been behind since it showed this time (0 for always). The dates that were
+    /// recorded since then are moved forward by the amount that the clock was behind.
     pub was_behind_since_ms: Option<u64>,
     /// Only returns the plan.
     pub dry_run: bool,

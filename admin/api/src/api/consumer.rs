@@ -102,16 +102,17 @@ pub struct Comparison {
     pub id: String,
     /// When it was started, in milliseconds since the Unix epoch.
     pub started_ms: u64,
-    /// Whether this is an administrator's or the daily comparison. Other comparisons deliberately keep the keys that only the
-    /// replica has.
+    /// Whether an administrator or the daily schedule started this comparison. Other comparisons deliberately keep the keys that
+    /// only the replica has.
     pub requested: bool,
     /// Whether it was started because changes had been missed.
     #[serde(default)]
     pub after_gap: bool,
-    /// Whether the metadata was once recovered or rolled back, so that the replica may have the only copy of what differs.
+    /// Whether this cluster's metadata was once recovered or rolled back. A differing object at the replica may then be newer
+    /// than the bucket's, and its only copy.
     pub after_rollback: bool,
-    /// Whether keys that are known to be delivered are compared only by their listings. If not, the comparison is deep: it
-    /// requests every key.
+    /// Whether keys that are known to be delivered are compared only by their entries in the listings. If not, the comparison is
+    /// deep: it sends the replica a request for every key.
     pub by_listings: bool,
     /// Whether it repairs the differences.
     pub repair: bool,
@@ -129,7 +130,8 @@ pub struct Comparison {
     pub extra: u64,
     /// The differences that it has repaired.
     pub repaired: u64,
-    /// Up to 100 of the keys that differed. Keys that exist at the replica are included in preference to missing keys.
+    /// Up to 100 of the keys that differed. If more differ, those that exist at the replica are listed in preference to those
+    /// that it lacks.
     pub differences: Vec<ReplicaDifference>,
 }
 

@@ -60,7 +60,8 @@ pub struct Drive {
     pub write_errors: u64,
     /// The chunks that have failed verification since the errors were last cleared, whether repaired or not.
     pub damaged_chunks: u64,
-    /// Like `damaged_chunks`, for the drive's copies of parts of the operation log and of the runs.
+    /// The parts of the operation log and of the runs on this drive that have failed verification since the errors were last
+    /// cleared.
     #[serde(default)]
     pub damaged_metadata: u64,
     /// How well it works. Release 0.2.0 omits it.

@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The cap on the durability estimate. With more nines, the causes of loss that the estimate ignores are far more likely than the
-/// drive failures that it counts.
+/// The cap on the durability estimate. Beyond 11 nines, data is far more likely to be lost to a cause that the estimate ignores
+/// than to the independent drive failures that it counts.
 pub const NINES_MAX: u8 = 11;
 
 /// An estimate of the risk from independent drive failures. It ignores correlated failures, such as the loss of a whole
@@ -23,15 +23,17 @@ pub struct Durability {
     pub healing: Healing,
     /// How long a drive may be unavailable before it is declared lost; null if automatic healing is off.
     pub grace_seconds: Option<u64>,
-    /// The time from the next drive failure to the start of its repair. It is assumed if an operator must act.
+    /// The time from the next drive failure to the start of its repair. If that repair needs an operator, this is an assumed
+    /// response time.
     pub delay_seconds: u64,
     /// The time from the start of the repair until the data is fully redundant.
     pub rebuild_seconds: u64,
-    /// The rate at which repair writes chunks, at most the operator's limit.
+    /// The rate at which repair writes chunks. It never exceeds the rate limit that the operator has set.
     pub rebuild_bytes_per_second: u64,
     /// Whether the repair leader has measured that rate. Otherwise it is an assumption.
     pub rate_is_measured: bool,
-    /// Whether writes continue, with a copy on each drive, once too few drives remain for their profile.
+    /// Whether writes continue when too few drives remain for their profile. Each remaining drive then gets a full copy of the
+    /// data.
     pub plain_copies: bool,
 }
 

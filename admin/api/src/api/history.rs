@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::bucket::present;
 
-/// The moment of a time.
+/// Formats a time as a moment, such as `20261225t180000z`.
 pub fn moment_at(time: WallTime) -> String {
     crate::format::timestamp(time).replace(".000Z", "Z").replace(['-', ':', '.'], "").to_lowercase()
 }
 
-/// Converts an RFC 3339 time or an age to a moment. The server validates all other text.
+/// Converts an RFC 3339 time or an age such as `2h ago` to a moment. Other text is only lowercased: the server validates it.
 pub fn parse_moment(text: &str, now: WallTime) -> Result<String, &'static str> {
     if text.contains(':') {
         let time = crate::format::parse_timestamp(text);
@@ -38,7 +38,7 @@ pub struct BucketRequest {
 pub struct HistorySettings {
     /// How long every moment stays readable. With 0, only snapshots are kept.
     pub window_seconds: u64,
-    /// History younger than this is kept even at `limit_bytes` or on full drives; writes are refused instead.
+    /// History younger than this is kept even if it exceeds `limit_bytes` or the drives are full; writes are refused instead.
     pub guaranteed_seconds: u64,
     /// The most space that history may hold.
     pub limit_bytes: Option<u64>,
@@ -175,7 +175,7 @@ pub struct ActivityRequest {
 pub struct BucketActivity {
     /// The first change in each interval that has one, in milliseconds since the Unix epoch.
     pub times_ms: Vec<u64>,
-    /// Whether changes may be missing, because there were too many changes outside the prefix to search through.
+    /// Whether changes may be missing, because the search reached its limit while skipping changes outside the prefix.
     pub is_partial: bool,
 }
 
@@ -343,10 +343,10 @@ pub struct RewindPlan {
     pub growth_objects: i64,
     /// The bytes still available under the quotas of the bucket and its account; null without a quota.
     pub quota_free_bytes: Option<u64>,
-    /// The versions that they leave.
+    /// The number of further versions that those quotas allow; null without a quota.
     pub quota_free_objects: Option<u64>,
-    /// The room for `restore_bytes` in the quotas of the account and of the caller. Replaced versions free no room, because they
-    /// stay in history. Null without such a quota, and for an administrator.
+    /// How large `restore_bytes` may be under the quotas of the account and of the caller. The versions that the rewind replaces
+    /// stay in history, and still count. Null without such a quota, and for an administrator.
     pub restore_free_bytes: Option<u64>,
     /// Up to 20 keys, as a diff from the present to the moment.
     pub sample: Vec<KeyDiff>,
@@ -355,7 +355,6 @@ pub struct RewindPlan {
 }
 
 impl RewindPlan {
-    /// The most keys in `sample`.
     pub const SAMPLE_MAX: usize = 20;
 
     /// Adds the next page.
@@ -440,7 +439,8 @@ pub struct HistoryJob {
     pub skipped: u64,
     /// The number of keys or versions that were refused, for example by a quota.
     pub refused: u64,
-    /// Why the first keys were skipped or refused. The keys are named if the caller may list the bucket's past.
+    /// For the first few keys that were skipped or refused, the reason. It names the key if the caller may list the bucket's
+    /// history.
     pub exceptions: Vec<String>,
 }
 

@@ -55,7 +55,7 @@ pub struct IdentityPage {
 pub struct Summary {
     /// The name.
     pub name: String,
-    /// The id, which does not change with the name. That of an account is its owner id in S3.
+    /// The id, which stays the same if the name changes. An account's id is also its owner id in S3.
     pub id: String,
     /// The ARN.
     pub arn: String,
@@ -147,7 +147,6 @@ pub struct CreateRequest {
 }
 
 impl CreateRequest {
-    /// A request without a document or changes.
     pub fn new(IdentityRequest { kind, name, account }: IdentityRequest) -> Self {
         Self { kind, name, account, document: None, description: None, session_seconds_max: None, changes: Vec::new() }
     }
@@ -197,7 +196,8 @@ pub enum Change {
     },
     /// Gives a user a key with a chosen id and secret, or replaces the secret of that user's key. A disabled key stays disabled.
     ImportKey(ImportedKey),
-    /// Replaces the trust policy of a role, or adds a default version to a policy and deletes the oldest if there are too many.
+    /// For a role, replaces its trust policy. For a policy, adds a new default version, and deletes the oldest version if there
+    /// are too many.
     SetDocument(Document),
     /// Invalidates the temporary credentials that have been derived from a user or role.
     RevokeSessions,
@@ -236,7 +236,7 @@ pub enum Document {
         users: Vec<String>,
         /// The URL of an OpenID Connect provider whose tokens may assume the role. It requires `subjects`.
         issuer: Option<String>,
-        /// Patterns, of which the `sub` claim of such a token must match one.
+        /// The `sub` claim of such a token must match one of these patterns.
         #[serde(default)]
         subjects: Vec<String>,
     },

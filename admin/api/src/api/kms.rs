@@ -75,7 +75,7 @@ pub struct KeyUsage {
 pub struct PlanRewrapRequest {
     /// The old master key.
     pub from: String,
-    /// The new master key. The same name selects the latest version of a key in Vault.
+    /// The new master key. If it equals `from`, the data keys move to the latest version of that key in Vault.
     pub to: String,
 }
 
@@ -102,7 +102,7 @@ pub struct RewrapPlan {
 pub struct StartRewrapRequest {
     /// The old master key.
     pub from: String,
-    /// The new master key. The same name selects the latest version of a key in Vault.
+    /// The new master key. If it equals `from`, the data keys move to the latest version of that key in Vault.
     pub to: String,
     /// The most data keys to rewrap per second.
     pub keys_per_second: NonZeroU32,
@@ -137,7 +137,6 @@ pub struct Rewrap {
 }
 
 impl Rewrap {
-    /// Whether it has ended, successfully or not.
     pub fn is_finished(&self) -> bool {
         self.result.is_some() || self.failure.is_some()
     }

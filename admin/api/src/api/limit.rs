@@ -13,7 +13,7 @@ pub enum LimitKind {
     User,
     /// All sessions of a role.
     Role,
-    /// The rates of an account's root, users and roles, and the storage in its buckets.
+    /// An account. Rate limits cover the requests of its root, users and roles together; quotas cover its buckets.
     Account,
     /// A bucket.
     Bucket,
@@ -75,8 +75,8 @@ pub struct Limits {
     pub objects: Option<u64>,
     /// The size of all versions and parts, plus `history_bytes`; null for a role and for the default account.
     pub used_bytes: Option<u64>,
-    /// The part of `used_bytes` in history, change feeds, snapshots and commit tokens. Null for a bucket, and if `used_bytes` is
-    /// null.
+    /// The part of `used_bytes` that is taken by history, change feeds, snapshots and the idempotency tokens of atomic commits.
+    /// Null for a bucket, and if `used_bytes` is null.
     pub history_bytes: Option<u64>,
     /// The number of versions, delete markers, uploads and parts; null for a role and for the default account.
     pub used_objects: Option<u64>,

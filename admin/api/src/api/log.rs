@@ -92,7 +92,7 @@ pub enum LogOutcome {
     Done,
     /// It changed nothing.
     Refused,
-    /// It is older than the outcomes that the reporting node retains.
+    /// The operation is too old: the reporting node no longer retains its outcome.
     Unknown,
 }
 

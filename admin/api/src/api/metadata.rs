@@ -24,7 +24,7 @@ pub struct MetadataLocation {
     pub cached_runs: u64,
     /// The directories in `--metadata-drives`.
     pub metadata_drives: Vec<MetadataDrive>,
-    /// How many metadata drives it takes to hold the durable copies; null with `--metadata-cache-only`.
+    /// How many metadata drives are needed for the durable copies to move to them; null with `--metadata-cache-only`.
     pub metadata_drives_needed: Option<u8>,
     /// Whether the operation log is on a hard disk, as far as the operating system reports that.
     pub rotational: bool,
@@ -55,7 +55,6 @@ pub struct MetadataDrive {
 }
 
 impl MetadataDrive {
-    /// Its problem, with its path.
     pub fn warning(&self) -> Option<String> {
         Some(format!("metadata drive {}: {}", self.path, self.problem.as_ref()?))
     }
@@ -78,7 +77,6 @@ impl MetadataLocation {
         if self.moving { place + "; the rows are still being moved" } else { place }
     }
 
-    /// One line for each metadata drive that has a problem.
     pub fn problems(&self) -> impl Iterator<Item = String> {
         self.metadata_drives.iter().filter_map(MetadataDrive::warning)
     }

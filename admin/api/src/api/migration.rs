@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::{bytes, counted};
 
-/// A kind of finding that is not a difference: files that MinIO would not serve either.
+/// The `kind` of a finding about source files that MinIO would not serve either. It does not count as a difference.
 pub const LEFTOVER: &str = "leftover";
 
-/// A kind of finding that is not a difference: see [`Migration::assumed`].
+/// The `kind` of a finding about a key in [`Migration::assumed`]. It does not count as a difference.
 pub const ASSUMED: &str = "assumed";
 
 /// Names a bucket of a source.
@@ -48,7 +48,7 @@ pub struct MigrationPlan {
     pub quota: Option<SourceDocument>,
     /// Whether the source consists of files. `configuration` then has only what is set, and that may include `quota`.
     pub is_from_files: bool,
-    /// What the credentials for the source may not read of a sample object: `tagging`, `retention` or `legal-hold`.
+    /// Which of `tagging`, `retention` and `legal-hold` the source refused to return for a sample object, for lack of permission.
     pub denied: Vec<String>,
 }
 
@@ -171,7 +171,8 @@ pub struct Migration {
     pub equal: u64,
     /// Verified keys that a client has written or deleted in the destination bucket.
     pub changed: u64,
-    /// Those of the `changed` keys whose object at the source is only assumed to be older than the client's change.
+    /// The `changed` keys for which it could not be established, and is only assumed, that the source's object is older than the
+    /// client's change.
     pub assumed: u64,
     /// Verified keys that only the source has.
     pub missing: u64,
@@ -204,7 +205,8 @@ pub struct PruneRequest {
 /// The deletion of source files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Pruning {
-    /// Whether pruning is in progress. Pruning runs behind the migration's copy until the copy is complete.
+    /// Whether pruning is in progress. While the migration is still copying, pruning follows it and handles the keys already
+    /// copied.
     pub is_running: bool,
     /// Whether the latest pruning run has examined every key.
     pub is_complete: bool,

@@ -181,7 +181,7 @@ pub struct LeaderZone {
 }
 
 impl Node {
-    /// Its liveness, `diverged` or `halted`.
+    /// `diverged` or `halted` if the node is in that state, and otherwise its liveness.
     pub fn state(&self) -> String {
         if self.diverged.is_some() {
             "diverged".to_owned()
@@ -192,7 +192,6 @@ impl Node {
         }
     }
 
-    /// Whether its liveness is `alive`.
     pub fn is_alive(&self) -> bool {
         self.liveness == Liveness::Alive
     }
@@ -209,7 +208,6 @@ impl Node {
 }
 
 impl NodeCheck {
-    /// The node's name or address, or else its id.
     pub fn name(&self) -> &str {
         self.name.as_ref().or(self.address.as_ref()).unwrap_or(&self.node)
     }
@@ -218,10 +216,8 @@ impl NodeCheck {
 /// An argument does not identify exactly one node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FindNodeError {
-    /// No node matches.
     #[error("there is no node {0}: `cairn node ls` lists them")]
     Unknown(String),
-    /// Several nodes match.
     #[error("{0} matches several nodes; use one of the ids {ids}", ids = .1.join(", "))]
     Ambiguous(String, Vec<String>),
 }

@@ -12,7 +12,7 @@ pub struct PlacementRequest {
     pub subject: String,
     /// The version id; by default, the latest version.
     pub version: Option<String>,
-    /// The first byte of the object: the `next` value of the previous page.
+    /// The offset in the object at which the page begins: the `next` value of the previous page.
     #[serde(default)]
     pub from: u64,
 }

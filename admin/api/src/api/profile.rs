@@ -50,8 +50,8 @@ pub struct ClassUsage {
     pub drives: usize,
     /// Whether the class's drives are too few, or on too few nodes or zones, so that new data goes to all drives.
     pub lacks_drives: bool,
-    /// The size of its chunks, including parity and history. Null if it is unknown because a profile predates state machine
-    /// version 10.
+    /// The size of its chunks, including parity and history. Null if it is unknown, because some profile was created before state
+    /// machine version 10.
     pub stored_bytes: Option<u64>,
     /// The free space of the drives that receive its data, with each filesystem counted once. Other storage classes may share them.
     pub free_bytes: u64,

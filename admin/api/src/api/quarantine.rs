@@ -14,7 +14,7 @@ pub struct Quarantine {
     pub complete: bool,
     /// The sessions that wrote them.
     pub sessions: Vec<QuarantinedSession>,
-    /// Confirms a purge of these sessions; empty if there are none.
+    /// The token to pass in a request that purges the chunks of these sessions; empty if there are none.
     pub token: String,
 }
 

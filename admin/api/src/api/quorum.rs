@@ -14,7 +14,7 @@ pub struct NoQuorumReport {
     pub code: ErrorCode,
     /// A one-line summary.
     pub message: String,
-    /// Names the reporting node and the log index of its possibly stale state.
+    /// A notice that this report may be stale. It names the reporting node and the log index of its state.
     pub stale: String,
     /// The voter counts.
     pub quorum: Quorum,
@@ -44,7 +44,7 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// Whether too few voters are reachable. If not, they may still fail to elect a leader.
+    /// Whether fewer than a majority of the voters are reachable. Even a reachable majority may fail to elect a leader.
     pub fn is_lost(&self) -> bool {
         self.reachable < self.required
     }

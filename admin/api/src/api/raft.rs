@@ -25,7 +25,7 @@ pub struct RaftStatus {
     pub purged_index: u64,
     /// The state machine version. It is raised once all members support a later one.
     pub state_machine_version: u8,
-    /// How far the quorum-confirmed time, by which object locks expire, is behind the wall clock.
+    /// How far the confirmed time is behind the wall clock. Object locks expire by that time, which a quorum must confirm.
     pub lock_clock_lag_ms: u64,
     /// How the time in the operation log differs from the nodes' clocks.
     pub clock: ClockStatus,
@@ -127,16 +127,13 @@ pub enum RaftCommand {
 /// An argument does not identify exactly one member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FindMemberError {
-    /// No member matches.
     #[error("no member matches {0:?}: `cairn raft status` lists them")]
     Unknown(String),
-    /// Several members match.
     #[error("{0} matches several members; use one of the ids {1:?}")]
     Ambiguous(String, Vec<u64>),
 }
 
 impl RaftStatus {
-    /// Whether the reporting member is the leader.
     pub fn is_leader(&self) -> bool {
         self.leader == Some(self.member)
     }

@@ -50,7 +50,6 @@ impl DriveShare {
         self.incoming_bytes <= self.headroom_bytes
     }
 
-    /// The size of its chunks after the rebalance.
     pub fn bytes_after(&self) -> u64 {
         (self.bytes + self.incoming_bytes).saturating_sub(self.outgoing_bytes)
     }

@@ -30,7 +30,8 @@ pub struct Recovery {
     pub unknown: UnknownData,
     /// The size of the garbage, which is not collected before the recovery is finished.
     pub garbage_bytes: u64,
-    /// Why the recovery should not be finished yet. `force` overrides them, unless the adoption is incomplete.
+    /// Why the recovery should not be finished yet. A request with `force` ignores these reasons, but still requires a complete
+    /// adoption pass.
     pub blockers: Vec<String>,
     /// Identifies this report's set of unknown chunks. Pass it in the request that finishes the recovery.
     pub token: String,

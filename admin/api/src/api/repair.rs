@@ -113,7 +113,8 @@ impl StalledJob {
     pub fn paused(job: &str) -> Self {
         let is_problem = cairn_jobs::catalog::find(job).is_some_and(|spec| spec.protects_data);
         let effect = if is_problem { ", so data is less protected" } else { "" };
-        // After a forced promotion, the rules may be those of an intruder.
+        // A forced promotion of a standby pauses this job, because an intruder at the former primary may have set lifecycle rules
+        // that delete data.
         let first = if job == "expiration" { "check that every lifecycle rule is intended, and then " } else { "" };
         let message = format!("the background job {job} is paused{effect}; {first}run `cairn jobs resume {job}`");
         Self { job: job.to_owned(), is_problem, message }

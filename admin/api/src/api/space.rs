@@ -47,7 +47,6 @@ impl SpaceUsage {
         [self.current_bytes, self.old_version_bytes, self.history_bytes, self.upload_bytes]
     }
 
-    /// Their sum.
     pub fn bytes(&self) -> u64 {
         self.parts().into_iter().fold(0, u64::saturating_add)
     }
@@ -76,8 +75,8 @@ pub struct SpaceEntry {
 /// A part of a scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SpacePage {
-    /// The largest entries, and the entries whose size may grow with other pages. An entry that may continue on the next page
-    /// comes last.
+    /// The largest entries of this page, and those to which other pages may add. If the page ends in the middle of an entry, that
+    /// entry comes last.
     pub entries: Vec<SpaceEntry>,
     /// The usage of everything that was scanned for this page, including what `entries` leaves out.
     pub total: SpaceUsage,

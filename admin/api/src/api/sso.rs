@@ -68,7 +68,7 @@ pub struct OidcSettings {
     pub key_set: Option<String>,
     /// The claim whose values `mapping` applies to. Without it, a token can only be exchanged for a role.
     pub claim: Option<String>,
-    /// The permissions of a login without a role.
+    /// The permissions of a user who logs in with a token instead of assuming a role.
     #[serde(default)]
     pub mapping: GrantMapping,
 }
@@ -87,7 +87,7 @@ pub struct LdapSettings {
     pub allow_plaintext: bool,
     /// Certificates in PEM that replace the system's roots.
     pub ca_pem: Option<String>,
-    /// The entry that searches for users and groups.
+    /// The DN as which Cairn binds to search for users and groups.
     pub bind_dn: String,
     /// Where to search for users.
     pub user_base: String,

@@ -36,13 +36,14 @@ pub struct StandbyStatus {
     pub term: u64,
     /// The URL of the other site.
     pub peer: String,
-    /// The standby has everything that the primary had this long ago. During the first copy, the time since the copy began.
+    /// The standby's lag: it has everything that the primary had this many seconds ago. During the first copy, the time since
+    /// that copy began.
     pub lag_seconds: u64,
     /// Whether the standby has yet to finish its first complete copy.
     pub first_copy: bool,
     /// Why the standby does not catch up.
     pub problem: Option<String>,
-    /// How long this site keeps data that changes from the primary have replaced.
+    /// How long this site, as a standby, keeps the data that the primary's changes have overwritten or deleted.
     pub keep_seconds: u64,
     /// The buckets whose first copy to this site is unfinished.
     pub incomplete: Vec<String>,
@@ -52,7 +53,8 @@ pub struct StandbyStatus {
     pub unsent: Vec<UnsentSnapshot>,
 }
 
-/// A snapshot of a bucket with unsent writes, from before this site became a standby again.
+/// A snapshot that a former primary took of a bucket before it became the standby. It keeps the writes that the other site never
+/// received.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnsentSnapshot {
     /// The name of the bucket.
@@ -75,7 +77,8 @@ pub struct AllowRequest {
     pub own_url: String,
     /// CA certificates for verifying the standby.
     pub ca_pem: Option<String>,
-    /// How long this site, as a standby, keeps data that changes from the primary have replaced. The default is seven days.
+    /// How long this site, as a standby, keeps the data that the primary's changes have overwritten or deleted. The default is
+    /// seven days.
     pub keep_seconds: Option<u64>,
 }
 
@@ -89,7 +92,8 @@ pub struct FollowRequest {
     pub url: Option<String>,
     /// CA certificates for verifying the primary. Allowed only together with `token`.
     pub ca_pem: Option<String>,
-    /// How long this site keeps data that changes from the primary have replaced. Needs a token. The default is seven days.
+    /// How long this site keeps the data that the primary's changes have overwritten or deleted. Allowed only together with
+    /// `token`. The default is seven days.
     pub keep_seconds: Option<u64>,
     /// Returns the plan for making this fenced site the standby, and changes nothing. Not allowed with a token.
     pub dry_run: bool,
@@ -132,6 +136,6 @@ pub struct StandbySettings {
     pub url: Option<String>,
     /// CA certificates for verifying it.
     pub ca_pem: Option<String>,
-    /// How long this site keeps data that changes from the primary have replaced.
+    /// How long this site, as a standby, keeps the data that the primary's changes have overwritten or deleted.
     pub keep_seconds: Option<u64>,
 }

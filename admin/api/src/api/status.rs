@@ -1,5 +1,5 @@
-//! The cluster status: redundancy of data and metadata, capacity and usage. A value that is not known yet counts as not
-//! redundant.
+//! The cluster status: redundancy of data and metadata, capacity and usage. While their redundancy is not known yet, data and
+//! metadata are reported as not redundant.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ pub struct ClusterStatus {
     pub stored: Usage,
     /// All registered nodes.
     pub nodes: Vec<Node>,
-    /// All drives that have not been removed, or replaced and rebuilt.
+    /// All drives, except those that were removed, and replaced ones whose chunks have all been rebuilt.
     pub drives: Vec<Drive>,
     /// The progress of the repair daemon.
     pub repair: RepairStatus,
@@ -100,7 +100,7 @@ pub struct DataRedundancy {
     pub bytes_in_backup: u64,
     /// Stripes that cannot be read until unreachable drives return.
     pub stripes_unreachable: u64,
-    /// Stripes that have fewer or more data chunks than their profile specifies, and at least its parity.
+    /// Stripes whose number of data chunks differs from their profile's, but that have at least as many parity chunks.
     pub stripes_narrow: u64,
     /// Stripes with a chunk outside the drive class of their profile.
     pub stripes_misplaced: u64,
@@ -191,7 +191,7 @@ pub struct Usage {
 /// How full the cluster is.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Capacity {
-    /// The state of the fullest drive; also `full` while `full_nodes` is not empty.
+    /// The state of the fullest drive, or `full` if `full_nodes` is not empty.
     pub state: Fullness,
     /// Whether too few drives have space for a new stripe of STANDARD.
     pub data_refused: bool,

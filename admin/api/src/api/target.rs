@@ -47,9 +47,11 @@ pub struct PutTargetRequest {
     pub kind: TargetKind,
     /// Its address, without credentials.
     pub url: String,
-    /// The account whose buckets may use it. The default is that of the replaced target, or the default account.
+    /// The account whose buckets may use it. If omitted, an existing target keeps its account, and a new one gets the default
+    /// account.
     pub account: Option<String>,
-    /// The only local buckets that may use it, or `*` for all of the account. The default is that of the replaced target, or `*`.
+    /// The local buckets that may use it, or `*` for all buckets of the account. If omitted, an existing target keeps its list,
+    /// and a new one gets `*`.
     #[serde(default)]
     pub buckets: Vec<String>,
     /// The access key for S3, or the user name for NATS or Kafka.

@@ -88,7 +88,7 @@ pub struct TraceRecord {
     pub status: u16,
     /// The code of the error response.
     pub error_code: Option<String>,
-    /// Why the request, or a part of it, was denied. The client may have been told less.
+    /// Why the request, or a part of it, was denied. This can be more detailed than the error that the client received.
     pub reason: Option<String>,
     /// The action to which `reason` refers. It is present only if policies have denied the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -128,13 +128,11 @@ impl TraceRecord {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StatusFilter(core::ops::RangeInclusive<u16>);
 
-/// The text is not a [`StatusFilter`].
 #[derive(Debug, thiserror::Error)]
 #[error("expected a status such as 403, or a class such as 5xx")]
 pub struct InvalidStatusFilter;
 
 impl StatusFilter {
-    /// Whether it selects this status.
     pub fn matches(&self, status: u16) -> bool {
         self.0.contains(&status)
     }

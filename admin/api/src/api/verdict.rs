@@ -1,4 +1,4 @@
-//! The verdict on the safety of the data. The responding node decides it, and everything else only displays it.
+//! The verdict on the safety of the data. The responding node computes it; the CLI and the console only display it.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,8 @@ pub struct Verdict {
     pub needs_attention: bool,
     /// What was found, worst first.
     pub findings: Vec<SafetyFinding>,
-    /// How many failures the object data survives. If there is no data, `drives` is the tolerance of STANDARD.
+    /// How many failures the object data survives. If there is no data yet, `drives` is the number that the STANDARD profile
+    /// tolerates.
     pub data: SafetyMargin,
     /// How many failures the metadata and its quorum survive.
     pub metadata: SafetyMargin,
@@ -47,12 +48,12 @@ pub enum Protection {
 display_as_json!(Protection);
 
 impl Protection {
-    /// Those of this release.
+    /// The protections that this release knows.
     pub const ALL: [Self; 5] = [Self::Backup, Self::Replication, Self::Scrub, Self::Certificate, Self::Standby];
 }
 
-/// A protection, such as the backup, that has lapsed by exceeding its threshold. The texts contain no secret, no object key and
-/// no error of another server.
+/// A protection that has lapsed: for example, the backup has been behind for longer than its threshold. The texts contain no
+/// secret, no object key and no error message from another server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Lapse {
     /// What it is about.
@@ -97,7 +98,7 @@ pub struct SafetyMargin {
     pub drives: Option<i32>,
     /// Nodes.
     pub nodes: Option<u8>,
-    /// The number of zones that can fail; null if unknown, or if there is only one zone.
+    /// Zones; also null if there is only one zone.
     pub zones: Option<u8>,
 }
 
@@ -114,7 +115,8 @@ pub struct SafetyFinding {
     pub remedy: Option<String>,
     /// The id of the down node or failed drive that the finding is about, if any.
     pub subject: Option<String>,
-    /// Whether the finding normally results from a node or drive failure. A summary that names the failure can omit the finding.
+    /// Whether the finding is a usual consequence of a node or drive failure, so that a summary which names that failure can omit
+    /// it.
     pub is_effect: bool,
 }
 
@@ -164,7 +166,7 @@ pub enum FindingKind {
     ReadOnly,
     /// A standalone server has so few drives left that it writes new data with less parity than its profile.
     ReducedWrites,
-    /// A standalone server would stop writing if half of its drives failed.
+    /// A standalone server has no usable witness, so it would stop writing if half of its drives failed.
     NoWitness,
     /// A kind that a later release has added.
     #[serde(other)]
@@ -172,7 +174,6 @@ pub enum FindingKind {
 }
 
 impl SafetyFinding {
-    /// A finding without a remedy or a subject.
     pub fn new(kind: FindingKind, level: SafetyLevel, message: String) -> Self {
         Self { kind, level, message, remedy: None, subject: None, is_effect: false }
     }
@@ -227,7 +228,7 @@ impl ClusterStatus {
         self.verdict.clone().unwrap_or_default()
     }
 
-    /// Sets the verdict, and the older fields that repeat parts of it.
+    /// Sets the verdict, and also the fields that repeat parts of it for older clients.
     pub fn set_verdict(&mut self, verdict: Verdict) {
         self.fully_redundant = verdict.level.is_healthy();
         self.reasons = verdict.problems();

@@ -1,7 +1,7 @@
 //! Chooses the next node for a command among those that respond.
 //!
-//! A node that hangs still accepts connections, so it is detected by a liveness probe and not by the command's own request. That
-//! request may take minutes, and if it changes something it must not be sent to a node that might execute it later.
+//! A node that hangs still accepts connections, so each node is first checked with a liveness probe. A timeout on the command's
+//! own request would not do: that request may take minutes, and a hung node might still execute it after the client has moved on.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use futures::future::select_ok;
 
 use super::{ClientError, HttpRequest, Target};
 
-/// How long the first target has before the others are probed too.
+/// How long the first target may take to answer its probe before the others are probed too.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// How long a command waits for any node to respond.
@@ -59,7 +59,7 @@ impl<'t> Failover<'t> {
     }
 }
 
-/// Any HTTP response counts: a node that is starting returns 503, and may still have a report.
+/// Succeeds on any HTTP response, even an error: a node that is starting returns 503, but may still be able to report its state.
 async fn probe(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     HttpRequest { path: "/health/live".to_owned(), timeout, ..HttpRequest::default() }
         .send(target, None)

@@ -10,7 +10,7 @@ pub async fn check_health(endpoint: &str, trust: Trust, live: bool, timeout: Dur
     let target = Target { endpoint: endpoint.to_owned(), access_key, secret_key, session_token: None, trust };
     let path = if live { "/health/live" } else { "/health/ready" }.to_owned();
     let (status, body) = HttpRequest { path, timeout, ..HttpRequest::default() }.send(&target, None).await?;
-    // Some other servers respond with 200 to every path.
+    // Check the body too: the endpoint may be some other server that responds with 200 to every path.
     if status.is_success() && matches!(body.trim_ascii(), b"live" | b"ready") {
         Ok(())
     } else {

@@ -15,11 +15,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[serde(rename_all = "PascalCase")]
 pub struct TemporaryCredentials {
     version: u32,
-    /// The access key.
     pub access_key_id: String,
-    /// The secret key.
     pub secret_access_key: String,
-    /// The session token.
     pub session_token: String,
     /// The expiry time in RFC 3339 format.
     pub expiration: String,
@@ -46,7 +43,8 @@ pub async fn login(
         .ok_or_else(|| ClientError::from_response(endpoint, response.status(), response.body()))
 }
 
-/// The values contain no character that XML escapes, or that a shell interprets within quotes.
+/// Extracts the credentials from an STS response. It accepts only values that need no XML unescaping, and that are safe to print
+/// within shell quotes.
 fn parse(xml: &str) -> Option<TemporaryCredentials> {
     let element = |name: &str| {
         let (value, _) = xml.split_once(&format!("<{name}>"))?.1.split_once('<')?;

@@ -1,4 +1,4 @@
-//! The warnings that a status gives rise to, and what an operator can do about each problem in it.
+//! Derives warnings from the cluster status, and advice on what an operator can do about each problem.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +18,12 @@ pub const ADD_DRIVE: &str = "`cairn drive add DIR` (DIR is an empty directory on
 
 pub const RESUME_REPAIR: &str = "Repair is paused: run `cairn repair resume`.";
 
-/// The remedies, causes before consequences.
+/// What an operator should do about the problems in `status`. Remedies for causes come before those for their consequences.
 pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let verdict = status.verdict();
     let finding = |kind: FindingKind| verdict.findings.iter().find(|it| it.kind == kind);
-    // A broken link makes healthy nodes and drives look failed. In that case, count only those that a finding names.
+    // If running nodes cannot reach each other, healthy nodes and drives look failed. In that case, give remedies only for those
+    // that are the subject of a finding.
     let is_at_fault = |id: &String| {
         finding(FindingKind::BrokenLink).is_none() || verdict.findings.iter().any(|it| it.subject.as_ref() == Some(id))
     };
@@ -33,7 +34,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         .filter(|node| is_at_fault(&node.id))
         .map(|node| for_node(status, node))
         .collect();
-    // The other remedies would be refused.
+    // A read-only server would refuse the commands in all other remedies, so give only the one that makes it writable.
     if let Some(remedy) = finding(FindingKind::ReadOnly).and_then(|it| it.remedy.clone()) {
         return vec![remedy];
     }
@@ -138,8 +139,8 @@ fn node_option(drive: &Drive) -> String {
     drive.address.as_ref().map_or_else(String::new, |_| format!(" --node {}", drive.node))
 }
 
-/// Advice for moving a working drive's data to a new disk. The operator must keep the geometry, because the drain would be
-/// refused with a wider one.
+/// Advice for moving a working drive's data to a new disk. `cairn drive add` may offer a wider geometry. The operator must
+/// decline it, or too few drives would remain for the drain.
 pub fn for_moving(drive: &Drive) -> String {
     format!("run {}, keep the geometry, and run `cairn drive drain {}`", add_command(drive), drive.id)
 }
@@ -149,7 +150,7 @@ fn add_command(drive: &Drive) -> String {
     format!("`cairn drive add DIR{}` (DIR is an empty directory on a new disk)", node_option(drive))
 }
 
-/// Commands name a drive by its id, because a path may need quotes or match several drives.
+/// The command that replaces `drive`. It names the drive by id, because a path may need quotes or match several drives.
 pub fn replace_command(drive: &Drive) -> String {
     format!("`cairn drive replace {} DIR{}` (DIR is an empty directory on a new disk)", drive.id, node_option(drive))
 }
@@ -256,8 +257,8 @@ pub fn metadata_advice(status: &ClusterStatus) -> Vec<String> {
     by_node(status, MetadataLocation::advice).into_iter().chain(quorum_advice(status)).collect()
 }
 
-/// Warns if a number of drive failures that the metadata survives can still stop the cluster. Survival counts complete logs, but
-/// a voter stops as soon as it cannot write all copies of its log.
+/// Warns if the cluster can be stopped by drive failures that, according to the verdict, the metadata survives. The verdict only
+/// requires that a complete log remains, but a voter stops once it has too few drives to write all copies of its log.
 fn quorum_advice(status: &ClusterStatus) -> Option<String> {
     let failures_to_stop = |node: &Node| {
         let location = node.metadata.as_ref()?;

@@ -62,7 +62,8 @@ pub fn data_summary(data: &DataBackupStatus) -> String {
         parts.push(format!("{}{} to upload", if data.sweeping { "about " } else { "" }, bytes(data.backlog_bytes)));
     }
     parts.push(format!("{} at the location", bytes(data.stored_bytes)));
-    // Mention deleted data only above 10%: tables of contents and authentication tags alone count as a few percent.
+    // Mention deleted data only above 10%: `deleted_bytes` includes the packs' tables of contents and authentication tags, so it
+    // is a few percent even if nothing was deleted.
     if data.deleted_bytes > data.stored_bytes / 10 {
         parts.push(format!("{} of that is deleted data, kept for restore points", bytes(data.deleted_bytes)));
     }

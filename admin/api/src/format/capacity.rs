@@ -35,10 +35,11 @@ pub fn usable_bytes(status: &ClusterStatus) -> Option<u64> {
     status.classes.get("STANDARD")?.usable_bytes
 }
 
-/// The free space that STANDARD cannot use. Up to 5% is not reported, because even equal drives leave a little.
+/// The free space that STANDARD cannot use, because it is on too few drives for a stripe. `None` if it is at most 5% of all free
+/// space: even drives of equal size leave a little.
 pub fn stranded_bytes(status: &ClusterStatus) -> Option<u64> {
     let standard = status.classes.get("STANDARD")?;
-    // Report no stranded space while a drive has failed, because the remedy then is to restore that drive.
+    // A failed drive can strand space on the others. Do not report that, because the remedy is to restore the drive.
     let is_complete = status.drives.iter().all(|drive| !drive.has_failed());
     standard.stranded_bytes.filter(|stranded| is_complete && *stranded > standard.free_bytes / 20)
 }

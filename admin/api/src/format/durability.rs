@@ -46,7 +46,8 @@ pub fn pending_loss(status: &ClusterStatus) -> Option<String> {
     {
         return None;
     }
-    // Repair sets `hold_reason` only after the grace period, so check the verdict as well.
+    // Do not announce a loss that repair will refuse to declare. Repair reports such a refusal in `hold_reason` only after the
+    // grace period, so also check whether the verdict says that too many drives have failed.
     if failed == 0 || status.repair.hold_reason.is_some() || status.verdict().level == SafetyLevel::MayBeUnreadable {
         return None;
     }

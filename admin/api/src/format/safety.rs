@@ -101,7 +101,7 @@ pub fn sentence(status: &ClusterStatus) -> String {
     }
 }
 
-/// The lines of a startup banner. They omit what is normal just after a start.
+/// The findings that a startup banner shows. It omits those that are normal just after a start.
 pub fn banner_lines(verdict: &Verdict) -> impl Iterator<Item = String> {
     use FindingKind::{BelowProfile, DriveFailed, NoParity, ReducedWrites, SharedDisk};
     let lacks_drives = verdict.findings.iter().any(|it| it.kind == ReducedWrites);

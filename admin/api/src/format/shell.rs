@@ -2,7 +2,7 @@
 
 use core::fmt::Write as _;
 
-/// Quotes a word for a shell. Hidden characters need the `$'...'` form of bash and zsh.
+/// Quotes a word for a shell. Characters for which [`is_hidden`] is true are escaped in the `$'...'` form of bash and zsh.
 pub fn quote(word: &str) -> String {
     if !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"%+,-./:=@_".contains(&byte)) {
         return word.to_owned();

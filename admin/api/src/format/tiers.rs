@@ -5,7 +5,8 @@ use crate::api::profile::ClassUsage;
 use crate::api::status::ClusterStatus;
 use crate::format::{counted, counted_phrase};
 
-/// The command that applies the profiles. It covers every bucket, because a stripe's row does not name its buckets.
+/// Advice for re-encoding stripes according to their profiles. It tells the operator to do so for every bucket, because a
+/// stripe's row does not say which buckets use it.
 pub const APPLY_PROFILES: &str =
     "`cairn profile apply BUCKET CLASS` (BUCKET is each one in `cairn bucket ls`, and CLASS is its storage class)";
 

@@ -25,7 +25,7 @@ const SECRET_FILE_BYTES_MAX: u64 = 4096;
 #[derive(Debug, Default)]
 pub struct Names {
     pub buckets: BTreeSet<String>,
-    /// As returned by [`Self::identity`].
+    /// Keys of the form `KIND NAME`, as [`Self::identity`] builds them.
     identities: BTreeSet<String>,
     keys: BTreeSet<String>,
 }

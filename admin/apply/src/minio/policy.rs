@@ -38,15 +38,15 @@ const ALLOWED_TOGETHER: [(&str, &str); 7] = [
     ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
     ("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging"),
     ("s3:ListBucket", "s3:ListBucketVersions"),
-    // If the resource is a bucket, `s3:ListAllMyBuckets` lists only that bucket.
+    // The statement's resources limit this action: a listing shows only the buckets that they match.
     ("s3:ListBucket", "s3:ListAllMyBuckets"),
 ];
 
-/// The actions that set ACLs, and so can make data public. In MinIO, making data public requires `s3:PutBucketPolicy` on the
-/// bucket.
+/// The actions that set ACLs, and so can make data public. In MinIO, only `s3:PutBucketPolicy` can do that, so the translation
+/// denies these actions wherever the original does not allow that one.
 const ACL_WRITES: [&str; 3] = ["s3:PutBucketAcl", "s3:PutObjectAcl", "s3:PutObjectVersionAcl"];
 
-/// If a request lacks one of these condition keys, MinIO compares an empty string.
+/// Condition keys that MinIO evaluates as an empty string if the request lacks them. Cairn treats them as absent.
 const NEVER_ABSENT: [&str; 3] = ["aws:Referer", "aws:UserAgent", "s3:versionid"];
 
 /// The condition keys of MinIO that can have several values in Cairn.
@@ -69,7 +69,7 @@ pub fn statements(document: &Value) -> &[Value] {
     list(&document["Statement"])
 }
 
-/// Fails with the reason why the server would refuse the document.
+/// Builds a policy document from `statements`. Fails, with the reason, if the server would refuse it.
 pub fn document(statements: &[Value]) -> Result<Value, String> {
     let document = json!({"Version": "2012-10-17", "Statement": statements});
     let parsed = Policy::parse(&document.to_string(), PolicyKind::Identity, EntityId::DEFAULT_ACCOUNT, |_| {});
@@ -89,8 +89,8 @@ pub fn is_predefined(name: &str, original: &Value) -> bool {
         && PREDEFINED.iter().any(|(known, expected)| *known == name && actions.iter().eq(expected.iter()))
 }
 
-/// Returns the bucket of a resource `BUCKET/*`, which in MinIO also matches the bucket itself. `None` if the name has a wildcard
-/// other than a final `*`, because the result could then match object keys.
+/// For a resource `BUCKET/*`, returns `BUCKET`, because in MinIO that resource also matches the bucket itself. `None` if `BUCKET`
+/// has a wildcard other than a final `*`: as a resource of its own, it could then match additional object keys.
 fn bucket_of(resource: &str) -> Option<&str> {
     resource.strip_suffix("/*").filter(|bucket| !bucket.trim_end_matches('*').contains(['/', '*', '?']))
 }
@@ -127,7 +127,8 @@ fn with_denials(mut statement: Value) -> Vec<Value> {
             None => BTreeSet::from(["*".to_owned()]),
         };
     } else if !allows {
-        // A wildcard in a bucket name also matches keys. That is safe in a Deny, unlike in an Allow.
+        // Extend the Deny to the bucket of each `BUCKET/*`, as MinIO does. A wildcard in the bucket's name then also matches
+        // keys, but denying too much is safe.
         let resources = resources.unwrap_or_else(|| vec!["*".to_owned()]);
         let buckets = resources
             .iter()
@@ -155,7 +156,8 @@ fn with_denials(mut statement: Value) -> Vec<Value> {
     [statement].into_iter().chain(denials).collect()
 }
 
-/// The result of a condition when its key is absent, or `None` if an empty string gives the same result.
+/// Compares Cairn, for which a condition key is absent, with MinIO, which evaluates it as an empty string. Returns Cairn's result
+/// of the condition if the two differ, and otherwise `None`.
 fn differing_result(operator: &str, values: &Value) -> Option<bool> {
     if operator == "Null" {
         return Some(values.to_string().contains("true"));
@@ -229,7 +231,7 @@ fn restrict_local_users(mut statement: Value) -> Vec<Value> {
         return vec![statement, local];
     }
     if statement["Condition"].to_string().contains(KEY) {
-        // This condition never holds in MinIO.
+        // The statement requires the key to be absent, but MinIO always sets it. So the statement never applied, and is dropped.
         if statement["Condition"]["Null"][KEY].to_string().contains("true") {
             return Vec::new();
         }
@@ -238,8 +240,8 @@ fn restrict_local_users(mut statement: Value) -> Vec<Value> {
     vec![statement]
 }
 
-/// A warning for a policy that tests `aws:SourceIp`. MinIO trusts the forwarding headers of any peer. By default Cairn uses the
-/// proxy's own address, which is often in an allowed private network.
+/// A warning for a policy that tests `aws:SourceIp`. Behind a proxy, MinIO takes the client's address from the forwarding
+/// headers. By default Cairn uses the proxy's address, which the policy often allows, so that every client would pass.
 pub fn proxy_note(original: &Value) -> Option<String> {
     let note = "aws:SourceIp from forwarding headers; behind a proxy, set --trusted-proxies, or every client has the proxy's address";
     original.to_string().contains("\"aws:SourceIp\"").then(|| note.to_owned())
@@ -250,8 +252,8 @@ pub fn translate_bucket_policy(original: &Value) -> Result<Value, String> {
     let mut checked = statements(original).to_vec();
     checked.iter_mut().try_for_each(translate_conditions)?;
     let mut translated: Vec<_> = checked.into_iter().flat_map(with_denials).collect();
-    // MinIO applies the policy only to anonymous requests. Omit that condition if every statement is public: users then gain no
-    // extra access, and `mc anonymous` recognizes only unmodified statements.
+    // To keep the policy from applying to users, add the condition that the caller is anonymous. Omit it if every statement
+    // allows everyone: users then gain nothing, and `mc anonymous` recognizes only statements without it.
     let is_public = |statement: &Value| {
         let is_everyone = texts(&statement["Principal"]).chain(texts(&statement["Principal"]["AWS"])).eq(["*"]);
         let tests_caller = statement.to_string().replace(S3_ARN_PREFIX, "").contains("aws:");
@@ -273,7 +275,7 @@ pub fn translate(original: &Value, notes: &mut Vec<String>) -> Result<Vec<Value>
     }
     let mut translated = Vec::new();
     for (number, statement) in (1..).zip(statements(original)) {
-        // MinIO's user id is the user's name.
+        // In MinIO, `aws:userid` is the user's name, so use the variable that has this value in Cairn.
         let text = statement.to_string().replace("${aws:userid}", "${aws:username}");
         let Ok(Value::Object(mut members)) = text.parse() else {
             return Err(format!("statement {number} is malformed"));
@@ -316,7 +318,8 @@ pub fn translate(original: &Value, notes: &mut Vec<String>) -> Result<Vec<Value>
     Ok(translated)
 }
 
-/// The patterns of each list that a pattern of the other list covers. Patterns that only overlap are dropped.
+/// Approximates the intersection of two lists of wildcard patterns: keeps each pattern that some pattern of the other list covers
+/// entirely. Patterns that overlap only in part are dropped, so the result never matches too much.
 fn common_patterns<'a>(left: &'a Value, right: &'a Value) -> BTreeSet<&'a str> {
     let covers = |wide: &str, narrow: &str| wide.strip_suffix('*').map_or(wide == narrow, |it| narrow.starts_with(it));
     let covered = |narrow, wide| texts(narrow).filter(move |narrow| texts(wide).any(|wide| covers(wide, narrow)));

@@ -86,7 +86,8 @@ async fn check(cx: &Context<'_>, principal: &str, action: &str, resource: &str) 
         context,
     };
     let decision = cx.admin(endpoints::CHECK_ACCESS, &request).await?;
-    // Omit the details if the principal names an account: the other pages show only the login's own account.
+    // If the principal belongs to another account, omit the details: they would load and link to identities of the same name in
+    // the user's own account.
     let details = match (Source::of(&decision.reason), account) {
         (_, Some(_)) => html! {},
         (Some((number, source)), None) => deciding_statement(cx, &decision, number, source).await,
@@ -121,7 +122,8 @@ enum Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Reads `statement NUMBER (SID) of POLICY allows it`. A `Sid` can be any text, so the policy is read from the end.
+    /// Parses a decision's reason, `statement NUMBER (SID) of POLICY allows
+    /// it`, into the number and the policy. `SID` can be any text, so `POLICY` is matched from the end.
     fn of(reason: &'a str) -> Option<(usize, Self)> {
         let words: Vec<_> = reason.split(' ').collect();
         let ["statement", number, rest @ .., _, "it"] = &words[..] else { return None };

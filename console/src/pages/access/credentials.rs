@@ -76,8 +76,8 @@ fn temporary_card(cx: &Context<'_>) -> Markup {
     )
 }
 
-/// Shows the login's temporary credentials. The route is a POST to protect the secret: responses to GET are compressed, and other
-/// sites can request them.
+/// Shows the login's temporary credentials. This is a POST to protect the secret: other sites can trigger a GET, and its response
+/// is compressed, so that its length could leak the secret (the BREACH attack).
 pub async fn reveal_temporary(cx: &Context<'_>) -> Result<Reply> {
     // Never show the secret of a permanent key, or a stolen cookie would give access after the login has ended.
     let token = cx.login.session_token().ok_or_else(|| Error::invalid("this login has no temporary credentials"))?;

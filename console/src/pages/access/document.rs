@@ -166,7 +166,7 @@ fn resource(arn: &str) -> Markup {
     };
     match path.split_once('/') {
         None if path == "*" => html! { "all buckets and objects" },
-        // A wildcard also matches slashes.
+        // A wildcard also matches slashes, so one in the bucket's name can match objects as well as buckets.
         _ if path.split('/').next().is_some_and(|bucket| bucket.contains(['*', '?'])) => {
             html! { "buckets and objects that match " (code(path)) }
         }

@@ -27,7 +27,8 @@ pub fn allowing(action: &str, resource: &str) -> String {
     grant::document(&[json!({"Effect": "Allow", "Action": action, "Resource": resource})])
 }
 
-/// The first text of a new policy: from the fields of [`templates`], or from the explanation of a denial.
+/// The initial text of a new policy: the grant that was chosen in the [`templates`] form, or an Allow for the action and resource
+/// of a denied request, or else nothing.
 fn draft(cx: &Context<'_>) -> Result<String> {
     if let Some(bucket) = cx.optional("bucket") {
         return Ok(Scope::parse(bucket.trim()).map_err(Error::invalid)?.policy(fields::access(cx)?));

@@ -81,7 +81,7 @@ fn list_card(title: &str, add: Markup, empty: &str, rows: Vec<(Markup, Markup)>)
 }
 
 impl View<'_> {
-    /// Nothing unless the user may perform `action`.
+    /// A button that opens the dialog at `url`. It is omitted unless the user may perform `action`.
     fn button(&self, action: &str, url: Url, classes: &str, label: Markup) -> Markup {
         html! { @if may(self.cx, self.target.kind, action) { (ui::dialog_button(url, classes, label)) } }
     }

@@ -100,7 +100,7 @@ pub async fn create(cx: &Context<'_>) -> Result<Reply> {
     Ok(reveal(cx, &format!("Created a key for {target}."), key))
 }
 
-/// The only place where a secret key is shown.
+/// Shows a new access key and its secret. The console shows the secret of a permanent key nowhere else.
 pub fn reveal(cx: &Context<'_>, message: &str, key: &NewKey) -> Reply {
     Reply::dialog(
         "Save the secret key",

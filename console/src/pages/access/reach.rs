@@ -1,6 +1,7 @@
 //! Which objects a user, group or role can reach through its policies and those of its groups.
 //!
-//! Bucket policies and ACLs are left out, to avoid reading every bucket and object. Each page says so with [`caveat`].
+//! Bucket policies and ACLs are not considered, because that would mean reading every bucket and object. Each page that shows the
+//! result says so with [`caveat`].
 
 mod summary;
 
@@ -17,8 +18,8 @@ use crate::error::{Error, Result};
 use crate::ui::{self, Tone, text};
 use crate::url::url;
 
-/// The limits on the requests and policy bytes for one page. They suffice for a list in which each user has its own group and its
-/// own policy.
+/// Limits on the admin API requests and the policy text that are read for one page. They suffice for a full page of 50 users,
+/// each with its own group and its own policy.
 const REQUESTS_MAX: usize = 150;
 const POLICY_BYTES_MAX: usize = 2 << 20;
 
@@ -32,7 +33,8 @@ pub struct Reader<'a> {
     policies: BTreeMap<String, Summary>,
     requests: usize,
     policy_bytes: usize,
-    /// An error that further requests would probably get too, perhaps after a timeout. Once it is set, they fail at once.
+    /// The last server error. Further requests would probably fail the same way, each after a timeout, so they return this error
+    /// at once.
     outage: Option<Error>,
 }
 
@@ -54,12 +56,12 @@ impl<'a> Reader<'a> {
         result
     }
 
-    /// The content of a cell in a list.
+    /// Renders the objects that `identity` can access, shortened for a table cell.
     pub async fn cell(&mut self, identity: &Identity) -> Markup {
         render(&self.with_groups(identity).await, ROW_ENTRIES_MAX)
     }
 
-    /// The card on the page of an identity.
+    /// Renders the objects that `identity` can access, as a card for its own page.
     pub async fn card(&mut self, identity: &Identity) -> Markup {
         let summary = self.with_groups(identity).await;
         ui::card("Access to objects", html! {}, html! { (render(&summary, ENTRIES_MAX)) (caveat(self.cx)) })
@@ -163,7 +165,8 @@ fn items(entries: &Entries, is_denial: bool, entries_max: usize) -> Markup {
     }
 }
 
-/// The verbs as text. A denial that does not cover versions is marked, because a request with a version id evades it.
+/// Joins the verbs into text. If a denial of reading or deleting does not cover versions, the text says so, because a request
+/// with a version id evades that denial.
 fn words(verbs: &BTreeSet<Verb>, is_denial: bool) -> String {
     let word = |verb: &Verb| match verb {
         Verb::Read if is_denial && !verbs.contains(&Verb::ReadVersions) => Some("read (except by version)"),

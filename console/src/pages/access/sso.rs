@@ -31,7 +31,7 @@ pub async fn list(cx: &Context<'_>) -> Result<Reply> {
     let listed = cx.admin(endpoints::LIST_PROVIDERS, &ListProvidersRequest { after: after.map(str::to_owned) }).await?;
     let actions = html! {
         @if cx.may(MANAGE_SSO) {
-            // A cluster has one directory.
+            // A cluster can have only one LDAP directory.
             @if !listed.providers.iter().any(is_ldap) {
                 (ui::dialog_button(url!("sso-ldap"), "", html! { (icon("plus")) "Add LDAP" }))
             }
@@ -88,7 +88,7 @@ async fn edited_provider(cx: &Context<'_>) -> Result<IdentityProvider> {
     Ok(provider)
 }
 
-/// A link with the parameters of [`edited_provider`].
+/// The URL of a form that edits `provider`. It carries the name and revision that [`edited_provider`] checks.
 fn form_url(route: &'static str, provider: &IdentityProvider) -> Result<Url> {
     Ok(url!(route, name = provider.name, revision = revision(provider)?))
 }

@@ -24,7 +24,7 @@ pub fn plural(kind: Kind) -> &'static str {
     ["Users", "Groups", "Roles", "Policies"][kind as usize]
 }
 
-/// Whether to offer an `iam:` action, in which `{}` stands for the kind: `"Attach{}Policy"`.
+/// Whether the user may perform the `iam:` action, in whose name `{}` stands for `kind`, as in `"Attach{}Policy"`.
 pub fn may(cx: &Context<'_>, kind: Kind, action: &str) -> bool {
     cx.may(&format!("iam:{}", action.replace("{}", singular(kind))))
 }

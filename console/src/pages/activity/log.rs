@@ -1,4 +1,5 @@
-//! The operation log, newest first. The API reads only forwards, so a page is collected from windows of entries that move backwards.
+//! The operation log, newest first. The API reads only forwards, so a page is built by reading a window of entries, then the
+//! window before it, and so on.
 
 use cairn_admin_api::api::log::{LogChange, LogOutcome, LogRequest};
 use cairn_admin_api::endpoints;
@@ -14,11 +15,11 @@ use crate::url::url;
 
 const ROWS_MAX: usize = 100;
 
-/// The number of entries that the API returns by default.
+/// The size of the first window: the number of entries that the API returns by default.
 const WINDOW_FIRST: u64 = 100;
 
-/// Bounds the API reads for one page, in case a bucket has few operations. Seven reads shrink `WINDOW_FIRST` to one log entry,
-/// which always fits in a response, so every page makes progress.
+/// Bounds the API reads for one page, in case few operations match the filters. A window that does not fit in a response is
+/// halved, so within seven reads the first one shrinks to a single entry, which always fits. Every page thus makes progress.
 const READS_MAX: usize = 12;
 
 const FOLLOW_SECONDS: u32 = 2;
@@ -57,7 +58,7 @@ async fn read(cx: &Context<'_>, bucket: Option<&str>, before: Option<Position>) 
             continue;
         }
         if page.next < until {
-            // The window does not fit in one response.
+            // The response ended before the end of the window. Retry with a smaller window.
             window = (window / 2).min(page.next - page.from).max(1);
             continue;
         }

@@ -17,7 +17,7 @@ use crate::url::{Url, url};
 /// The number of rows that the browser keeps.
 const ROWS_MAX: usize = 200;
 
-/// The nodes filter by `request`. The console applies the other filters, which the trace API does not have.
+/// The filters of the trace. The nodes apply those in `request`; the console applies the others, which the trace API lacks.
 #[derive(Debug)]
 struct Filters<'a> {
     request: TraceRequest,
@@ -41,7 +41,8 @@ impl<'a> Filters<'a> {
     }
 
     fn matches(&self, record: &TraceRecord) -> bool {
-        // Any client can claim the console's user agent, so hide only admin API reads that succeeded or were abandoned.
+        // Hide the console's own status requests. Any client can send the console's user agent, so to keep it from hiding its
+        // actions, hide only reads of the admin API that succeeded or were abandoned.
         let is_console_read = record.user_agent.as_deref() == Some("cairn-console")
             && matches!((record.method.as_str(), record.status), ("GET", 200 | 499))
             && record.path.starts_with(endpoints::PREFIX);
@@ -174,7 +175,7 @@ fn duration(record: &TraceRecord) -> String {
     format!("{:.1} ms", record.duration_micros as f64 / 1000.0)
 }
 
-/// A table row with its details dialog embedded, because the nodes keep a trace record only briefly.
+/// A table row for a request. It embeds the dialog with the details, because the node will soon have discarded the record.
 fn row(record: &TraceRecord) -> Markup {
     let operation = record.operation.as_ref().unwrap_or(&record.method);
     html! {

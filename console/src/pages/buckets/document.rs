@@ -1,4 +1,4 @@
-//! How a list of items is stored in a configuration of S3, and written with the AWS CLI.
+//! How a list of items, such as CORS rules, is stored in a bucket's S3 configuration, and the AWS CLI command that writes it.
 
 use serde_json::{Value, json};
 

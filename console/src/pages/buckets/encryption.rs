@@ -95,8 +95,8 @@ pub async fn save(cx: &Context<'_>) -> Result<Reply> {
             BucketKeyEnabled { (cx.flag("bucket_key")) }
         } }
     };
-    // A PUT without a default encryption keeps the old default, so removing the default needs a DELETE. A rule that blocks SSE-C
-    // is also sent before the DELETE, so that nothing has changed if the server refuses the rule.
+    // Removing the default encryption needs a DELETE, because a PUT without a default keeps the old one. If SSE-C is to be
+    // blocked, send that PUT before the DELETE as well as after it, so that nothing has changed if the server refuses it.
     if algorithm.is_none() {
         if blocked != "NONE" {
             setting::put(cx, bucket, "encryption", document.clone()).await?;

@@ -34,7 +34,7 @@ pub async fn if_visible(cx: &Context<'_>, bucket: &str) -> Result<Option<BucketH
     get(cx, bucket).await.map(Some).or_else(|error| if error.is_denied() { Ok(None) } else { Err(error) })
 }
 
-/// Whether history can restore an object that is overwritten or deleted without leaving a version, as a sentence.
+/// A sentence that tells the user whether history can restore an object that is overwritten or deleted without versioning.
 pub async fn restorability(cx: &Context<'_>, bucket: &str) -> Result<String> {
     let Some(history) = if_visible(cx, bucket).await? else {
         return Ok("An overwritten or deleted object can be restored only if the bucket has history.".to_owned());
@@ -60,7 +60,7 @@ pub async fn list_snapshots(cx: &Context<'_>, history: &BucketHistory) -> Result
     Ok(oldest_first.into_iter().rev().collect())
 }
 
-/// The parameter `name` as a moment of the API.
+/// Parses the request parameter `name` into a moment as the admin API expects it.
 pub fn moment(cx: &Context<'_>, name: &str) -> Result<Option<String>> {
     cx.optional(name).map(|text| parse_moment(text.trim(), cx.site.clock.wall())).transpose().map_err(Error::invalid)
 }
@@ -69,7 +69,7 @@ fn moment_field(name: &'static str, label: &str) -> Field {
     Field::text(name, label).help(MOMENT_HELP)
 }
 
-/// A rewind needs a plan first.
+/// Whether to offer a rewind. Its dialog first shows a plan, which needs `READ_HISTORY`.
 pub fn may_rewind(cx: &Context<'_>) -> bool {
     cx.may(REWIND_BUCKET) && cx.may(READ_HISTORY)
 }

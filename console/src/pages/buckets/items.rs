@@ -1,7 +1,7 @@
 //! Settings that are a list of items: tags, and the rules for lifecycle, CORS, notifications and replication.
 //!
-//! S3 replaces such a list as a whole, so a change has two steps: the fields of one item, and then a review with the command that
-//! writes the resulting list. Every step checks that the list is still the one that the change began with.
+//! S3 replaces such a list as a whole. A change therefore has two steps: a form for one item, and then a review that shows the
+//! command which writes the whole new list. Every step checks that the stored list has not changed since the first.
 
 use maud::{Markup, html};
 use serde_json::Value;
@@ -32,7 +32,7 @@ pub struct ItemList {
     /// The JSON member whose value must be unique among the items.
     pub unique_member: Option<&'static str>,
     pub describe: fn(&Value) -> Markup,
-    /// The consequences of saving an item.
+    /// Renders a warning about the consequences of saving an item, for the review step.
     pub warning: fn(&Value) -> Markup,
     /// Renders the form fields for an item. The argument is null for a new item.
     pub fields: fn(&Value) -> Markup,
@@ -118,7 +118,8 @@ impl<'a> Change<'a> {
         self.index.map_or(&Value::Null, |index| &self.items[index])
     }
 
-    /// The list with the item added, replaced or, for `None`, removed.
+    /// The list after the change: `item` is appended if it is new, and otherwise replaces the item at `index`. `None` removes
+    /// that item.
     fn result(&self, item: Option<Value>) -> Vec<Value> {
         let mut items = self.items.clone();
         items.splice(self.index.map_or(items.len()..items.len(), |index| index..index + 1), item);
@@ -151,7 +152,7 @@ fn reviewed(cx: &Context<'_>) -> Result<Value> {
     Ok(item)
 }
 
-/// Shows the fields of an item. Going back from the review posts the item, so that nothing has to be entered again.
+/// Shows the form for an item. The review step's Back button also leads here, and posts the edited item to fill the form.
 pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     item_dialog(cx, &Change::load(cx).await?, None).await
 }

@@ -1,7 +1,7 @@
 //! The items of a configuration, in the JSON form of the AWS CLI.
 //!
-//! Items are edited as JSON, so a request and its equivalent command are made from the same value, and elements that no form
-//! knows are kept.
+//! Items are edited as JSON, so that the request and its equivalent CLI command are built from the same value, and so that
+//! elements for which the form has no field are preserved.
 
 pub use cairn_s3_client::xml::{from_xml, to_xml};
 use serde_json::{Map, Value};
@@ -11,7 +11,7 @@ pub type Object = Map<String, Value>;
 /// The most JSON values in one item. Parsed JSON can take over a hundred times the memory of its text.
 const ITEM_VALUES_MAX: usize = 1000;
 
-/// The longest member name. It is limited because XML repeats the name of an array for each element.
+/// The longest name of a JSON member. XML repeats an array's name for each element, so a long name would multiply the size.
 const NAME_BYTES_MAX: usize = 64;
 
 /// Whether an item that a client has sent is small enough to be kept and converted to XML.
@@ -38,7 +38,7 @@ pub fn text(value: &Value) -> String {
     }
 }
 
-/// The members of an object, or none.
+/// A copy of the members of an object. It is empty for any other value.
 pub fn members(value: &Value) -> Object {
     value.as_object().cloned().unwrap_or_default()
 }

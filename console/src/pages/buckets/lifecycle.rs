@@ -1,5 +1,5 @@
-//! The lifecycle rules of a bucket. The form cannot edit tags, sizes, dates or transitions after the first, but preserves them in
-//! an existing rule.
+//! The lifecycle rules of a bucket. The form cannot edit tag or size filters, dates, or any transition but the first. It
+//! preserves them in an existing rule.
 
 use cairn_admin_api::format::counted;
 use maud::{Markup, html};

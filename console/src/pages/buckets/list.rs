@@ -21,7 +21,7 @@ use crate::xml::Element;
 
 const PAGE_MAX: usize = 50;
 
-/// What the admin API adds to the listing of S3. A part is `None` if the user may not read it, or if it failed to load.
+/// What the admin API adds to S3's list of buckets. A field is `None` if the user may not read it, or if it failed to load.
 struct Details {
     usage: Option<BTreeMap<String, Bucket>>,
     profiles: Option<Profiles>,
@@ -125,7 +125,8 @@ async fn badges(cx: &Context<'_>, names: &[&str]) -> Result<BTreeMap<String, Mar
     for name in names {
         let badge = match is_known_public(cx, name).await {
             Ok(is_public) => is_public.then(|| ui::badge(Tone::Danger, "Public")),
-            // S3 responds with 503 for a fork that is not complete.
+            // The check fails with 503 if the bucket is a fork that is still being filled. Show that as a badge instead of an
+            // error.
             Err(error) => match history::if_visible(cx, name).await?.and_then(|history| history.job) {
                 Some(job) if job.kind == HistoryJobKind::Fork && error.status == StatusCode::SERVICE_UNAVAILABLE => {
                     Some(ui::badge(Tone::Info, "Fork in progress"))

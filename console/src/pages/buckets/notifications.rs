@@ -47,10 +47,11 @@ const EVENTS: [(&str, &str); 7] = [
     ("s3:ObjectLegalHold:Put", "Legal hold changed"),
 ];
 
-/// Those of `cairn notification add`.
+/// The events that a new rule preselects. They are the same as the defaults of `cairn notification add`.
 const DEFAULT_EVENTS: [&str; 2] = ["s3:ObjectCreated:*", "s3:ObjectRemoved:*"];
 
-/// The XML and CLI names of one of the three rule types. The types have the same effect, and a rule keeps its type.
+/// The names, in XML and in the AWS CLI, of one of S3's three types of notification rule. Cairn treats the types alike, but
+/// editing a rule preserves its type.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct RuleForm {
     xml: &'static str,

@@ -15,7 +15,7 @@ use crate::reply::Reply;
 use crate::ui::{self, Command, Field, Form, Tone};
 use crate::url::url;
 
-/// The version that supports policy variables.
+/// The version of the policy language that supports policy variables.
 pub const VERSION: &str = "2012-10-17";
 
 /// The text of the policy. It is empty if the bucket has none.
@@ -35,7 +35,7 @@ pub fn parse(text: &str) -> Result<Value> {
     text.parse().map_err(|error| Error::invalid(format!("the policy is not valid JSON: {error}")))
 }
 
-/// The text of `policy` with other statements.
+/// The text of `policy` with its statements replaced by `statements`.
 pub fn with_statements(policy: &Value, statements: Vec<Value>) -> String {
     let mut policy = json::members(policy);
     policy.insert("Statement".to_owned(), statements.into());
@@ -52,7 +52,7 @@ fn readable(text: &str) -> String {
     text.parse().ok().filter(|_| !text.contains('\n')).map_or_else(|| text.to_owned(), |policy| indented(&policy))
 }
 
-/// An invalid policy is not public, because the gateway rejects it.
+/// Whether the policy `text` would make the bucket public. False for an invalid policy, which the gateway would reject.
 fn is_public(cx: &Context<'_>, bucket: &str, text: &str) -> bool {
     let parse = |account| Policy::parse(text, PolicyKind::Bucket(bucket), account, |_| {}).ok();
     cx.login.principal.account().and_then(parse).is_some_and(|policy| policy.is_public())

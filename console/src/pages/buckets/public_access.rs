@@ -40,7 +40,7 @@ fn is_set(block: &Element, name: &str) -> bool {
     block.text(name) == Some("true")
 }
 
-/// Considers the policy, the bucket's ACL and the public access block.
+/// Whether S3 reports the bucket as public. That takes into account its policy, its ACL and its public access block.
 async fn is_public(cx: &Context<'_>, bucket: &str) -> Result<bool> {
     Ok(is_set(&setting::get(cx, bucket, "policyStatus").await?, "IsPublic"))
 }
@@ -83,7 +83,7 @@ fn public_warning(bucket: &str, prefix: &str) -> Markup {
     ui::notice(Tone::Danger, text)
 }
 
-/// Confirms a change, and reports whether the bucket is now public if the user may know that.
+/// The reply after a successful change: `message`, followed by whether the bucket is now public, if the user may know that.
 pub async fn done(cx: &Context<'_>, bucket: &str, message: &str) -> Reply {
     Reply::done(match is_public(cx, bucket).await {
         Ok(true) => format!("{message} The bucket is public."),
@@ -133,7 +133,7 @@ pub async fn warning_and_rows(cx: &Context<'_>, bucket: &str) -> (Markup, Markup
     (warning, rows)
 }
 
-/// `policy` is `None` if it could not be read. The policy's row on the settings page reports that error.
+/// The state of the "Public access" row. `policy` is `None` if it could not be read; the policy's own row reports that error.
 fn state(cx: &Context<'_>, bucket: &str, is_public: bool, policy: Option<&Value>) -> State {
     let prefix = policy.and_then(|policy| public_prefix(bucket, policy));
     let description = match (is_public, &prefix) {

@@ -24,7 +24,7 @@ pub async fn usage(cx: &Context<'_>, bucket: &str) -> Result<Bucket> {
     found.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, format!("there is no bucket {bucket}")))
 }
 
-/// The fraction of each quota that is used, and its limit in words.
+/// For each quota of the bucket: the fraction that is used, and the limit as text.
 fn quotas(bucket: &Bucket) -> impl Iterator<Item = (f64, String)> {
     let fraction = |used: u64, limit: u64| if limit == 0 { 1.0 } else { used as f64 / limit as f64 };
     let objects = bucket.versions + bucket.uploads + bucket.upload_parts;
@@ -77,7 +77,7 @@ pub fn size_fields(label: &str, limit: Option<u64>) -> Markup {
     }
 }
 
-/// Reads [`size_fields`].
+/// Reads the submitted [`size_fields`], in bytes.
 pub fn size(cx: &Context<'_>) -> Result<Option<u64>> {
     let unit = UNITS.into_iter().find(|(unit, _)| cx.optional("unit") == Some(unit));
     let (_, factor) = unit.ok_or_else(|| Error::invalid("the unit is unknown"))?;
@@ -94,7 +94,8 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
         .field("--objects", "objects");
     for (field, flag, current) in [("size", "--bytes", quota_bytes), ("objects", "--objects", quota_objects)] {
         if current.is_some() {
-            // Join the commands with `;` instead of `&&`: if both fields are empty, the first command has nothing to set.
+            // An emptied field removes its quota, which needs a separate command. Join it with `;` instead of `&&`, because
+            // `cairn limit set` has nothing to set, and may fail, if both fields are empty.
             command = command.when(field, "", |it| it.words("; cairn limit rm").option("--bucket", bucket).words(flag));
         }
     }

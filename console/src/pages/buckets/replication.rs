@@ -69,7 +69,7 @@ fn target(rule: &Value) -> Option<&str> {
     rule["Destination"]["Bucket"].as_str()?.rsplit(':').next()
 }
 
-/// As in S3, a rule in the old form, without a `Filter`, replicates deletes by default.
+/// Whether a rule replicates deletes. As in S3, a rule in the legacy form, which has no `Filter`, does so by default.
 fn replicates_deletes(rule: &Value) -> bool {
     match rule[DELETES]["Status"].as_str() {
         Some(status) => status == "Enabled",
@@ -144,8 +144,8 @@ fn edit(cx: &Context<'_>, original: &Value) -> Result<Value> {
     json::set(&mut members, "Priority", cx.parse::<i32>("priority")?);
     json::set(&mut members, "Status", Some(status("enabled")));
 
-    // Compare the checkboxes with the edited rule, not the original. A new prefix converts a rule in the old form to one with a
-    // `Filter`, which changes the default for deletes.
+    // Write a status only where the checkbox differs from what the edited rule would do. The original rule is no guide: changing
+    // the prefix of a legacy rule adds a `Filter`, which changes the default for deletes.
     let mut rule = Value::from(members);
     if replicates_deletes(&rule) != cx.flag("deletes") {
         rule[DELETES] = json!({ "Status": status("deletes") });

@@ -14,7 +14,7 @@ use crate::reply::Reply;
 use crate::ui::{self, Field, Tone};
 use crate::url::{Url, url};
 
-/// The only account that can list targets.
+/// Only users of this account can list targets, so a user who sees the list belongs to it.
 const DEFAULT_ACCOUNT: &str = "default";
 
 pub struct RuleTargets {
@@ -60,7 +60,7 @@ impl RuleTargets {
         }
     }
 
-    /// For each target, a link to the details of the delivery, and whether that has a problem.
+    /// For each target of the bucket's rules: a link to the details of its consumer, and a badge if the consumer has a problem.
     pub async fn delivery(&self, cx: &Context<'_>, bucket: &str) -> Markup {
         if !cx.may("cairn:ListConsumers") {
             return html! {};

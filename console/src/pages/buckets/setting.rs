@@ -44,7 +44,8 @@ pub fn cancel_button() -> Markup {
     html! { button.in-dialog type="button" data-close { "Cancel" } }
 }
 
-/// The first step of a change. It changes nothing, and `action` returns the dialog with the result and its command.
+/// The form for the first step of a change. Submitting it changes nothing yet: `action` returns a second dialog, which shows the
+/// effect and the equivalent command.
 pub fn review_form(action: Url, fields: Markup) -> Markup {
     html! {
         form.form method="post" action=(action) {
@@ -72,7 +73,8 @@ pub fn revision(document: &str) -> String {
     blake3::hash(document.as_bytes()).to_hex()[..16].to_owned()
 }
 
-/// S3 cannot write a configuration conditionally, so a change between this check and the write is still overwritten.
+/// Fails if the setting has changed since the edit began. S3 cannot write a configuration conditionally, so a change between this
+/// check and the write is still overwritten.
 pub fn check_revision(cx: &Context<'_>, current: &str) -> Result<()> {
     if cx.required("revision")? == current {
         return Ok(());

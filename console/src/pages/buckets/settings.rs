@@ -51,7 +51,7 @@ async fn rows(cx: &Context<'_>, bucket: &str, card: Card) -> Vec<Markup> {
 
 pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     let bucket = cx.required("bucket")?;
-    // Ignore a denial: a user who may not list the bucket may still read some of its settings.
+    // Check that the bucket exists. Ignore a denial: the user may still be allowed to read some of its settings.
     if let Err(error) = cx.bucket(Method::GET, bucket).query("location", "").send().await
         && !error.is_denied()
     {

@@ -16,7 +16,7 @@ use crate::url::{Url, url};
 
 const ROWS_PER_PAGE: usize = 100;
 
-/// Whether the user can see objects of the catalog in the bucket.
+/// Whether the bucket contains objects of an Iceberg catalog, as far as the user can list them.
 pub(super) async fn is_warehouse(cx: &Context<'_>, bucket: &str) -> bool {
     let request = cx.bucket(Method::GET, bucket).query("list-type", "2").query("max-keys", "1").query("prefix", PREFIX);
     let page = request.query("encoding-type", "url").xml().await;

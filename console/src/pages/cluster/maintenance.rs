@@ -20,7 +20,8 @@ use crate::url::url;
 /// The default of `cairn scrub start`.
 const SCRUB_MIB_PER_SECOND: u64 = 64;
 
-/// A dialog must open within seconds, so the plan of a large cluster covers only its first stripes.
+/// Limits the API pages that are read for a rebalance plan, so that the dialog opens within seconds. On a large cluster, the plan
+/// then covers only the first stripes.
 const REBALANCE_PAGES_MAX: usize = 32;
 
 const REBALANCE_ROWS_MAX: usize = 12;

@@ -15,7 +15,7 @@ use crate::url::url;
 /// With more drives than this, each drive's tile is a small square without text.
 const LARGE_TILES_MAX: usize = 48;
 
-/// With these bounds, a page stays below 150 KB compressed.
+/// The most drives and nodes on one page of the map. They keep the page below 150 KB compressed.
 const PAGE_TILES_MAX: usize = 2400;
 const PAGE_NODES_MAX: usize = 120;
 
@@ -45,8 +45,8 @@ impl<'a> Map<'a> {
 
     pub fn read_only(nodes: &'a [Node], all_drives: &'a [Drive]) -> Self {
         let mut nodes: Vec<_> = nodes.iter().collect();
-        // Sort by name, so that a node's card does not move when the node fails. The status is ordered by S3 endpoint, which can
-        // then become unknown.
+        // Sort by name, so that a node's card does not move when the node fails. The status lists nodes by S3 endpoint, which may
+        // be unknown for a failed node.
         nodes.sort_by_key(|node| (&node.zone, node.name().len(), node.name()));
         let mut drives = BTreeMap::<_, Vec<_>>::new();
         for drive in all_drives {
@@ -91,7 +91,7 @@ impl<'a> Map<'a> {
     /// Renders one page, which begins with the node at position `start`.
     pub fn render(&self, start: usize) -> Markup {
         let widest = self.drives.values().map(Vec::len).max().unwrap_or(1);
-        // A read-only (stale) map has no pager. If not all nodes fit, show the nodes that are down first.
+        // The read-only map, shown without a quorum, has no pager. If not all nodes fit, show those that are down first.
         let mut nodes = self.nodes.clone();
         let count = (PAGE_TILES_MAX / widest).clamp(1, PAGE_NODES_MAX);
         if self.is_read_only && nodes.len() > count {
@@ -181,7 +181,7 @@ impl<'a> Map<'a> {
     }
 }
 
-/// A standalone server has no address.
+/// The node's name or address, or "This server" for a standalone server, which has neither.
 pub fn node_name(node: &Node) -> &str {
     node.name.as_deref().or(node.address.as_deref()).unwrap_or("This server")
 }

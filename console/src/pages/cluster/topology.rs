@@ -74,7 +74,8 @@ pub async fn drain(cx: &Context<'_>) -> Result<Reply> {
     Ok(Reply::done(format!("The drain of {drives} {}.", if plan.undo { "is canceled" } else { "has started" })))
 }
 
-/// The node that serves this request. `status` comes from the repair leader, so it does not identify this node.
+/// The node that serves this request. `status` does not identify it, because the repair leader produces the status, so ask Raft
+/// for the local member id.
 async fn local_node<'a>(cx: &Context<'_>, status: &'a ClusterStatus) -> Result<&'a Node> {
     if let [node] = &status.nodes[..] {
         return Ok(node);

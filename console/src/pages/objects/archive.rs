@@ -1,6 +1,7 @@
 //! Downloads a selection or a folder as a ZIP archive (ADR 0119).
 //!
-//! Each object is read with its own GetObject request. A failure aborts the response before the archive's end record.
+//! Each object is read with its own GetObject request. A failure aborts the response before the archive's end record, so that a
+//! partial archive cannot pass for a complete one.
 
 use cairn_gateway::frontend::{Body, BodySender, Reservation};
 use futures::TryStreamExt as _;
@@ -19,13 +20,14 @@ use crate::zip::{Directory, KeyLog, REPORT_NAME, Writer, ZipError};
 
 const FRAME_BYTES: usize = 64 * 1024;
 
-/// The memory for the output frame, the report, and one page of a listing while it is parsed.
+/// The memory for the output frame, for the report of omitted objects, and for one page of a listing while it is parsed.
 const BUFFER_BYTES: usize = 1024 * 1024;
 
 /// Memory is reserved in units of this size.
 const UNIT_BYTES: usize = 128 * 1024;
 
-/// The list of keys is kept up to this total size even if memory is scarce.
+/// The memory that is always reserved for the archive's list of keys, which its central directory needs at the end. A longer list
+/// is kept only while there is spare memory.
 const KEY_BYTES_MIN: usize = UNIT_BYTES;
 
 fn selection<'a>(cx: &'a Context<'_>) -> Result<Selection<'a>> {
@@ -69,7 +71,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     Ok(Reply::dialog("Download as ZIP", form.download().fields(plan)))
 }
 
-/// A POST, because a selection does not fit into a URL.
+/// Streams the archive. The route is a POST, because a selection does not fit into a URL.
 pub async fn download(cx: &Context<'_>) -> Result<Reply> {
     let selection = selection(cx)?;
     let memory = Memory::new(cx, &selection).inspect_err(|_| count(cx, "refused"))?;
@@ -91,7 +93,8 @@ fn count(cx: &Context<'_>, result: &'static str) {
     cx.site.archive_counts.get_or_create(&[("result", result)]).inc();
 }
 
-/// The memory reservations of one archive. Also keeps the archive's keys while there is spare memory for them.
+/// The memory reservations of one archive, and the keys that it has written. If memory runs short, the keys are dropped, and the
+/// objects are listed again to write the central directory.
 struct Memory {
     fixed_bytes: usize,
     required: Vec<Reservation>,
@@ -139,8 +142,8 @@ impl Memory {
     }
 }
 
-/// Copies object data into frames, so that one object's memory is released before the next object waits for memory (invariant
-/// 14).
+/// The response body. Object data is copied into its frames, so that no unsent frame keeps one object's memory reserved while the
+/// next object waits for memory (invariant 14).
 struct Output {
     frame: Vec<u8>,
     sender: BodySender,
@@ -165,8 +168,8 @@ impl From<ZipError> for Error {
     }
 }
 
-/// The reason to report if this error only omits one object or folder. `None` for any other error, such as an expired access key,
-/// which would affect all remaining objects too.
+/// If this error affects only one object or folder, returns the reason with which the archive reports it as omitted. `None` for
+/// an error that would affect all remaining objects, such as an expired access key.
 fn omission(error: &Error) -> Option<&'static str> {
     match error.code.as_str() {
         "AccessDenied" => Some("access is denied"),
@@ -250,8 +253,8 @@ async fn list_again(
         let entries = match walk.next_page(cx).await {
             Ok(Some(entries)) => entries,
             Ok(None) => return Ok(()),
-            // Skip a folder that may not be listed. If the first pass could list it, its entries are now missing, and writing the
-            // central directory fails.
+            // Skip a folder that may not be listed, as the first pass did. If the first pass could still list it, its keys are
+            // now missing, and `Directory::finish` fails.
             Err(error) if error.is_denied() && walk.skip_item().is_some() => continue,
             Err(error) => return Err(error),
         };

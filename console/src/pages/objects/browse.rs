@@ -47,7 +47,8 @@ impl View<'_> {
 }
 
 pub async fn page(cx: &Context<'_>) -> Result<Reply> {
-    // A search with a slash opens that folder. This is how a user who may list only one prefix reaches it.
+    // The search text is appended to the prefix, so a search that contains a slash opens that folder. This is how a user who may
+    // list only one prefix reaches it.
     let prefix = ["prefix", "search"].map(|name| cx.optional(name).unwrap_or_default()).concat();
     let bucket = cx.required("bucket")?;
     let (folder, search) = split_folder(&prefix);
@@ -235,7 +236,7 @@ fn icon_button(dialog: Url, symbol: &str, label: &str) -> Markup {
     html! { button.quiet.square type="button" data-dialog=(dialog) aria-label=(label) title=(label) { (icon(symbol)) } }
 }
 
-/// All rows share one menu.
+/// The button that opens a row's menu. It opens the page's single `#row-menu`, which all rows share.
 fn menu_button(view: View<'_>) -> Markup {
     html! {
         @if !view.versions && view.at.is_none() {

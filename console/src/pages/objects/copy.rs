@@ -1,6 +1,7 @@
 //! Copies one object with its headers, metadata, tags, storage class and encryption.
 //!
-//! Above the limit of CopyObject, each request of the browser copies one part of a multipart upload, and the last one completes it.
+//! An object that is too large for CopyObject is copied as a multipart upload. Each request from the browser copies one part, and
+//! the last request completes the upload.
 
 use cairn_s3_client::ESCAPED;
 use http::Method;
@@ -12,12 +13,12 @@ use crate::context::{Context, S3Request, alias, with_retries};
 use crate::error::{Error, Result};
 use crate::url::Url;
 
-/// The limits of S3.
+/// S3's limits: the largest object that CopyObject copies, and the most parts of an upload.
 pub const COPY_BYTES_MAX: u64 = 5 << 30;
 const PARTS_MAX: u64 = 10_000;
 
-/// The part size of a copy, unless that would need too many parts. The gateway reads each part to compute its ETag, and must
-/// finish within one request of the browser.
+/// The part size of a copy, unless that would need too many parts. It is no larger because the gateway reads each part to compute
+/// its ETag, which must finish within one request from the browser.
 const PART_BYTES_MIN: u64 = 256 << 20;
 
 pub const STORAGE_CLASS: &str = "x-amz-storage-class";
@@ -32,7 +33,7 @@ const EXPLICIT_HEADERS: [&str; 2] = [STORAGE_CLASS, "x-amz-website-redirect-loca
 /// Unless a copy sends these headers, the bucket's default encryption overrides the encryption of the source.
 const ENCRYPTION_HEADERS: [&str; 2] = ["x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"];
 
-/// The value of `x-amz-copy-source`, with the key as given.
+/// The value of `x-amz-copy-source` for `source`. The caller passes the key separately, so that it can choose the encoding.
 pub fn copy_source(source: Target<'_>, key: impl core::fmt::Display) -> String {
     let version = source.version.map(|version| format!("?versionId={}", utf8_percent_encode(version, ESCAPED)));
     format!("{}/{key}{}", alias(source.bucket, source.at), version.unwrap_or_default())
@@ -42,7 +43,7 @@ pub fn copy_source(source: Target<'_>, key: impl core::fmt::Display) -> String {
 #[derive(Debug, Clone)]
 pub struct Parts {
     upload: String,
-    /// The source's ETag at the start of the copy. It is kept because the source can be replaced between two parts.
+    /// The source's ETag at the start of the copy. Each part requires it, so the copy fails if the source is replaced meanwhile.
     etag: String,
     pub size: u64,
     pub copied: u64,
@@ -128,8 +129,8 @@ impl ObjectCopy<'_> {
                 request = request.header(name, value);
             }
         }
-        // The tag count is also absent if the user may not read the tags. A move must not lose tags, so only a restore takes a
-        // missing count to mean that there are none.
+        // A missing tag count means that the object has no tags, or that the user may not read them. A copy or move reads the
+        // tags anyway, so that it fails instead of dropping them. Only a restore proceeds without them.
         if head.get("x-amz-tagging-count").is_some() || !self.is_restore() {
             let tags = tags::read(cx, self.source).await?;
             let encoded = form_urlencoded::Serializer::new(String::new()).extend_pairs(tags).finish();

@@ -23,7 +23,7 @@ use crate::xml::XmlText;
 /// The limit of DeleteObjects.
 const BATCH_KEYS_MAX: usize = 1000;
 
-/// Lists the versions that the AWS CLI then deletes.
+/// The `--query` expressions with which the equivalent AWS CLI command selects the versions or delete markers to delete.
 const VERSIONS_QUERY: &str = "{Objects: [Versions, DeleteMarkers][].{Key: Key, VersionId: VersionId}}";
 const MARKERS_QUERY: &str = "{Objects: DeleteMarkers[?IsLatest].{Key: Key, VersionId: VersionId}}";
 
@@ -105,7 +105,7 @@ pub async fn delete_object(cx: &Context<'_>) -> Result<Reply> {
 #[derive(Debug)]
 struct Deletion<'a> {
     bucket: &'a str,
-    /// The folder that is shown.
+    /// The prefix of the folder that the page shows.
     prefix: &'a str,
     objects: Vec<Entry>,
     /// Everything below these prefixes is deleted.
@@ -189,7 +189,8 @@ impl<'a> Deletion<'a> {
         format!("{} {noun}{}", ui::number(count), if count == 1 { "" } else { "s" })
     }
 
-    /// Describes the number and size of the entries in the folders. Also returns the number if all were counted.
+    /// Counts the entries in `folders`, and returns their number and size as text. Also returns the number itself, unless
+    /// counting stopped at `COUNTED_MAX`.
     async fn measure(&self, cx: &Context<'_>) -> Result<(String, Option<u64>)> {
         let mut count = 0;
         let mut size = 0;
@@ -255,7 +256,8 @@ impl<'a> Deletion<'a> {
             delete_batch(cx, self.bucket, &self.objects, &mut tally).await?;
         } else if let Some(folder) = self.folders.get(tally.folder) {
             let mut page = self.query(folder).page(cx, &tally.after).await?;
-            // Skip the last key of the previous batch: removing its marker may have made an older marker the latest version.
+            // When undoing deletions, skip the last key of the previous batch. Removing its marker may have exposed an older
+            // delete marker, which must stay.
             let is_marker =
                 |it: &Entry| it.is_delete_marker && it.is_latest && Some(&it.key) != tally.after.key.as_ref();
             page.entries.retain(|entry| !self.only_markers || is_marker(entry));
@@ -357,7 +359,7 @@ pub async fn undelete(cx: &Context<'_>) -> Result<Reply> {
     Deletion::of_markers(cx)?.advance(cx, "prefix-undelete", None).await
 }
 
-/// A POST, because a selection does not fit into a URL.
+/// The dialog that confirms deleting a selection. The route is a POST, because a selection does not fit into a URL.
 pub async fn selection_dialog(cx: &Context<'_>) -> Result<Reply> {
     let selection = Selection::of(cx)?;
     let deletion = Deletion::new(cx, &selection)?;

@@ -1,4 +1,5 @@
-//! Streams the bytes of an object. They must never become a document or a script on the console's origin (ADR 0067).
+//! Streams the bytes of an object. A browser must never treat them as a document or a script of the console's origin, where they
+//! could act as the user (ADR 0067).
 
 use http::{HeaderValue, Response, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -15,7 +16,8 @@ pub const SANDBOX: &str = "sandbox; default-src 'none'";
 const REQUEST_HEADERS: [&str; 6] =
     ["range", "if-range", "if-match", "if-none-match", "if-modified-since", "if-unmodified-since"];
 
-/// `Content-Encoding` is left out, so that the browser saves the stored bytes, as `aws s3 cp` does.
+/// The headers of the S3 response that are passed on. `Content-Encoding` is not among them, so that the browser saves the stored
+/// bytes without decoding them, as `aws s3 cp` does.
 const RESPONSE_HEADERS: [&str; 5] = ["accept-ranges", "content-length", "content-range", "etag", "last-modified"];
 
 /// The types that a page may embed, and their file name extensions.
@@ -40,7 +42,8 @@ const MEDIA_TYPES: [(&str, &[&str]); 18] = [
     ("video/webm", &["webm"]),
 ];
 
-/// Looks up an object's content type in a table, or else the extension of its key, because many clients set no type.
+/// Finds an object's type in `table` by its stored content type, or else by the extension of its key, because many clients set no
+/// type.
 pub fn find_type(table: &[(&'static str, &[&str])], stored: Option<&str>, key: &str) -> Option<&'static str> {
     let stored = stored.and_then(|stored| stored.split(';').next()).unwrap_or_default().trim();
     let extension = key.rsplit_once('.').map(|(_, extension)| extension.to_ascii_lowercase()).unwrap_or_default();
@@ -70,7 +73,8 @@ pub async fn download(cx: &Context<'_>) -> Result<Reply> {
         }
     }
     let (stored, body) = request.forward().await?.into_parts();
-    // Accept a missing `Sec-Fetch-Dest`, because browsers send it only to HTTPS and loopback addresses.
+    // Send a media type only if the browser embeds the object as an image, audio or video. Browsers send `Sec-Fetch-Dest` only to
+    // HTTPS and loopback addresses, so accept its absence.
     let is_embedded = cx.flag("preview")
         && cx.header("sec-fetch-dest").is_none_or(|destination| ["image", "audio", "video"].contains(&destination));
     let stored_type = stored.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());

@@ -27,7 +27,8 @@ pub struct Entry {
 pub struct Position {
     pub key: Option<String>,
     pub version: Option<String>,
-    /// The continuation token, used instead of `key` after an empty page. A long run of delete markers causes such pages.
+    /// The continuation token. It is used instead of `key` if the previous page was empty and so had no last key, which happens
+    /// in a long run of delete markers.
     pub token: Option<String>,
 }
 
@@ -122,7 +123,8 @@ pub fn decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// Escapes an object key for a form field, because browsers change control characters there. The result has no `?`.
+/// Escapes an object key for a form field, in which browsers would alter control characters. `?` is escaped too, so that callers
+/// can use it as a separator.
 pub fn encode(text: &str) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'?');
     utf8_percent_encode(text, ESCAPED).collect()

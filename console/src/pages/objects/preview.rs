@@ -12,7 +12,7 @@ use crate::ui;
 
 const TEXT_BYTES_MAX: u64 = 128 << 10;
 
-/// Browsers load a whole image at once, but only the needed ranges of audio and video.
+/// The largest image that is previewed. Audio and video need no limit, because browsers load only the ranges that they play.
 const IMAGE_BYTES_MAX: u64 = 32 << 20;
 
 const PDF_LINK_SECONDS: u64 = 300;
@@ -77,7 +77,7 @@ fn is_text(content: &[u8]) -> bool {
 fn source(text: &str) -> Markup {
     let text = text.strip_prefix('\u{FEFF}').unwrap_or(text).replace("\r\n", "\n");
     html! {
-        // Browsers drop the first line end.
+        // Browsers drop a line end at the start of a `pre` element. Supply one, so that the text's own is kept.
         "\n"
         @for piece in text.split_inclusive(['\n', '\t']) {
             @let content = piece.trim_end_matches(['\n', '\t']);

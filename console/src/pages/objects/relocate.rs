@@ -1,6 +1,7 @@
 //! Copies, moves and renames a selection (ADR 0119).
 //!
-//! Like a deletion, this is a series of requests, each for one batch. Its position in the listing only advances.
+//! The work is split into batches, each of which is one request from the browser. The position in the listing only advances, so
+//! an object that fails is not tried again.
 //!
 //! - `plan`: the dialog, and the destination of each key
 //! - `object`: the requests for one object
@@ -29,7 +30,8 @@ use crate::url::Url;
 const BATCH_TIME: Duration = Duration::from_secs(1);
 const BATCH_OBJECTS: usize = 100;
 
-/// This many objects of up to this size are handled concurrently, so that they share a flush of the log.
+/// Up to this many objects, each of at most `GROUPED_BYTES_MAX`, are handled concurrently, so that their writes share a group
+/// commit.
 const GROUP_OBJECTS_MAX: usize = 10;
 const GROUPED_BYTES_MAX: u64 = 64 << 20;
 

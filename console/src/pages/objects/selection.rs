@@ -11,7 +11,7 @@ use crate::ui;
 use crate::url::{Url, url};
 use crate::visit::KEY_BYTES_MAX;
 
-/// The limit of DeleteObjects.
+/// The most items in a selection: as many as one DeleteObjects request takes.
 const ITEMS_MAX: usize = 1000;
 
 /// When a dialog measures a selection, it stops counting after this many entries.
@@ -126,7 +126,8 @@ impl<'a> Selection<'a> {
         }
     }
 
-    /// Describes the content, and returns the number of its objects if that is exact.
+    /// Counts the selected objects, and returns that as text for a dialog. Also returns the number, unless counting stopped at
+    /// [`COUNTED_MAX`].
     pub async fn measure(&self, cx: &Context<'_>) -> Result<(String, Option<u64>)> {
         let mut walk = self.walk(None);
         let mut count = 0;
@@ -162,7 +163,8 @@ pub struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    /// Returns the next batch of entries. A selected object is returned alone, without a lookup, so only its key is set.
+    /// Returns the next page of a selected folder's listing, or the next selected object. Such an object is not looked up, so
+    /// only its key is set.
     pub async fn next_page(&mut self, cx: &Context<'_>) -> Result<Option<Vec<Entry>>> {
         let Some((item, later)) = self.rest.split_first() else { return Ok(None) };
         if !item.is_folder {

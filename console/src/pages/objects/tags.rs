@@ -76,7 +76,8 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     let (key, value) = edited.unwrap_or_default();
     let kept: String = as_json(&others).map(|tag| format!("{tag},")).collect();
     let start = format!(r#"{{"TagSet":[{kept}"#);
-    // A template is omitted while one of its fields is empty, so an empty tag value needs a second template.
+    // The command omits a template while any field in it is empty. A tag may have an empty value, so add a second template for
+    // that case.
     let command = target
         .options(Command::new("aws s3api put-object-tagging"))
         .prefixed_template("--tagging", &start, r#"{"Key":"{name}","Value":"{value}"}]}"#)

@@ -24,7 +24,8 @@ pub struct Past {
 }
 
 impl Past {
-    /// Reads the moment `at`, or else the slider's `time`. The slider's last position, `end`, is the present.
+    /// Reads the moment from the parameter `at`, or else from the slider's `time`. `None` means the present, which is also the
+    /// slider's last position, `end`.
     pub async fn of(cx: &Context<'_>, history: Option<&BucketHistory>) -> Result<Option<Self>> {
         let time = cx.parse::<u64>("time")?;
         let end = cx.parse("end")?.unwrap_or(u64::MAX);
@@ -65,7 +66,8 @@ async fn activity(cx: &Context<'_>, bucket: &str, folder: &str) -> Result<Bucket
     }
 }
 
-/// A slider mark for each time. A mark's first rectangle is a wider click area. The script fills in its title.
+/// Renders a mark on the slider for each of `times`. Its first `rect` only widens the clickable area, and the script fills in its
+/// `title`.
 fn marks(times: &[u64], start: u64, end: u64) -> Markup {
     html! {
         svg.marks aria-hidden="true" {

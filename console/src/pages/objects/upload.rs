@@ -71,8 +71,8 @@ pub async fn put_object(cx: &Context<'_>) -> Result<Reply> {
 
 pub async fn start(cx: &Context<'_>) -> Result<Reply> {
     let target = Target::of(cx)?;
-    // This early check only avoids sending the parts in vain. Completing the upload checks again whether the key exists, even if
-    // the user may not read the object.
+    // Check early whether the key exists, only to avoid sending the parts in vain. This misses an object that the user may not
+    // read, but completing the upload checks again.
     if !cx.flag("replace") && target.head(cx).await.is_ok() {
         return Err(Error::new(StatusCode::PRECONDITION_FAILED, "an object with this key exists already"));
     }

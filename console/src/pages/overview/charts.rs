@@ -106,7 +106,8 @@ fn charts(history: &MetricsHistory) -> Markup {
 }
 
 fn chart(history: &MetricsHistory, title: &str, summary: &str, unit: &str, lines: &[Line]) -> Markup {
-    // Rounding keeps the page small. Small values keep enough digits to show a rate of one request per day.
+    // Round the values to keep the page small. Those below 100 keep three significant digits, so that a rate as low as one
+    // request per day does not become 0.
     let round = |value: f64| if value >= 100.0 { json!(value as u64) } else { json!(significant_digits(value)) };
     // Drop the leading points without data, or a short history would be squeezed against the edge of the chart.
     let unrecorded = history.points.iter().take_while(|point| point.traffic.seconds == 0).count();

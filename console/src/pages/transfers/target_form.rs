@@ -60,7 +60,8 @@ fn credentials(kind: TargetKind) -> Markup {
     }
 }
 
-/// Unless `bucket` is empty, the form proposes that only this bucket may use the target.
+/// The form that adds a target of one of `kinds`. If `bucket` is not empty, the form proposes restricting the target to that
+/// bucket.
 pub fn form(action: Url, kinds: &[TargetKind], bucket: &str) -> Markup {
     let command = Command::new("cairn target add")
         .field("", "name")

@@ -1,14 +1,14 @@
 //! Validates the actions of a statement, so that a misspelled action cannot leave a `Deny` without effect.
 //!
-//! The list includes actions that Cairn does not implement, because policies are copied from AWS. For the same reason, the actions
-//! of other services, such as `kms:Decrypt`, are accepted. They never match.
+//! The lists below include actions that Cairn does not implement, because users copy policies from AWS. For the same reason, the
+//! actions of other services, such as `kms:Decrypt`, are accepted. Such actions never match a request.
 
 use std::sync::LazyLock;
 
 use crate::history;
 use crate::policy::{PolicyError, PolicyKind, malformed};
 
-/// Each of these exists with the prefixes `Get`, `Put` and `Delete`, as far as validation is concerned.
+/// Validation accepts each of these nouns as an S3 action after any of the verbs `Get`, `Put` and `Delete`.
 const NOUNS: &str = "AccelerateConfiguration AccountPublicAccessBlock AnalyticsConfiguration BucketAbac BucketAcl BucketCORS \
     BucketLocation BucketLogging BucketMetadataTableConfiguration BucketNotification BucketObjectLockConfiguration \
     BucketOwnershipControls BucketPolicy BucketPolicyStatus BucketPublicAccessBlock BucketRequestPayment BucketTagging \
@@ -23,7 +23,7 @@ const OTHERS: &str = "AbortMultipartUpload BypassGovernanceRetention CreateBucke
     ObjectOwnerOverrideToBucketOwner PauseReplication ReplicateDelete ReplicateObject ReplicateTags RestoreObject TagResource \
     UntagResource UpdateObjectEncryption";
 
-/// Any action with one of these words belongs to a feature that Cairn does not have.
+/// An S3 action that contains one of these words is accepted unchecked: it belongs to a feature that Cairn does not have.
 const FEATURES: [&str; 5] = ["accessgrant", "accesspoint", "dataaccess", "job", "storagelens"];
 
 const CAIRN_ACTIONS: &str = "AddDrive ApplyProfile ChangeRaft CheckNodeStop CheckNodes ControlRepair CreateAccount \
@@ -41,7 +41,7 @@ const STS_ACTIONS: &str = "AssumeRole AssumeRoleWithLDAPIdentity AssumeRoleWithS
     DecodeAuthorizationMessage GetAccessKeyInfo GetCallerIdentity GetFederationToken GetServiceBearerToken GetSessionToken \
     SetContext SetSourceIdentity TagSession";
 
-/// IAM has about two hundred actions. Any sequence of their words is accepted.
+/// The words in the names of IAM actions. Instead of listing about two hundred actions, we accept any sequence of them.
 const IAM_WORDS: &str = "access accessed account add advisor alias aliases all assume attach attached authorization boundary \
     certificate certificates change client connect context create credential credentials custom deactivate default delete \
     description detach details device devices disable enable entities for from generate get granting group groups id instance key \
@@ -73,7 +73,7 @@ pub fn s3_action(action: &str) -> Option<&'static str> {
     S3_ACTIONS.iter().map(|(_, known)| known.as_str()).find(|known| known.eq_ignore_ascii_case(action))
 }
 
-/// Returns the action pattern in lower case.
+/// Validates an action, which may contain wildcards, and returns it in lower case.
 pub(super) fn parse(text: &str, kind: PolicyKind<'_>) -> Result<String, PolicyError> {
     let lower = text.to_ascii_lowercase();
     let is_word = |word: &str, others: &str| {

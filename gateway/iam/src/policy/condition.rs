@@ -19,7 +19,7 @@ use crate::matching::{BULK_BYTES_PER_STEP, StepBudget, escaped_match, unescape};
 use crate::policy::pattern::Pattern;
 use crate::policy::{Parser, PolicyError, PolicyKind, malformed};
 
-/// The cost of the allocations that a lookup makes, and of those for each value that it finds.
+/// The steps charged for the allocations of one condition key lookup, and again for each value that it finds.
 const LOOKUP_STEPS: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -269,7 +269,8 @@ impl Condition {
         };
         let actual = match context_value {
             ConditionValue::Unknown => return None,
-            // An absent key matches no value. For a quantifier it is an empty set, even if the operator is negated.
+            // The key is absent, so it matches no value, and a negated operator holds. With a quantifier, the key counts as an
+            // empty set: `ForAllValues` holds and `ForAnyValue` does not, even if the operator is negated.
             ConditionValue::Absent => return Some(if_exists || quantifier.map_or(negated, |it| it == Quantifier::All)),
             ConditionValue::Values(actual) => actual,
         };

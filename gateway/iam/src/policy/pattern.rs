@@ -70,8 +70,8 @@ impl Pattern {
         parts.iter().filter_map(|part| if let Part::Variable { key, .. } = part { Some(key.as_str()) } else { None })
     }
 
-    /// Substitutes the variables, with wildcards in their values escaped. Returns `None` if one has no single value, in which case
-    /// the pattern matches nothing.
+    /// Substitutes the variables, and escapes the wildcards in their values. Returns `None` if a variable has no value or several
+    /// values, in which case the pattern matches nothing.
     pub fn expand(
         &self,
         context: &dyn ConditionContext,

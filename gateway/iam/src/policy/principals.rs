@@ -83,7 +83,8 @@ impl Named {
     pub fn grant(&self, caller: Caller<'_>) -> Option<Grant> {
         match (self, caller) {
             (Self::Everyone, Caller::Principal(_)) => Some(Grant::Direct),
-            // `Grant::Account` lets a `Deny` apply, but not an `Allow`, which must name the service or identity provider.
+            // `"*"` must deny a service or a federated user, but not allow them. `Grant::Account` has that effect, because an
+            // `Allow` counts for these callers only with `Grant::Direct`.
             (Self::Everyone, Caller::Service(_) | Caller::Federated(_)) => Some(Grant::Account),
             (Self::Provider(arn), Caller::Federated(provider)) if arn == provider => Some(Grant::Direct),
             (Self::Service(name), Caller::Service(service)) if name == service => Some(Grant::Direct),
@@ -91,7 +92,7 @@ impl Named {
                 Some(if it.kind == PrincipalKind::Account { Grant::Direct } else { Grant::Account })
             }
             (Self::Arn(arn), Caller::Principal(Principal(Some(it)))) => {
-                // The names of entities ignore case. Those that an identity provider asserts do not.
+                // The names of users and roles are case-insensitive, but the names that an identity provider asserts are not.
                 let is_entity = if it.kind == PrincipalKind::Federated {
                     *arn == it.arn
                 } else {

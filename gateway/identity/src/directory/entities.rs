@@ -25,7 +25,7 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug, Clone, Default)]
 pub struct Page {
     pub entities: Vec<Stored>,
-    /// Continues the listing. A page can be short or empty although more follow.
+    /// The marker from which the next page starts; `None` at the end. A page can be short or empty although more follow.
     pub next: Option<String>,
 }
 
@@ -205,7 +205,7 @@ impl Access<'_> {
         let action = if kind == EntityKind::Policy { "iam:ListPolicies".to_owned() } else { action("List", kind, "s") };
         let arn = Arn { account: Some(self.account), kind, path: path_prefix, name: "" };
         self.authorize(&action, &arn.to_string(), KeyValues::default())?;
-        // With a prefix, it takes more names to fill the page.
+        // Entities are filtered by path only after their names were read, so with a path prefix read as many names as allowed.
         let (mut names, wanted) = (Vec::new(), if path_prefix.len() > 1 { PAGE_MAX } else { limit.min(PAGE_MAX) });
         EntityNameRow::scan_after(&self.view, (self.account, kind), after.unwrap_or_default(), &mut |key, row| {
             names.push((key.name, row.id));
@@ -214,7 +214,8 @@ impl Access<'_> {
         self.page(names, path_prefix, limit)
     }
 
-    /// Lists the members of a group, or the entities that a policy is attached to. The caller has opened `target`.
+    /// Lists the members of a group, or the entities that a policy is attached to. This checks no permission: `target` must come
+    /// from [`Self::open`].
     pub fn referrers(&self, target: &Stored, after: Option<&str>, limit: usize) -> Result<Page> {
         let after = after.map(|text| text.parse().map_err(|_| invalid("invalid marker"))).transpose()?;
         let after = after.map(|id| LinkSource::Entity(EntityId(id)));
@@ -226,7 +227,7 @@ impl Access<'_> {
         self.page(ids.collect(), "", limit)
     }
 
-    /// Reads entities, each given with the marker that continues after it, until a page is full.
+    /// Reads the `candidates` until a page is full. Each is paired with the marker that continues the listing after it.
     fn page(&self, candidates: Vec<(String, EntityId)>, path_prefix: &str, limit: usize) -> Result<Page> {
         let (mut page, mut bytes, mut previous) = (Page::default(), 0, None);
         for (read, (marker, id)) in candidates.into_iter().enumerate() {

@@ -16,7 +16,7 @@ use super::Access;
 use crate::error::{IdentityError, Result, invalid};
 use crate::names;
 
-/// Exceeds the number of keys that one owner may have, so that one page lists them all.
+/// An upper bound on the number of keys of one owner, so that one page lists them all.
 const LISTED_KEYS_MAX: usize = 1000;
 
 /// Whose keys a request is about.
@@ -63,7 +63,6 @@ impl Access<'_> {
         }
     }
 
-    /// Creates a key for an owner.
     pub fn create_key(&mut self, owner: KeyOwner<'_>, expires: Option<WallTime>) -> Result<NewKey> {
         let owner = self.open_owner(owner, "iam:CreateAccessKey")?;
         self.add_key(owner, expires)

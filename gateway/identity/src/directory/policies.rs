@@ -21,7 +21,7 @@ pub const INLINE_BYTES_MAX: usize = 32 * 1024;
 #[derive(Debug, Clone, Copy)]
 pub enum PolicyRef<'a> {
     Arn(&'a str),
-    /// A built-in policy, or else one of the current account. A policy of the account cannot pose as a built-in one.
+    /// The built-in policy of this name if there is one, and otherwise the current account's policy of this name.
     Name(&'a str),
 }
 
@@ -63,7 +63,6 @@ impl Access<'_> {
         Ok((found, managed))
     }
 
-    /// The built-in policies.
     pub fn builtin_policies(&self) -> Result<Vec<Stored>> {
         Ok(builtin::ids().map(|id| entity::require(&self.view, id)).collect::<Result<_, _>>()?)
     }
@@ -162,7 +161,7 @@ impl Access<'_> {
         self.save(&holder)
     }
 
-    /// Returns the holder, and the position of the policy in its `inline_policies`. `verb` is `Get` or `Delete`.
+    /// Returns the user, group or role, and the position of the policy in its `inline_policies`. `verb` is `Get` or `Delete`.
     fn open_inline_policy(
         &mut self,
         kind: EntityKind,

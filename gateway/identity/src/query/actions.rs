@@ -12,7 +12,7 @@ type Function = fn(&mut Access<'_>, &Call, &mut Xml) -> Result<()>;
 #[derive(Clone, Copy)]
 pub(super) enum Handler {
     Signed(Function),
-    /// An identity provider authenticates the callers of these two.
+    /// This action and the next need no signature, because an identity provider authenticates the caller.
     WebIdentity,
     LdapIdentity,
 }
@@ -22,7 +22,7 @@ cairn_core::opaque_debug!(Handler);
 const POLICY_HOLDERS: &[EntityKind] = &[User, Group, Role];
 const TAGGED: &[EntityKind] = &[User, Role, Policy, Provider];
 
-/// A `*` in a name stands for the [`noun`] of each of the kinds.
+/// The IAM actions. A `*` in a name is replaced by the [`noun`] of each listed kind: `Create*` includes `CreateUser`.
 const IAM: &[(&str, &[EntityKind], Function)] = &[
     ("Create*", &[User, Group, Role, Policy], entities::create),
     ("Delete*", &[User, Group, Role, Policy, Provider], entities::delete),
@@ -66,7 +66,7 @@ const IAM: &[(&str, &[EntityKind], Function)] = &[
     ("AddClientIDTo*", &[Provider], providers::add_client_id),
     ("RemoveClientIDFrom*", &[Provider], providers::remove_client_id),
     ("Update*Thumbprint", &[Provider], providers::update_thumbprints),
-    // Cairn has none of these things. Terraform looks for them before it deletes a user or a role.
+    // Cairn does not have the features below, but Terraform queries them before it deletes a user or a role.
     ("ListAccountAliases", &[Account], |access, call, xml| entities::none(access, call, xml, "AccountAliases")),
     ("ListVirtualMFADevices", &[Account], |access, call, xml| entities::none(access, call, xml, "VirtualMFADevices")),
     ("ListInstanceProfilesForRole", &[Role], |access, call, xml| entities::none(access, call, xml, "InstanceProfiles")),

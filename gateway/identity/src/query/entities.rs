@@ -16,7 +16,7 @@ use crate::error::{IdentityError, Result, invalid};
 use crate::sts::ROLE_SESSION_SECONDS;
 use crate::{Access, POLICY_VERSIONS_MAX, PolicyRef};
 
-/// The name of the entity of the caller's account that a call is about. Policies and providers are given by their ARN.
+/// The name of the entity that a call acts on, in the caller's account. A call identifies a policy or provider by its ARN.
 pub(super) fn name(access: &Access<'_>, call: &Call) -> Result<String> {
     if !matches!(call.kind, EntityKind::Policy | EntityKind::Provider) {
         return call.parameters.required(&format!("{}Name", noun(call.kind))).map(str::to_owned);
@@ -179,7 +179,7 @@ pub(super) fn set_membership(access: &mut Access<'_>, call: &Call, member: bool)
     access.set_membership(&name(access, call)?, call.parameters.required("UserName")?, member)
 }
 
-/// Reads the groups or the attached policies of an entity that has been opened.
+/// Reads the groups or attached policies of an entity. It checks no permission, so the entity must come from [`open`].
 pub(super) fn referenced(access: &Access<'_>, ids: &[EntityId]) -> Result<Vec<Stored>> {
     ids.iter().map(|id| Ok(entity::require(access.view(), *id)?)).collect()
 }
@@ -253,7 +253,7 @@ pub(super) fn account_summary(access: &mut Access<'_>, call: &Call, xml: &mut Xm
     Ok(())
 }
 
-/// Lists things that do not exist in Cairn, as the empty element `list`.
+/// Responds to a listing of something that Cairn does not have, with an empty element named `list`.
 pub(super) fn none(access: &mut Access<'_>, call: &Call, xml: &mut Xml, list: &str) -> Result<()> {
     call.parameters.ignore(&["AssignmentStatus", "Marker", "MaxItems", "ServiceName"]);
     match call.kind {

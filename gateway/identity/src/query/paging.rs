@@ -27,7 +27,7 @@ impl<'a> Paging<'a> {
         Ok(Self { after: parameters.get("Marker"), limit })
     }
 
-    /// Reduces a complete list to the page, in the order of `key`, and writes how the listing continues.
+    /// Cuts the requested page out of a complete list, sorted by `key`, and writes `IsTruncated` and the next marker.
     pub fn select<T>(self, mut items: Vec<T>, key: fn(&T) -> &str, xml: &mut Xml) -> Vec<T> {
         items.retain(|item| self.after.is_none_or(|after| key(item) > after));
         items.sort_by(|left, right| key(left).cmp(key(right)));

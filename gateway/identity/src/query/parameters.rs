@@ -38,7 +38,7 @@ impl Parameters {
         self.get(name).ok_or_else(|| invalid(format!("the parameter {name} is required")))
     }
 
-    /// Accepts parameters that cannot affect the result.
+    /// Marks these parameters as read, so that they do not fail the call. Use it only if they cannot affect the result.
     pub(super) fn ignore(&self, names: &[&str]) {
         names.iter().for_each(|name| _ = self.get(name));
     }
@@ -59,7 +59,7 @@ impl Parameters {
         }
     }
 
-    /// The values of `{name}.member.N{field}`, counted from 1. Members after a gap remain unread.
+    /// The values of `{name}.member.N{field}` for N from 1. Members after a gap in N stay unread, which fails the call.
     pub(super) fn list(&self, name: &str, field: &str) -> Vec<String> {
         // The SDKs send an empty list as its name without a value.
         if self.0.get(name).is_some_and(|(value, _)| value.is_empty()) {

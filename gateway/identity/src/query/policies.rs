@@ -10,10 +10,11 @@ use super::{Call, entities};
 use crate::error::{IdentityError, Result, invalid};
 use crate::{Access, Page, PolicyRef};
 
-/// `AttachmentCount` stops here, because attachments are counted by reading them.
+/// The largest `AttachmentCount` that is reported. Counting reads every attachment, so it needs a bound.
 const COUNTED_ATTACHMENTS_MAX: usize = 1000;
 
-/// Begins the markers within the built-in policies, which are listed first. No name contains a colon.
+/// The prefix of a page marker that points into the built-in policies, which are listed first. Other markers are policy names,
+/// which cannot contain a colon.
 const BUILTIN_MARKER: &str = "aws:";
 
 pub(super) fn put_inline(access: &mut Access<'_>, call: &Call, _: &mut Xml) -> Result<()> {

@@ -9,7 +9,7 @@ use super::{Call, entities};
 use crate::error::{IdentityError, Result};
 use crate::{Access, sso};
 
-/// The listing has no pagination.
+/// ListOpenIDConnectProviders has no pagination, so it fails for an account with more providers than this.
 const LISTED_MAX: usize = 1000;
 
 pub(super) fn settings(stored: &Stored) -> Option<&OidcProvider> {

@@ -6,7 +6,7 @@ use crate::sso::Sso;
 use crate::sts::{Issued, ROLE_SESSION_SECONDS, RoleRequest, SessionRequest};
 use crate::{Access, Caller, Result};
 
-/// Needs no permission, as in AWS.
+/// GetCallerIdentity needs no permission, as in AWS.
 pub(super) fn caller_identity(access: &mut Access<'_>, _: &Call, xml: &mut Xml) -> Result<()> {
     xml.text("Arn", access.principal().arn());
     xml.text("UserId", access.principal().unique_id());
@@ -31,7 +31,7 @@ fn write_session(xml: &mut Xml, issued: &Issued) {
     });
 }
 
-/// Reads no tags: only AssumeRole lets the caller choose them.
+/// Reads the duration and the session policies. Session tags are not read here, because only AssumeRole accepts them.
 fn session_request(parameters: &Parameters) -> Result<SessionRequest> {
     Ok(SessionRequest {
         duration_seconds: parameters.parsed("DurationSeconds")?,

@@ -12,7 +12,7 @@ use crate::sts::ExternalUser;
 
 pub(super) const UNKNOWN_ISSUER: SsoError = SsoError::InvalidToken("the account has no provider for its issuer");
 
-/// How far the provider's clock may be ahead. Expiry has no such allowance.
+/// A token is accepted this long before its `nbf` time, in case the provider's clock is ahead. There is no such margin for `exp`.
 const CLOCK_SKEW_SECONDS: f64 = 60.0;
 
 /// The most values in all claims together.
@@ -85,7 +85,8 @@ impl Claims {
     fn trusted_values(&self) -> impl Iterator<Item = (&str, &str)> {
         let checked = [("sub", self.subject.as_str()), ("aud", &self.audience), ("app_id", &self.audience)];
         let is_unverified = self.payload.get("email_verified").is_some_and(|value| *value != true && *value != "true");
-        // Condition keys ignore case, so a claim named `SUB` would add a value to `sub`.
+        // Drop other spellings of the checked claims, and an unverified email address. Condition keys ignore case, so a claim
+        // named `SUB` would otherwise add a second value to `sub`.
         let others = self.payload.iter().filter(move |(claim, _)| {
             let is = |name: &str| claim.eq_ignore_ascii_case(name);
             !(checked.iter().any(|(name, _)| is(name)) || (is_unverified && is("email")))

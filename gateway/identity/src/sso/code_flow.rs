@@ -38,7 +38,7 @@ pub struct LoginMethods {
     pub ldap: bool,
 }
 
-/// A login that has been started.
+/// The state of a login between the redirect to the provider and the browser's return.
 #[derive(Encode, Decode)]
 pub struct CodeFlow {
     #[n(0)]
@@ -71,7 +71,7 @@ fn offers_login(settings: &OidcProvider) -> bool {
 }
 
 impl Sso {
-    /// Reads the local rows, so that the login page loads without a quorum.
+    /// Lists the providers for the login page. It reads this node's possibly stale rows, so that the page loads without a quorum.
     pub fn login_methods(&self) -> Result<LoginMethods, IdentityError> {
         let (rows, mut ids) = (self.directory.client.read_stale(), Vec::new());
         let providers = (EntityId::DEFAULT_ACCOUNT, EntityKind::Provider);
@@ -93,7 +93,7 @@ impl Sso {
         Ok(methods)
     }
 
-    /// Returns the URL to which the browser must be sent.
+    /// Starts a login. Returns the provider's URL, to which the browser must be sent, and the state of the login.
     pub(crate) async fn begin_code_flow(
         &self,
         caller: &Caller,
@@ -150,7 +150,7 @@ impl Sso {
         }
     }
 
-    /// Returns the ID token.
+    /// Exchanges the authorization code for an ID token at the provider's token endpoint.
     async fn redeem(&self, caller: &Caller, flow: &CodeFlow, code: &str) -> Result<String, SsoError> {
         let (_, settings, discovered) = self.discover(caller, &flow.provider).await?;
         let (issuer, client_id) = (&settings.issuer, &settings.client_ids[0]);

@@ -15,7 +15,7 @@ const RULES_MAX: usize = 256;
 /// The most groups and policies of one session. All of them are evaluated for each request.
 const GRANTS_MAX: usize = 32;
 
-/// Each rule as the reported value, and the kind and name of what it grants.
+/// Yields each rule as a value that the provider reports, and the kind and name of the group or policy that it maps to.
 fn each_rule(rules: &GrantRules) -> impl Iterator<Item = (&str, EntityKind, &str)> {
     let lists = [(EntityKind::Group, &rules.groups), (EntityKind::Policy, &rules.policies)];
     lists.into_iter().flat_map(|(kind, list)| list.iter().map(move |(value, name)| (&**value, kind, &**name)))

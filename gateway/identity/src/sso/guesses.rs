@@ -1,7 +1,8 @@
 //! Limits the guesses of an LDAP user's password without letting them lock that user out.
 //!
-//! Each source address has its own limit for a user. Addresses from which the user has not logged in also share a limit, which no
-//! single address can exhaust. Users are named by DN, because many spellings of a name find the same entry.
+//! Each pair of user and source address has its own limit. In addition, all addresses from which the user has not logged in
+//! before share one limit, which is too high for a single address to exhaust. A user is identified by the distinguished name
+//! (DN), because many spellings of a login name find the same entry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

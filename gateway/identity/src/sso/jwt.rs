@@ -1,6 +1,7 @@
 //! Signed JSON Web Tokens (RFC 7515) and JSON Web Key Sets (RFC 7517).
 //!
-//! Only asymmetric algorithms exist here, and each is tied to one type of key. Keys and key locations in a token's header are ignored.
+//! Only asymmetric algorithms are accepted, and each only with its own type of key. Keys and key URLs in a token's header are
+//! ignored.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -9,15 +10,15 @@ use serde_json::{Map, Value};
 
 use super::SsoError;
 
-/// The limit of AWS.
+/// The longest web identity token that AWS accepts.
 const TOKEN_BYTES_MAX: usize = 20_000;
 
-/// The most objects and arrays in a token. Each takes hundreds of bytes once it is parsed. Brackets in strings count too.
+/// The limit on `{` and `[` in a token's JSON, even within strings. Each object or array takes hundreds of bytes once parsed.
 const BRACKETS_MAX: usize = 512;
 
 const KEYS_MAX: usize = 100;
 
-/// The modulus of an 8192-bit RSA key, the largest that is supported.
+/// The size of the modulus of an 8192-bit RSA key, the largest key that is supported.
 const KEY_FIELD_BYTES_MAX: usize = 1024;
 
 const KEY_ID_BYTES_MAX: usize = 256;
@@ -30,7 +31,7 @@ pub(super) type Object = Map<String, Value>;
 #[derive(Clone, Copy)]
 enum Algorithm {
     Rsa(&'static RsaParameters),
-    /// With the name of the key's curve.
+    /// An elliptic curve algorithm, with the name of the curve that the key must be on.
     Curve(&'static str, &'static dyn VerificationAlgorithm),
 }
 
@@ -57,7 +58,8 @@ pub(super) struct Token<'t> {
     algorithm_name: String,
     key_id: Option<String>,
     issuer: Option<String>,
-    /// Kept encoded to save memory: any client can send tokens that wait while the provider's keys are fetched.
+    /// Kept in Base64, which is smaller than parsed JSON: any client can send tokens that wait while the provider's keys are
+    /// fetched.
     payload: &'t str,
     signed: &'t str,
     signature: Vec<u8>,
@@ -96,7 +98,7 @@ impl<'t> Token<'t> {
         })
     }
 
-    /// Selects the provider whose keys must verify the token.
+    /// The `iss` claim. It cannot be trusted yet, and only selects the provider whose keys must verify the token.
     pub fn unverified_issuer(&self) -> Option<&str> {
         self.issuer.as_deref()
     }

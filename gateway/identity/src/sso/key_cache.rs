@@ -25,7 +25,7 @@ use super::SsoError;
 use super::jwt::{KeySet, KeySetError, Object, Token};
 use super::settings::{is_loopback, is_protected, tls_config};
 
-/// How long a key that the provider has withdrawn can still be accepted.
+/// How long fetched keys are cached, and so how long a key that the provider has withdrawn can still be accepted.
 pub(super) const KEY_LIFETIME: Duration = Duration::from_secs(10 * 60);
 
 pub(super) const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ const PROVIDERS_MAX: usize = 256;
 
 const FETCHES_MAX: usize = 32;
 
-/// How long a login waits for its turn to fetch signing keys. This outlasts the two HTTP requests of one fetch.
+/// How long a login waits for its turn to fetch signing keys. It exceeds the timeouts of the two HTTP requests of one fetch.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(12);
 
 const DEFAULT_ACCOUNT: ShareAccount = ShareAccount::Id(EntityId::DEFAULT_ACCOUNT.0);
@@ -65,11 +65,11 @@ struct Entry {
 #[derive(Debug)]
 pub(super) struct Discovered {
     keys: KeySet,
-    /// Absent for a provider that logs in no people, such as Kubernetes.
+    /// `None` for a provider without interactive logins, such as Kubernetes.
     pub authorization_endpoint: Option<Uri>,
     pub token_endpoint: Option<Uri>,
     pub has_groups_scope: bool,
-    /// For the endpoints.
+    /// Which network addresses a request to these endpoints may connect to.
     pub reach: Reach,
 }
 
@@ -148,7 +148,7 @@ impl KeyCache {
         entry
     }
 
-    /// Fetches the keys, unless that was done a moment ago. Returns whether the latest fetch succeeded.
+    /// Fetches the keys, unless a fetch ended within [`FETCH_INTERVAL_MIN`]. Returns whether the latest fetch succeeded.
     async fn refresh(
         &self,
         entry: &Arc<Entry>,
@@ -211,7 +211,8 @@ struct Fetch {
     ca_pem: Option<String>,
     bearer_token: Option<Zeroizing<String>>,
     reach: Reach,
-    /// False for a provider from before version 11: its discovered endpoints then get the same `Reach` as its issuer.
+    /// Whether the addresses allowed for the URLs in the discovery document depend on where that document came from. It is false
+    /// for a provider saved before state machine version 11, whose URLs are all limited by `reach`.
     checks_referrals: bool,
 }
 

@@ -20,14 +20,14 @@ use super::settings::tls_config;
 use super::{SsoError, is_user_name};
 use crate::throttle::LoginThrottle;
 
-/// For the whole login, including the wait for a connection.
+/// The timeout of a whole login, including the wait for a free connection.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 const CONNECTIONS_MAX: usize = 32;
 pub(super) const PASSWORD_BYTES_MAX: usize = 1024;
 const GROUPS_MAX: usize = 1000;
 
-/// How many logins may fail at once, and how often one more may fail after that.
+/// The limit on failed logins from one address: the size of a burst, and the interval at which one more is allowed.
 const FAILURES_PER_SOURCE: (u32, Duration) = (60, Duration::from_secs(1));
 
 /// The result codes of RFC 4511 that need special handling.
@@ -73,8 +73,8 @@ pub(super) struct UserEntry {
     pub name: String,
     dn: String,
     group_dns: Vec<String>,
-    /// Whether the groups are all below the configured base. Otherwise anyone who can create a group anywhere in the directory could
-    /// choose its short name.
+    /// Whether groups may be identified by short name, such as `admins` for `cn=admins,dc=x`. That is safe only if all groups are
+    /// below the configured group base. Otherwise anyone who can create a group elsewhere could give it a privileged name.
     has_short_names: bool,
 }
 
@@ -112,7 +112,8 @@ impl LdapLogins {
     }
 
     pub async fn authenticate(&self, login: Login<'_>, source: Option<IpAddr>) -> Result<UserEntry, SsoError> {
-        // A bind with an empty password is anonymous, and succeeds (RFC 4513, section 5.1.2). Some servers stop at a zero byte.
+        // Reject an empty password, because LDAP treats that as an anonymous bind, which succeeds (RFC 4513, section 5.1.2).
+        // Reject zero bytes too, because some servers truncate the password there.
         let is_password = (1..=PASSWORD_BYTES_MAX).contains(&login.password.len()) && !login.password.contains('\0');
         if !is_password || !is_user_name(login.username) {
             return Err(REJECTED);
@@ -179,7 +180,7 @@ impl LdapLogins {
             Some(base) => {
                 bind_for_lookup(ldap, settings, login.bind_password).await?;
                 let filter = fill(&settings.group_filter, &name, &user.dn);
-                // The attribute `1.1` means none.
+                // In LDAP, the attribute name `1.1` requests no attributes. Only the DNs are needed.
                 let groups = search(ldap, base, &filter, vec!["1.1"], GROUPS_MAX).await;
                 let groups = groups.map_err(failed_to("search for the groups"))?;
                 groups.map(|groups| groups.into_iter().map(|group| group.dn).collect())
@@ -222,7 +223,7 @@ async fn connect(settings: &LdapProvider) -> Result<(LdapConnAsync, Ldap), Direc
     LdapConnAsync::with_settings(options, url).await.map_err(failed_to("connect"))
 }
 
-/// Drives the connection here instead of in a task, so that it ends with its requests.
+/// Runs `requests` while polling the connection. It is not spawned as a task, so it closes when they end or are canceled.
 async fn drive<T>(
     connection: LdapConnAsync,
     requests: impl Future<Output = Result<T, DirectoryError>>,

@@ -22,7 +22,8 @@ impl ProviderFailure {
 }
 
 impl Directory {
-    /// The settings must be those of a provider of the default account, from a caller with `cairn:ManageSso`.
+    /// Connects to the provider as a login would. This can reach any address, so call it only for a provider of the default
+    /// account, and for a user with `cairn:ManageSso`.
     pub async fn test_provider(&self, provider: &Provider) -> Result<(), ProviderFailure> {
         match provider {
             Provider::Oidc(settings) if settings.key_set.is_some() => Ok(()),

@@ -105,7 +105,7 @@ pub(super) fn is_protected(uri: &Uri) -> bool {
     uri.scheme_str() == Some("https") || (uri.scheme_str() == Some("http") && is_loopback(uri))
 }
 
-/// Reads the system's root certificates only once.
+/// Trusts `ca_pem` or, without it, the system's root certificates, which are read once and cached.
 pub(super) fn tls_config(ca_pem: Option<&str>) -> Result<ClientConfig, TrustError> {
     static SYSTEM: OnceLock<ClientConfig> = OnceLock::new();
     match (ca_pem, SYSTEM.get()) {
@@ -166,8 +166,9 @@ impl Access<'_> {
     }
 }
 
-/// The settings of these methods can grant any permission and reach any address, so they require `cairn:ManageSso` in addition to
-/// the `iam:` action. Only the default account can have it. A replacement keeps the provider's sessions, but not its secret.
+/// A provider that is stored by these methods can grant any permission and connect to any address. They therefore require
+/// `cairn:ManageSso`, which only the default account can have, in addition to the `iam:` action. Replacing a provider keeps its
+/// sessions, but not its secrets.
 impl Access<'_> {
     pub fn put_oidc_provider(
         &mut self,

@@ -1,17 +1,18 @@
 //! Adaptive linger: how long a flush waits for more writes, based on the size of the previous batch.
 //!
-//! Closed-loop clients send their next object shortly after each response. Flushing the first few at once would cost as
-//! many syncs as a full batch and delay the rest. So the flush after a large batch waits for as many writers, for about
-//! the duration of one flush. If they do not return in time, lingering backs off exponentially. See ADR 0054.
+//! A closed-loop client sends its next object shortly after each response. If the first few of these objects were flushed at
+//! once, they would cost as many syncs as a full batch, and delay the rest. After a large batch, the next flush therefore waits
+//! until the same number of writers is back, for at most the duration of the previous flush. If they do not return in time, the
+//! batcher lingers exponentially less often. See ADR 0054.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The batcher lingers only after a batch of at least this size.
+/// The batcher lingers only after a flush at whose end at least this many writers were waiting.
 const BATCH_SIZE_MIN: usize = 4;
 
-/// A batch with this many objects, or bytes, amortizes its syncs and stops lingering.
+/// The batcher stops lingering once a batch has this many objects or `TARGET_BYTES`, which is enough to amortize its syncs.
 const TARGET_OBJECTS: usize = 128;
 const TARGET_BYTES: usize = 512 * 1024;
 
@@ -54,8 +55,8 @@ impl AdaptiveLinger {
         self.waiting -= 1;
     }
 
-    /// Records a flush before its results are sent. Writers of other flushes count too, so that a split batch merges
-    /// again.
+    /// Records a flush that has ended, before its results are sent. The next batch is expected to have all writers that are now
+    /// waiting, including those of other flushes, so that clients that were split over two batches merge into one again.
     pub fn record_flush(&mut self, started: Instant, now: Instant) {
         if self.waiting < BATCH_SIZE_MIN {
             return;

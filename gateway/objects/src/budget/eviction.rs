@@ -24,7 +24,7 @@ pub struct Candidate {
 pub struct Demand {
     pub client: Share,
     pub bytes: u64,
-    /// It has waited long enough to evict requests that are not slow.
+    /// Whether the request has waited so long that even requests that are not slow may be evicted for it.
     pub urgent: bool,
 }
 
@@ -35,11 +35,12 @@ fn may_evict(usage: &Usage, account_max: u64, demand: &Demand, candidate: &Candi
     if !candidate.slow && !demand.urgent {
         return false;
     }
-    // Evicting other users or accounts does not help a waiter whose own user or account is at its limit.
+    // If the waiter's own user is at its limit, evicting other users does not help. The account's limit is checked below.
     if waiter.at(None) != holder.at(None) && demand.bytes > usage.entity_allowance(waiter) {
         return false;
     }
-    // A tenant that fills the budget must not be able to evict a small account by adding anonymous requests.
+    // Spare an account that holds less than half as much as the largest one. Otherwise a tenant that fills the budget could have
+    // a small account evicted by also sending anonymous requests.
     let is_small = 2 * usage.held.of_account(holder) < account_max;
     if waiter.account != holder.account && (is_small || demand.bytes > usage.account_allowance(waiter)) {
         return false;

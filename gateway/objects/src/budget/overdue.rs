@@ -1,8 +1,8 @@
 //! Decides when a waiting request is overdue, and which requests to cancel so that it does not time out (ADR 0136). Pure.
 //!
-//! Each account that holds little memory has one request in the **line**, a FIFO queue. Nothing happens until a request in the
-//! line risks missing its deadline. The first request then has a **turn**: the budget serves no other request, and evicts even
-//! requests that make progress. The times below assume a timeout of 20 s.
+//! Each account that holds little memory can have one waiting request in the **line**, a FIFO queue. When any request in the line
+//! risks missing its deadline, the first one gets a **turn**: the budget serves no other request, and evicts even requests that
+//! make progress. The times below assume a timeout of 20 s.
 //!
 //! 1. An account is evicted down to a tenth of what the request leaves. With up to ten other accounts, the request then fits.
 //! 2. A turn takes at most 1.5 s. Nothing is granted during it, so every reservation is 1 s old after 1 s and may be evicted.
@@ -26,7 +26,7 @@ pub const POSITIONS_MAX: usize = ACCOUNTS_MAX as usize - 1;
 pub struct Waiter {
     pub client: Share,
     pub bytes: u64,
-    /// Since it joined.
+    /// The time since the request joined the line.
     pub waited: Duration,
 }
 
@@ -45,7 +45,7 @@ pub struct Holder {
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Turn {
-    /// The position in the line.
+    /// The position in the line of the request that has the turn.
     pub waiter: usize,
     /// The ids of the reservations to evict now.
     pub victims: Vec<u64>,
@@ -58,8 +58,8 @@ pub fn is_eligible(usage: &Usage, client: Share, bytes: u64) -> bool {
         && bytes <= usage.entity_allowance(client)
 }
 
-/// The current turn, if any. A request gets no turn if eviction cannot free enough for it, because it would only delay the
-/// others.
+/// Decides which request has the turn now, if any. A request is passed over if eviction cannot free enough memory for it, because
+/// its turn would only delay the others.
 pub fn plan(usage: &Usage, line: &[Waiter], holders: &[Holder], timeout: Duration) -> Option<Turn> {
     let (age_min, turn, deadline) = (timeout / 20, timeout * 3 / 40, timeout * 9 / 10);
     if !line.iter().zip(1..).any(|(waiter, turns)| waiter.waited + turn * turns >= deadline) {
@@ -70,13 +70,14 @@ pub fn plan(usage: &Usage, line: &[Waiter], holders: &[Holder], timeout: Duratio
     holders.sort_by_cached_key(|it| Reverse((is_ready(it), it.is_slow, usage.held.rank(it.client), it.bytes)));
     let (waiter, needed) =
         line.iter().enumerate().find_map(|(at, waiter)| Some((at, make_room(usage.clone(), waiter, &holders)?)))?;
-    // Evict only when all needed holders are ready. One that is not ready may release enough memory by itself, which would make
-    // evicting the others pointless.
+    // Evict only when every needed holder is evictable and old enough. A holder that is not may soon release enough memory by
+    // itself, and the others would then have been canceled for nothing.
     let are_ready = needed.iter().all(|holder| is_ready(holder));
     Some(Turn { waiter, victims: needed.iter().filter(|_| are_ready).map(|holder| holder.id).collect() })
 }
 
-/// The holders to evict, in the given order, until the waiter fits. `None` if protected holders have too much memory.
+/// Picks holders to evict, in the given order, until the waiter fits. It spares the waiter's own account and accounts that hold
+/// little. `None` if the remaining holders do not free enough.
 fn make_room<'h>(mut usage: Usage, waiter: &Waiter, holders: &[&'h Holder]) -> Option<Vec<&'h Holder>> {
     let protected = (usage.capacity() - usage.held.of_account(waiter.client) - waiter.bytes) / ACCOUNTS_MAX;
     let mut needed = Vec::new();

@@ -1,8 +1,8 @@
 //! The reservations of one budget and the queue of requests that wait for one.
 //!
-//! The next request holds up those behind it, so that released memory accumulates for it. That is useless if it does not fit
-//! beside the **lasting** reservations, which are older than a quarter of the timeout. It is then **stuck**, and any request may
-//! pass whose account would hold less than its own.
+//! The first request in the queue blocks those behind it, so that released memory accumulates for it. Reservations older than a
+//! quarter of the timeout are **lasting**, and unlikely to be released soon. If they alone leave no room for the first request,
+//! it is **stuck**. Another request may then overtake it, if its account would hold less than the stuck request's account would.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -71,8 +71,8 @@ struct Queue {
     ids: BTreeSet<u64>,
 }
 
-/// The sort key of a waiting client: the bytes held at each level of its share, its turn, and the id of its first waiting
-/// request.
+/// The sort key of a waiting client: the bytes held by its account, its user and its source address; its round-robin turn; and
+/// the id of its first waiting request.
 type Rank = ([u64; 3], u64, u64);
 
 #[derive(Debug)]
@@ -83,24 +83,26 @@ pub struct State {
     entries: BTreeMap<u64, Entry>,
     /// The queues of waiting requests, by user or role (a `Share` without a source), and then by source.
     waiting: BTreeMap<Share, BTreeMap<Option<Source>, Queue>>,
-    /// When each account was last served from the queue. Without it, an account would have a turn for each of its users and sources.
+    /// When each account was last served from the queue. This makes the round robin run over accounts, so that an account with
+    /// many users or source addresses is not served more often.
     account_turns: BTreeMap<ShareAccount, u64>,
     /// The accounts whose next request would exceed the account's limit. No other request of the account may overtake that
     /// request.
     blocked_accounts: BTreeSet<ShareAccount>,
-    /// Set while a request that is within its share waits for free memory. Another request may overtake the waiter only if its
-    /// own account would then hold less than this. The value is zero unless lasting reservations leave no room for the waiter.
+    /// Set while a request that is within its limits waits for free memory. Another request may overtake it only if that
+    /// request's account would then hold fewer bytes than this. It is zero unless long-held reservations leave no room for the
+    /// waiter.
     ceiling: Option<u64>,
     /// The total size of the long-held reservations, which are marked with `is_lasting`.
     lasting_bytes: u64,
     /// The waiting requests that can become [`overdue`], and when each joined this line.
     line: Vec<(u64, Duration)>,
-    /// The one whose turn it is.
+    /// The id of the overdue request that has the turn, and is served before all others.
     overdue: Option<u64>,
-    /// Whether the last call of [`Self::victims`] found an urgent waiter.
+    /// Whether the last call of [`Self::victims`] found a request that had waited for a quarter of the timeout.
     is_urgent: bool,
     sequence: u64,
-    /// Advanced by [`Self::victims`], so that reserving reads no clock.
+    /// The current time. Only [`Self::victims`] advances it, so that making a reservation does not have to read a clock.
     now: Duration,
 }
 
@@ -164,7 +166,7 @@ impl State {
         self.ceiling.is_some() || self.has_own_waiter(client)
     }
 
-    /// Grants an available claim and returns its id.
+    /// Grants a claim from the pool that [`Self::available`] returned, and returns its id.
     pub fn grant(&mut self, claim: Claim, pool: Pool) -> u64 {
         self.take(pool, claim.client, claim.bytes);
         self.insert(claim, Status::Granted(pool))
@@ -261,7 +263,7 @@ impl State {
         }
     }
 
-    /// The first waiting request of a user or role from each source address.
+    /// For each source address of a user or role, the rank of its first waiting request.
     fn heads(&self, entity: Share) -> impl Iterator<Item = Rank> {
         self.waiting[&entity].iter().filter_map(move |(&source, queue)| {
             Some((self.usage.held.rank(entity.at(source)), queue.turn, *queue.ids.first()?))
@@ -281,7 +283,8 @@ impl State {
         heads
     }
 
-    /// The next waiting claim that can be granted. If there is none, `blocked_accounts` and `ceiling` say what holds up new ones.
+    /// The next waiting claim that can be granted. If there is none, `blocked_accounts` and `ceiling` are left set, so that new
+    /// claims cannot overtake the waiting ones.
     fn select(&mut self) -> Option<(u64, Pool)> {
         self.blocked_accounts.clear();
         self.ceiling = None;
@@ -316,7 +319,7 @@ impl State {
             entry.since = self.now;
             let Claim { client, bytes, .. } = entry.claim;
             if let Status::Waiting(Some(granted)) = std::mem::replace(&mut entry.status, Status::Granted(pool)) {
-                // A waiter that has just timed out releases the claim by dropping its reservation.
+                // The send fails if the waiter has just timed out. Its `Reservation` then releases the memory when it is dropped.
                 granted.send(()).unwrap_or_default();
             }
             self.take(pool, client, bytes);
@@ -350,8 +353,8 @@ impl State {
         victims.iter().filter_map(|id| self.entries[id].claim.transfer.upgrade()).collect()
     }
 
-    /// Marks the reservations held for at least a quarter of the timeout as lasting. Victims are excluded, so that their memory
-    /// is kept for the request that evicted them.
+    /// Marks the reservations held for at least a quarter of the timeout as lasting. Victims are not marked: their memory is
+    /// about to be freed, so the request that evicted them must not count as stuck and be overtaken.
     fn mark_lasting(&mut self, holders: &[Holder], victims: &[u64]) {
         let old = holders.iter().filter(|holder| holder.age >= self.timeout / 4).map(|holder| holder.id);
         let lasting = &BTreeSet::from_iter(old) - &BTreeSet::from_iter(victims.iter().copied());
@@ -361,8 +364,8 @@ impl State {
 
     /// The usage and the holders of the main pool, without cancelled requests.
     ///
-    /// Also fails cancelled requests that are still waiting for memory. They may hold memory of another budget, and their own
-    /// client could prolong the wait.
+    /// Also fails the waiting claims of cancelled requests. Such a request may hold memory of another budget, which is not
+    /// released until this wait ends.
     fn examine(&mut self, examined: &mut Vec<Arc<Transfer>>) -> (Usage, Vec<Holder>) {
         let (mut usage, mut holders) = (self.usage.clone(), Vec::new());
         for (&id, entry) in &mut self.entries {

@@ -1,17 +1,18 @@
 //! How much of a memory budget each client (`Share`) holds, and how much more it may take.
 //!
 //! A user or role may hold 12/16 of the budget, an account 13/16, and all anonymous requests normally 2/16. A tenant that also
-//! sends anonymous requests therefore still leaves 1/16 to the other accounts. That last sixteenth is the [`SmallPool`].
+//! sends anonymous requests can therefore hold 15/16. The last sixteenth, the [`SmallPool`], remains for the other accounts.
 
 use cairn_core::share::{Holdings, Share, ShareAccount};
 
-/// Waits are bounded for up to this many accounts: eight hostile ones, one for anonymous requests, and one more.
+/// Waiting times are bounded while at most this many accounts compete: eight hostile ones, the anonymous requests, and one
+/// victim.
 pub const ACCOUNTS_MAX: u64 = 10;
 
 #[derive(Debug, Clone)]
 pub struct Usage {
     pub total: u64,
-    /// Includes all of the small pool.
+    /// The bytes that are not granted from the main pool. The small pool counts as free here, even while it is in use.
     pub free: u64,
     pub held: Holdings,
 }
@@ -63,8 +64,8 @@ impl Usage {
     }
 }
 
-/// Serves small requests that would otherwise wait. It has no queue and no eviction, because each of [`ACCOUNTS_MAX`] accounts can
-/// hold its part at the same time.
+/// A part of the budget for small requests that would otherwise wait. An account may hold only 1/[`ACCOUNTS_MAX`] of it, so that
+/// many accounts never compete for it, and it needs no queue and no eviction.
 #[derive(Debug, Default)]
 pub struct SmallPool {
     pub used: u64,

@@ -6,11 +6,12 @@
 //! update --+             +-- lane     a worker on the coding pool
 //! ```
 //!
-//! A stream is fastest alone, so the streams are spread over up to half of the cores. More workers start only when all lanes are full.
+//! A stream is hashed fastest when it has a core to itself, so the streams are spread over workers on up to half of the cores.
+//! Further workers start only when all lanes are full.
 //!
-//! With fewer than [`BATCH_STREAMS_MIN`] active streams for each worker, a job starts at once and later jobs join it between rounds.
-//! With more, jobs are queued until the lanes can be filled or a caller [needs](ScheduledStream::update) its digest. No
-//! caller does while its extent is still being written, so the delay is hidden.
+//! With fewer than [`BATCH_STREAMS_MIN`] active streams per worker, a job starts at once, and later jobs join it between rounds.
+//! With more streams, jobs wait until they fill the lanes, or until a caller [needs](ScheduledStream::update) its digest. That
+//! wait adds no latency, because a caller needs the digest only after its extent has been written.
 //!
 //! A panic propagates to the callers whose streams were in the lanes at the time. Queued jobs still run.
 
@@ -25,7 +26,7 @@ use cairn_md5::{BLOCK_BYTES, Block, Md5, advance, lanes};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-/// Blocks hashed per lane before other jobs can join: 64 KiB, so that joining takes less than 0.1 ms.
+/// The blocks that a worker hashes per lane before it admits new jobs. They are 64 KiB, so a job waits less than 0.1 ms.
 const BLOCKS_PER_ROUND: usize = 1024;
 
 /// The smallest batch worth waiting for. Four streams take little longer than one.
@@ -50,7 +51,7 @@ struct Queue {
     running: usize,
     /// Registered streams, with or without a queued job.
     streams: usize,
-    /// The workers among which the streams are divided.
+    /// The number of workers over which the streams are spread.
     workers: usize,
 }
 
@@ -62,7 +63,7 @@ impl Queue {
     /// Whether the jobs in `lanes` and in the queue should be hashed now.
     fn is_ready(&self, lanes: &[HashRequest]) -> bool {
         let mut jobs = self.jobs.iter().chain(lanes);
-        // Do not wait for the last stream, which is probably receiving data or sending its response.
+        // Expect a job from all streams but one, because one is usually busy receiving data or sending its response.
         let batch_size = (self.streams_per_worker() - 1).clamp(BATCH_STREAMS_MIN, cairn_md5::lanes());
         self.streams_per_worker() < BATCH_STREAMS_MIN
             || lanes.len() + self.jobs.len() >= batch_size
@@ -110,7 +111,7 @@ impl LaneScheduler {
     fn start_worker_if_ready(&self) {
         {
             let mut queue = lock(&self.shared);
-            // A queue that fills all lanes gets another worker, because the lanes of the running ones are full too.
+            // Exceed `workers` if the queued jobs alone would fill all lanes, because the running workers are then saturated.
             let should_start = (queue.running < queue.workers && queue.is_ready(&[])) || queue.jobs.len() >= lanes();
             if queue.jobs.is_empty() || !should_start {
                 return;
@@ -118,8 +119,8 @@ impl LaneScheduler {
             queue.running += 1;
         }
         let (pool, shared) = (self.pool.clone(), Arc::clone(&self.shared));
-        // The worker also serves other streams, so it must outlive this caller. Any amount of work may join it, so
-        // `usize::MAX` keeps it off the network threads.
+        // Spawn the worker, because it also serves other streams and must outlive this caller. Its amount of work is unknown, so
+        // pass `usize::MAX` as the size, or the pool would run it inline on a network thread.
         tokio::spawn(async move { pool.run(usize::MAX, move || run_worker(&shared)).await });
     }
 }
@@ -129,8 +130,8 @@ impl ScheduledStream {
         self.0.pool()
     }
 
-    /// Hashes `bytes` and returns the new state. Cancelling `needed` ends the wait for a full batch. Panics if the
-    /// worker panicked.
+    /// Hashes `bytes` and returns the new state. The job may wait for others to share a batch with; cancel `needed` to make it
+    /// start at once. Panics if the worker panicked.
     pub async fn update(&self, md5: Md5, bytes: Bytes, needed: CancellationToken) -> Md5 {
         let (reply, mut receiver) = oneshot::channel();
         lock(&self.0.shared).jobs.push_back(HashRequest { md5, bytes, offset: 0, needed: needed.clone(), reply });
@@ -143,7 +144,7 @@ impl ScheduledStream {
                 receiver.await
             }
         };
-        // The sender is dropped only by a panic. At runtime shutdown, the job stays queued and this task is dropped.
+        // Only a panic in the worker drops the sender. A runtime shutdown does not: it leaves the job queued and drops this task.
         result.unwrap_or_else(|_| panic!("the MD5 worker panicked while hashing this stream"))
     }
 }

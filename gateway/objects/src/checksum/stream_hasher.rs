@@ -20,7 +20,7 @@ pub struct StreamHasher {
     stream: Arc<ScheduledStream>,
     kind: ChecksumKind,
     crc: Option<ChecksumHasher>,
-    /// The state after the last added extent. Awaiting it marks the digest as needed.
+    /// The hashers after the last added extent. Awaiting this future tells the lane scheduler to stop waiting for a batch.
     deferred: BoxFuture<'static, DeferredHashers>,
 }
 
@@ -45,8 +45,8 @@ impl StreamHasher {
         }
     }
 
-    /// Waits for the previous extent and starts hashing this one. `memory` is held until it is hashed. Cancelling
-    /// `needed` ends the wait for a full batch.
+    /// Waits until the previous extent is hashed, and starts hashing this one. `memory` is held until that is done. The lane
+    /// scheduler may delay the extent to batch it with others, until `needed` is cancelled.
     pub async fn add(self, extent: Bytes, memory: impl Send + 'static, needed: CancellationToken) -> Self {
         let ((md5, other), stream, needed_signal) = (self.deferred.await, Arc::clone(&self.stream), needed.clone());
         let hashed = tokio::spawn(async move {

@@ -6,9 +6,9 @@
 //! | SSE-S3, SSE-KMS | encrypted digest | digest | digest |
 //! | SSE-C | encrypted digest | stored value | digest, if the request has the key |
 //!
-//! The key is derived from the data key, so a copy that shares the data key also shares the stored digests. If the master key
-//! is missing, the stored ETag and no checksum are shown. If the key service is unavailable, the request fails instead, because a
-//! client would take the other ETag for a change of the object.
+//! The key for the digests is derived from the data key, so a copy that shares the data key also shares the stored digests. If
+//! the master key is missing, clients see the stored ETag and no checksum. If the key service is only unavailable, the request
+//! fails instead, because a client would mistake the different ETag for a change of the object.
 
 use cairn_core::{BucketId, DataKey, ObjectKey};
 use cairn_metadata::query;
@@ -28,8 +28,8 @@ const ROUNDS: u8 = 10;
 /// How many data keys a listing unwraps at a time.
 const LISTING_CONCURRENCY: usize = 16;
 
-/// A length-preserving permutation of digests. A stream cipher would reuse its keystream, because parts and copies share a
-/// data key and there is no room for a nonce.
+/// Encrypts digests with a Feistel network, which preserves their length. A stream cipher would be unsafe: parts and copies share
+/// a data key, and a stored digest has no room for a nonce, so the keystream would repeat.
 #[derive(Clone)]
 pub struct DigestKey(Zeroizing<[u8; 32]>);
 
@@ -150,12 +150,12 @@ impl KeyManager {
         Ok(DigestView::new(encryption, data.as_ref()))
     }
 
-    /// The ETag that is shown for an object. It never depends on a customer key.
+    /// The ETag that clients see. No customer key is needed, because an SSE-C object shows its stored ETag.
     pub async fn visible_etag(&self, attributes: &Attributes) -> Result<Etag, ObjectError> {
         Ok(self.digest_view(attributes.encryption.as_ref(), None).await?.etag(attributes.etag))
     }
 
-    /// Prepares rows for a listing, which shows the ETag and only the kind of the checksum.
+    /// Decrypts the ETags of the rows of a listing. Checksums stay encrypted, because a listing shows only their algorithm.
     pub async fn reveal_etags(&self, rows: Vec<&mut ObjectRow>) -> Result<(), ObjectError> {
         let mut pending = Vec::new();
         for row in rows {
@@ -177,8 +177,9 @@ impl KeyManager {
     /// Translates the ETags in the conditions of a write into the stored ETag of the `current` version. `encrypts` says whether
     /// the write creates an encrypted object.
     ///
-    /// The state machine compares stored values, and the log must not receive the MD5 of encrypted content, not even that of an
-    /// older version. So the condition is evaluated here, and the state machine checks that the content is still the same.
+    /// The state machine compares stored ETags, and the client's ETags must not enter the log, because each may be the MD5 of
+    /// encrypted content. The condition is therefore evaluated here, and replaced by one that holds only while the current
+    /// version has the same stored ETag.
     pub async fn stored_conditions(
         &self,
         mut conditions: Conditions,
@@ -207,8 +208,8 @@ impl KeyManager {
 }
 
 impl ObjectStore {
-    /// Translates the conditions of a write to a version into what the state machine compares. Every write with client
-    /// conditions must pass them through here. It reads the rows only if they name an ETag.
+    /// Translates the client's conditions for a write into those that the state machine checks. Every conditional write must call
+    /// this. It reads the version only if a condition names an ETag.
     pub async fn stored_conditions(
         &self,
         conditions: Conditions,
@@ -224,10 +225,11 @@ impl ObjectStore {
         self.data_keys.stored_conditions(conditions, current, encrypts).await
     }
 
-    /// The error for a write whose stored conditions were false. `requested` are the client's conditions.
+    /// The error for a write that the state machine rejected because of its translated conditions. `requested` are the client's
+    /// own.
     ///
-    /// If the old or the new version is encrypted, a rewrite changes the stored ETag even if the visible one stays the same.
-    /// If the client's ETag conditions still hold, the write lost a race and can be retried.
+    /// Overwriting an encrypted object with the same content changes its stored ETag, but not the one that clients see. If the
+    /// client's conditions still hold, the write therefore only lost a race, and can be retried.
     pub async fn precondition_error(
         &self,
         requested: &Conditions,

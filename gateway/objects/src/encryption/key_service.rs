@@ -23,7 +23,7 @@ use zeroize::Zeroizing;
 use crate::encryption::keys::WrappingKey;
 use crate::transfer;
 
-/// The longest that an S3 request waits for one key, including the wait for a free slot.
+/// The longest that an S3 request waits for one key, including the wait for one of the `CONCURRENT_REQUESTS_MAX` slots.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
 const CONCURRENT_REQUESTS_MAX: usize = 64;
@@ -103,14 +103,14 @@ struct IntermediateKey {
 /// Concurrent requests for one key share a cell, so that only one of them calls the service.
 type Cell = Arc<OnceCell<Arc<IntermediateKey>>>;
 
-/// The name of a master key and the ciphertext of an intermediate key. The key for new objects has no ciphertext yet.
+/// The name of a master key and the ciphertext of an intermediate key. `None` selects the key that currently wraps new data keys.
 type CacheKey = (String, Option<Vec<u8>>);
 
 /// A key service with its cache of intermediate keys.
 #[derive(Debug)]
 pub struct ExternalKeys {
     service: Box<dyn KeyService>,
-    /// Takes precedence over the first key in the key file.
+    /// The name of the default master key. If it is set, it replaces the first key in the key file as the default.
     pub default_key: Option<String>,
     lifetime: Duration,
     clock: Arc<dyn Clock>,
@@ -161,7 +161,8 @@ impl ExternalKeys {
             let GeneratedKey { plaintext, ciphertext, version } = self.service.generate(master).await?;
             let wrapping = WrappingKey::from_intermediate_key(&plaintext);
             let key = Arc::new(IntermediateKey { wrapping, ciphertext, version });
-            // If the cell is not empty, it already holds this key.
+            // Also cache the key under its ciphertext, so that reading these objects needs no request. `set` fails only if it is
+            // already there.
             drop(self.cell((master.to_owned(), Some(key.ciphertext.clone()))).set(key.clone()));
             Ok(key)
         };
@@ -211,7 +212,8 @@ impl ExternalKeys {
         if let Some((_, cell)) = cache.get(&key).filter(|(created, _)| now.since(*created) < self.lifetime) {
             return cell.clone();
         }
-        // An empty cell that no request holds is left from a failure. Keeping those would let unknown key ids evict keys.
+        // Drop expired keys, and the empty cells that failed requests have left. Otherwise requests with unknown key ids could
+        // fill the cache and evict valid keys.
         cache.retain(|_, (created, cell)| {
             now.since(*created) < self.lifetime && (cell.initialized() || Arc::strong_count(cell) > 1)
         });

@@ -70,7 +70,7 @@ pub struct MasterKeys {
     added: Option<MasterKey>,
     /// The key file, for reloading it.
     pub path: Option<PathBuf>,
-    /// Holds every key that is not in the file.
+    /// The external key service, which is asked for every key that is not in the key file.
     pub external: Option<Arc<ExternalKeys>>,
 }
 
@@ -90,7 +90,7 @@ pub enum MasterKeysError {
     Empty,
 }
 
-/// A reloaded file has another key under a name that is in use.
+/// A reloaded key file has different key material under the name of a key that is already loaded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("master key {0} differs from the loaded key of that name: restore it, and give the new key a new name")]
 pub struct KeyChanged(String);

@@ -16,8 +16,8 @@ use crate::encryption::KeyManager;
 use crate::encryption::key_service::Envelope;
 use crate::error::ObjectError;
 
-/// The tables with data keys, in the direction in which keys usually move: a completion turns an upload into the newest version,
-/// and an overwrite turns that into an older version or a past row.
+/// The tables that contain data keys, in the order in which a key usually moves through them: completing an upload makes it the
+/// newest version, and an overwrite makes that an older version or a past row.
 const TABLES: [Table; 4] = [Table::Upload, Table::Object, Table::OlderVersion, Table::Past];
 
 /// A master key, or one version of it.
@@ -35,7 +35,7 @@ impl MasterKeyId {
         Some(Self { name: encryption.master.clone()?, version })
     }
 
-    /// Whether a rewrap from the key named `from` to `to` must replace data keys under this key.
+    /// Whether a rotation from the master key named `from` to the master key `to` must rewrap the data keys that `self` wraps.
     pub fn is_replaced(&self, from: &str, to: &Self) -> bool {
         let is_current = match (self.version, to.version) {
             (Some(version), Some(latest)) => version >= latest,

@@ -9,10 +9,10 @@ use cairn_core::units::MIB;
 
 use crate::budget::Contention;
 
-/// The least length of an extent, unless the body is shorter or its sender is slow.
+/// The minimum length of an extent, unless the body is shorter or its sender is slow.
 pub const FULL_EXTENT_BYTES: u64 = 8 * MIB;
 
-/// The least that an upload reserves, and the unit of extent lengths.
+/// The smallest extent length that an upload reserves memory for. Planned lengths are multiples of it, except for the last.
 pub const EXTENT_BYTES_MIN: u64 = MIB;
 
 /// Bytes per second that a sender must reach to keep its memory while others wait.

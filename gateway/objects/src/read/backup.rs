@@ -17,8 +17,8 @@ use super::ObjectReader;
 use crate::budget::MemoryBudget;
 use crate::error::ObjectError;
 
-/// The backup location counts as stalled while the time without a successful read is within this range. Beyond the range, reads
-/// wait for the location again.
+/// The backup location counts as stalled once no read has succeeded for 5 s. After 60 s the timer restarts, so that reads get a
+/// new chance to wait for it.
 const STALLED: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(60);
 
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -28,7 +28,7 @@ pub trait PackReader: Debug + Send + Sync {
     fn read(&self, pack: PackFile, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, PackReadError>>;
 }
 
-/// Has no details, because they name the backup location, which clients must not see. The pack reader logs them.
+/// It carries no details, because they would name the backup location, which clients must not see. The pack reader logs them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PackReadError {
     #[error("the remote copy of the data is missing or damaged")]
@@ -44,7 +44,8 @@ pub struct Packs {
 }
 
 impl Packs {
-    /// Gives up if the backup location has stalled and other downloads wait for memory, so local objects stay readable.
+    /// Reads from a pack. It fails early if the backup location has stalled while other downloads wait for memory, so that
+    /// hanging reads cannot hold all memory and block the reads of local objects.
     async fn read(&self, pack: PackFile, range: Range<u64>, budget: &MemoryBudget) -> Result<Bytes, PackReadError> {
         let mut read = self.reader.get().ok_or(PackReadError::Lost)?.read(pack, range);
         loop {

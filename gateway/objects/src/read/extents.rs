@@ -23,7 +23,8 @@ impl ObjectReader {
         view: &View,
         extents: &[(ExtentId, ExtentRow)],
     ) -> Result<Vec<Vec<Bytes>>, ObjectError> {
-        // Read neighboring extents together only if the gap is no longer than the next extent. This bounds the memory.
+        // Read neighboring extents of a stripe in one request, if the gap between them is no longer than the second extent. The
+        // bytes read are then at most twice the bytes needed.
         let runs = extents.chunk_by(|(_, first), (_, next)| {
             span(first).zip(span(next)).is_some_and(|((stripe, first), (other, span))| {
                 stripe == other && (first.end..=first.end + u64::from(next.length)).contains(&span.start)

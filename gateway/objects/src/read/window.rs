@@ -6,9 +6,9 @@
 //!                ###rrrr..........  ##rrrr..........  rrrr........     # ready, r running, . queued
 //! ```
 //!
-//! A chunk holds a contiguous range, so the window uses one drive for each chunk that it covers. It starts at one step,
-//! grows when the client has waited for a drive, and shrinks when the drives have waited for the client. The caller
-//! reserves the first step. Everything beyond it takes optional memory, which is never waited for (invariant 14).
+//! Each chunk holds a contiguous range of the object, so a window that covers several chunks reads from as many drives in
+//! parallel. The window starts at one step, grows when the client has waited for a drive, and shrinks when the drives have waited
+//! for the client. The caller reserves memory for the first step. The rest is read only if memory is free at once (invariant 14).
 //!
 //! Data in the local page cache is read step by step. Other data is requested up to the end of its chunk (ADR 0124).
 
@@ -36,19 +36,20 @@ use super::{ObjectReader, ReadSource, ReservedBytes, locate};
 use crate::budget::{MemoryBudget, Reservation};
 use crate::error::ObjectError;
 
-/// Four of the largest stripes. Consecutive stripes share drives, so one stripe would leave some of them idle.
+/// The largest window: four stripes of maximum size. Each stripe uses only some of the drives, so a window of one would leave
+/// others idle.
 const WINDOW_BYTES_MAX: u64 = 64 * MIB;
 
 /// A window grows to at most this fraction (1/n) of the free budget.
 const WINDOW_SHARES: u64 = 4;
 
-/// A shorter wait, as for the page cache of a nearby node, grows the window only to `SHORT_WAIT_STEPS`. That is enough, and so
-/// few steps stay in the CPU cache.
+/// If the client waited less than this for a drive, as when the data is in the page cache of a nearby node, the window grows only
+/// to `SHORT_WAIT_STEPS` steps. That hides such a wait, and still fits in the CPU cache.
 const LONG_WAIT_MIN: Duration = Duration::from_millis(1);
 const SHORT_WAIT_STEPS: u64 = 4;
 
-/// The steps by which the window grows after a long wait: about one chunk, so that one more drive is used. It also bounds the
-/// read-ahead that a disconnecting client wastes, as a multiple of what the client received.
+/// The steps by which the window grows after a long wait: about one chunk, so that one more drive is used. A client that
+/// disconnects therefore wastes at most a fixed multiple of the bytes that it received.
 const GROWTH_STEPS: u64 = 8;
 
 /// A client counts as slow if it takes this long to accept one step (`step_bytes`) of data.
@@ -60,7 +61,8 @@ const LONG_REQUEST_BYTES_MAX: u64 = 4 * MIB + LARGE_BLOCK_BYTES as u64;
 /// The first request to a drive is at most this many times `step_bytes` long, so that the response begins soon.
 const FIRST_REQUEST_STEPS_MAX: u64 = 3;
 
-/// Enough concurrent reads to hide the round trip to a drive's node, without delaying its other clients for long.
+/// The most concurrent reads of one download on one drive: enough to hide the network round trip, without delaying the drive's
+/// other clients for long.
 const READS_PER_DRIVE_MAX: usize = 4;
 const LONG_READS_PER_DRIVE_MAX: usize = 2;
 
@@ -72,7 +74,7 @@ const QUEUED_MAX: usize = 128;
 /// Parts shorter than this are copied, because a slice would keep its whole block or inline extent in memory.
 const SHARED_PART_BYTES_MIN: usize = 4096;
 
-/// Ends a read whose drives all hang, so that its view is released.
+/// The timeout of one step. It ends a read whose drives all hang, which would otherwise hold its view forever.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// Where a piece of the object is stored, and the view that it was looked up in. Holding that view protects the chunks even after
@@ -141,9 +143,9 @@ pub(super) struct Window {
     ready: BTreeMap<u64, Ready>,
     /// Since when the client has been waiting for a drive.
     waiting_since: Option<Instant>,
-    /// The whole window has been read since the last delivery.
+    /// Whether all reads in the window have completed since the last delivery, so that the drives are waiting for the client.
     is_full: bool,
-    /// The window was discarded, and the client has not waited for a drive since.
+    /// Whether the read-ahead was discarded for a stalled client, and the client has not had a long wait for a drive since.
     was_discarded: bool,
     is_started: bool,
     /// Whether any chunk so far was outside the local page cache, for example on another node.
@@ -191,7 +193,7 @@ impl Window {
     }
 
     /// Advances the drive reads. If `wanted`, returns up to `step_bytes` of the next data once it is ready. Returns an empty list
-    /// whenever a drive read has completed, so that the caller can attend to its client.
+    /// whenever a drive read has completed, so that the caller can check on its client before it polls again.
     pub fn poll(&mut self, cx: &mut Context<'_>, wanted: bool) -> Poll<Result<Vec<Bytes>, ObjectError>> {
         if wanted && self.ready.contains_key(&self.delivered) {
             return Poll::Ready(Ok(self.deliver()));
@@ -222,7 +224,7 @@ impl Window {
         Poll::Pending
     }
 
-    /// Releases all optional memory, because the client has stopped reading.
+    /// Drops the data that was read ahead, and releases its memory. It is called when the client has stopped reading.
     pub fn discard(&mut self) {
         self.window_bytes = self.step_bytes;
         if self.planned - self.delivered > self.step_bytes || self.ready.values().any(|ready| ready.memory.is_some()) {
@@ -238,7 +240,8 @@ impl Window {
 
     /// Moves to a fresh view if that still references the content. Returns whether it did.
     pub fn renew_view(&mut self) -> bool {
-        // A local view is enough: it is never older than the current one, and it protects its chunks like any other.
+        // The view need not be confirmed by the leader. The local rows are at least as recent as the current view, and any view
+        // protects the chunks that it references.
         let fresh = ReadSource { view: self.reader.client.read_stale(), ..ReadSource::clone(&self.source) };
         let referenced = fresh.is_referenced().unwrap_or_else(|error| {
             tracing::warn!(%error, "a read cannot move to a fresh view");
@@ -313,7 +316,8 @@ impl Window {
         let location = Arc::clone(self.locations.front().expect("a range has at least one location"));
         let rest = self.planned..location.range.object_offset + u64::from(location.range.length);
         if !self.plan_columns(&location, rest.clone()) && !self.plan_long_request(&location, rest.clone()) {
-            // Only the first step may span chunks. In a later step, the second drive would have to wait for the first drive.
+            // Let a step span two chunks only if nothing is queued before it. Otherwise the read on the second drive would have
+            // to wait behind the earlier reads on the first drive.
             let range = location.next_step(rest.clone(), self.step_bytes, ahead == 0);
             let mut memory = None;
             if range.end - self.delivered > self.step_bytes {
@@ -334,8 +338,8 @@ impl Window {
         Ok(true)
     }
 
-    /// Queues one request for the part of `rest` in its first chunk, if that part is not cached and memory allows. Returns
-    /// whether it queued one. The request may end beyond the window.
+    /// Queues a single request for as much of `rest` as lies in its first chunk, if that chunk is not in the local page cache and
+    /// memory allows. Returns whether it did. The request may end beyond the window.
     fn plan_long_request(&mut self, location: &Arc<Location>, rest: Range<u64>) -> bool {
         let Some((stripe, _)) = location.stripe.as_ref().filter(|_| !self.is_client_slow()) else { return false };
         let next = location.next_step(rest.clone(), self.step_bytes, false);
@@ -346,7 +350,8 @@ impl Window {
         let range = location.next_step(rest, LONG_REQUEST_BYTES_MAX, false);
         let length = range.end - range.start;
         if !self.is_started {
-            // The client is certain to wait.
+            // The first bytes are not cached, so the client will have to wait for them. Grow the window now instead of after that
+            // wait.
             self.window_bytes = self.grown_window();
         }
         self.prefers_long_requests = true;
@@ -359,12 +364,13 @@ impl Window {
         true
     }
 
-    /// If the stripe is degraded and memory allows, queues all of `rest` as columns, which have one range in each chunk. Returns
-    /// whether it did.
+    /// If the stripe is degraded and memory allows, queues all of `rest` as columns. A column has the same range of each chunk,
+    /// so the missing chunk is decoded from bytes that are read anyway. Returns whether it queued them.
     fn plan_columns(&mut self, location: &Arc<Location>, rest: Range<u64>) -> bool {
-        // Do not use columns after a discard, or they would be read and discarded repeatedly for a stalling client.
+        // Do not use columns if the read-ahead was just discarded. Columns read all of `rest` ahead, so for a client that keeps
+        // stalling they would be read and discarded repeatedly.
         let Some((stripe, _)) = location.stripe.as_ref().filter(|_| !self.was_discarded) else { return false };
-        // A column has no whole frames.
+        // Compressed data can be decoded only in whole frames, and columns would cut through them.
         if location.range.frames.is_some() {
             return false;
         }
@@ -386,7 +392,7 @@ impl Window {
         self.reader.budget.try_reserve_optional((range.end - range.start) * copies).map(Arc::new)
     }
 
-    /// Starts the queued steps whose drives have room. The steps of one drive start in order.
+    /// Starts the queued steps whose drives are below their limit of concurrent reads. The steps of one drive start in order.
     fn start_queued(&mut self) {
         let (mut at, mut blocked) = (0, BTreeSet::new());
         while let Some(step) = self.queued.get(at).filter(|_| self.running.len() < RUNNING_MAX) {
@@ -426,7 +432,7 @@ impl Location {
         offset + within.start..offset + within.end
     }
 
-    /// The first 1 to `most` bytes of `rest`.
+    /// The range of the next step: a prefix of `rest` that has between 1 and `most` bytes.
     fn next_step(&self, rest: Range<u64>, most: u64, spans_chunks: bool) -> Range<u64> {
         if self.range.frames.is_some() {
             // End the step at a frame boundary if possible, or the next step would decode the same frame again.
@@ -475,7 +481,8 @@ impl Step {
             let plaintext = match &mut read {
                 None => reader.read_part(source, location, range.clone()).await?,
                 Some(Ok(runs)) => {
-                    // Either all chunk ranges (`runs`) belong to one object range, or each belongs to its own.
+                    // A normal step has one object range, which takes all `runs`. A column has one run for each of its object
+                    // ranges.
                     let stored = runs.take(self.runs.len() / self.ranges.len()).flatten().collect();
                     reader.decode(source, location, range, stored).await?
                 }

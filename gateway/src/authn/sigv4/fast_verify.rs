@@ -131,7 +131,8 @@ impl<'r> SignatureFields<'r> {
     }
 
     fn by_query(headers: &HeaderMap, pairs: &'r [Pair<'r>]) -> Option<Self> {
-        // Any additional `x-amz-*` parameter represents a header.
+        // A presigned URL is eligible only if it has no `x-amz-*` parameters besides its signature and token. Others stand for
+        // headers.
         let parameters = pairs.iter().filter(|pair| is_amz_parameter(pair) && pair.name != "X-Amz-Security-Token");
         let value = |name: &str| pairs.iter().find(|pair| pair.name == name).map(|pair| &*pair.value);
         value("X-Amz-Algorithm").filter(|algorithm| *algorithm == ALGORITHM)?;
@@ -184,7 +185,8 @@ fn canonical_query(text: &mut Vec<u8>, pairs: &[Pair<'_>]) -> Option<()> {
     Some(())
 }
 
-/// Also returns `None` if `Host` or an `x-amz-*` header is unsigned.
+/// Appends the canonical headers. Returns `None` if they would need normalization, or if `Host` or an `x-amz-*` header is
+/// unsigned.
 fn canonical_headers(text: &mut Vec<u8>, headers: &HeaderMap, names: &str) -> Option<()> {
     let must_be_signed = |name: &str| name == "host" || name.starts_with("x-amz-");
     let (mut previous, mut signed_count) = ("", 0);
@@ -261,7 +263,7 @@ fn pieces<const N: usize>(text: &str, between: char) -> Option<[&str; N]> {
 fn signature(digits: &str) -> Option<[u8; 32]> {
     let (digits, mut signature) = (<&[u8; 64]>::try_from(digits.as_bytes()).ok()?, [0; 32]);
     hex_simd::decode(digits, signature[..].as_out()).ok()?;
-    // Without an early exit, this loop is vectorized.
+    // Reject upper-case digits. `fold` is used instead of `all`, because a loop without an early exit can be vectorized.
     digits.iter().fold(true, |lower, digit| lower & !digit.is_ascii_uppercase()).then_some(signature)
 }
 

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 use crate::authn::sigv4::{SERVICE, TERMINAL};
 
-/// Worth caching: derivation costs twice as much as a verification, and a client uses the same key all day.
+/// A signing key is worth caching: deriving it costs twice as much as a verification, and a client uses the same key all day.
 #[derive(Clone)]
 pub struct SigningKey(Hmac<Sha256>);
 

@@ -68,7 +68,7 @@ pub async fn read_form(
     bytes_max: u64,
 ) -> Result<Bytes, BodyError> {
     let mut body = MonitoredBody::new(with_sized_error(body), Arc::default(), Arc::clone(transfer));
-    // The fields are a second copy.
+    // Reserve twice the length, because the parsed fields are a second copy.
     let reserve = |bytes: u64| async move {
         match transfer.holds_memory() {
             true => budgets.request.try_reserve(2 * bytes),
@@ -101,7 +101,6 @@ pub async fn reserve_parse(monitor: &BodyMonitor, budget: &MemoryBudget, bytes: 
     Ok(())
 }
 
-/// A request body.
 pub enum MaybeDocument<B> {
     /// An upload, or a body that has not been read yet.
     Streaming(MonitoredBody<B>, Arc<Budgets>),
@@ -161,8 +160,8 @@ where
     (limits.check)(&document)?;
     let mut reserving =
         pin!(reserve_parse(&body.monitor, &budgets.parse, document.len() as u64 * limits.memory_per_byte));
-    // A client can prolong this wait with its other requests. Count it as a wait for the client, so that the buffered document
-    // can be evicted.
+    // The client can prolong this wait by filling the parse budget with its other requests. Count it as a wait for the client, so
+    // that this request can be evicted to free its buffer.
     let transfer = &body.transfer;
     let reserved = poll_fn(|cx| match reserving.as_mut().poll(cx) {
         Poll::Pending if memory.is_some() && !transfer.wait_for_body(cx.waker()) => {
@@ -175,8 +174,8 @@ where
     Ok(document)
 }
 
-/// Reserves memory once s3s buffers a large signed chunk. Fails instead of waiting, because the upload already holds memory of a
-/// budget that comes later in the reservation order.
+/// Reserves memory once s3s buffers a large signed chunk. It fails instead of waiting, which could deadlock: the upload already
+/// holds memory of a budget that is normally taken after this one.
 fn reserve_chunk<B>(body: &mut MonitoredBody<B>, budgets: &Budgets) -> Result<(), BodyError> {
     if !body.has_chunk_memory && body.monitor.undecoded_bytes() > UNRESERVED_CHUNK_BYTES {
         body.transfer.hold(budgets.request.try_reserve(SIGNED_CHUNK_BYTES_MAX).ok_or(BodyError::OutOfMemory)?);

@@ -1,4 +1,4 @@
-//! Holds a request or response body to the byte limits of its request.
+//! Limits a request or response body to the bandwidth that its rate limits allow.
 //!
 //! The wait happens inside the server, so it does not count toward the timeouts for slow clients.
 

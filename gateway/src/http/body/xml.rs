@@ -1,4 +1,4 @@
-//! Rejects XML that `s3s` would read as something else than was written.
+//! Rejects XML documents that `s3s` would silently misread.
 //!
 //! `s3s` skips CDATA sections, attributes, text where it expects elements, and unknown children of roots and lists. It reads only
 //! the leading digits of a number. A rule for `<Filter>logs/</Filter>` would thus apply to every object, a misspelled `<mode>` would
@@ -110,7 +110,7 @@ fn open_element(start: &BytesStart<'_>, parent: Option<&mut Content>) -> Result<
     })
 }
 
-/// A document that is not well-formed passes, and `s3s` reports it.
+/// Rejects a document that `s3s` would misread. Syntax errors are not rejected here, because `s3s` reports them itself.
 pub fn check_xml(document: &[u8]) -> Result<(), BodyError> {
     let mut reader = Reader::from_reader(document);
     reader.config_mut().expand_empty_elements = true;
@@ -142,7 +142,8 @@ pub fn check_xml(document: &[u8]) -> Result<(), BodyError> {
     }
 }
 
-/// `s3s` also reads control characters that it refuses to write, so a configuration with one could not be returned.
+/// Like [`check_xml`], and rejects control characters. `s3s` parses them but refuses to write them, so a stored configuration
+/// with one could not be read back.
 pub fn check_configuration(document: &[u8]) -> Result<(), BodyError> {
     let is_control = |byte: &u8| *byte < b' ' && !b"\t\n\r".contains(byte);
     if document.iter().any(is_control) { Err(BodyError::Xml) } else { check_xml(document) }

@@ -33,7 +33,7 @@ pub enum Phase {
     Idle,
     /// The request body.
     RequestBody,
-    /// The client to read the response.
+    /// The server was waiting for the client to read the response.
     Response,
 }
 
@@ -48,7 +48,7 @@ impl Resource {
 }
 
 impl Default for LimitMetrics {
-    /// Every series exists from the start, so that a rate includes the first event.
+    /// Creates every series with the value zero, because Prometheus's `rate` misses the event that creates a series.
     fn default() -> Self {
         let (connections, reserved_bytes, panics, evictions, rejections, timeouts, throttled) = Default::default();
         let metrics = Self { connections, reserved_bytes, panics, evictions, rejections, timeouts, throttled };

@@ -36,7 +36,7 @@ impl UnreadBody {
 pub struct LingeringStream {
     socket: TcpStream,
     unread_body: UnreadBody,
-    /// Cancelled at shutdown, which a client must not be able to delay by sending more.
+    /// Cancelled when the server shuts down. Lingering then ends, so that a client cannot delay the shutdown by sending more.
     stopping: CancellationToken,
     /// Set once the write half is closed: the silence timer, and the overall deadline.
     closing: Option<(Pin<Box<Sleep>>, Instant)>,

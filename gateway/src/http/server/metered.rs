@@ -8,8 +8,8 @@ use bytes::{Buf, Bytes};
 use cairn_objects::transfer::Transfer;
 use http_body::{Body, Frame, SizeHint};
 
-/// A response body, or one of its frames. Frames outlive the body in the connection's queue and may hold reserved memory, so each
-/// keeps the transfer under the watchdog's supervision.
+/// A response body, or one of its frames. A frame can outlive the body in the connection's queue, and may hold reserved memory.
+/// Each frame therefore keeps the transfer alive, so that the watchdog can still time it out.
 #[derive(Debug)]
 pub struct Metered<T> {
     inner: T,
@@ -32,7 +32,8 @@ impl Body for Metered<s3s::Body> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
         let polled = Pin::new(&mut self.inner).poll_frame(cx);
-        // Unless the connection is waiting for the next frame, it is waiting for the client.
+        // If the body has yielded a frame, the server now waits for the client to read it. If the body is pending, the delay is
+        // the server's.
         self.transfer.set_waiting(polled.is_ready());
         let metered = |inner| Metered { inner, transfer: Arc::clone(&self.transfer) };
         polled.map_ok(|frame| frame.map_data(metered))

@@ -31,10 +31,9 @@ pub type Response = HttpResponse;
 /// The paths below [`ADMIN_PREFIX`] that are served without a quorum.
 const PATHS: [&str; 4] = ["status", "nodes", "raft", "report"];
 
-/// How long a request that the local rows reject waits for current rows, which might accept it.
+/// If the local rows reject a request's key, they may be stale. This is how long the request then waits for current rows.
 const CURRENT_ROWS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the gateway needs to serve diagnostics without a quorum.
 pub struct Diagnostics {
     pub api: Arc<dyn AdminApi>,
     pub cipher: SecretCipher,

@@ -21,8 +21,8 @@ const S3_AGENTS: [&str; 3] = ["aws-sdk-", "Botocore/", "minio-go/"];
 /// Refuses a request for an admin API that is presigned, has an unsigned body, or comes from an S3 client. The signature is verified later.
 pub fn check(hosts: &Hosts, head: &request::Parts, bodiless: bool, has_public_key: bool) -> S3Result<()> {
     let path = head.uri.path();
-    // Match the decoded path, which the signature covers. Otherwise re-encoding the prefix would send a signed admin request to
-    // S3.
+    // Match the percent-decoded path, because that is what the signature covers. Otherwise an attacker could encode the prefix of
+    // a signed admin request differently, and have it served as an S3 request.
     let is_below = |prefix: &&str| percent_decode_str(path).take(prefix.len()).eq(prefix.bytes());
     let prefix = [ADMIN_PREFIX, MINIO_ADMIN_PREFIX].into_iter().find(is_below);
     let Some(prefix) = prefix.filter(|_| hosts.bucket_name(&head.headers, &head.uri).is_none()) else { return Ok(()) };
@@ -49,10 +49,10 @@ pub fn check(hosts: &Hosts, head: &request::Parts, bodiless: bool, has_public_ke
     Ok(())
 }
 
-/// Refuses requests from web pages. `Origin` is not enough, because a browser omits it from a same-origin GET. A page that is an
-/// object on this server is recognized by `Sec-Fetch-Site`, which browsers send to loopback. A page that uses DNS rebinding is
-/// recognized only by `Host`. If the root key is public, `Host` is checked for every key, because the page could create more
-/// keys.
+/// Refuses requests from web pages. Checking `Origin` is not enough, because a browser omits it from a same-origin GET.
+/// `Sec-Fetch-Site` reveals a page that is stored as an object on this server. Only `Host` reveals a page that uses DNS
+/// rebinding; it is checked while the root key is the well-known default (`has_public_key`). That check applies to every access
+/// key, because the page could have used the root key to create others.
 fn check_not_from_page(hosts: &Hosts, headers: &HeaderMap, has_public_key: bool) -> S3Result<()> {
     if headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site") {
         return Err(s3_error!(AccessDenied, "An admin API cannot be used from a web page."));

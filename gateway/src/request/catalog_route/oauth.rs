@@ -30,7 +30,7 @@ fn field(form: &str, name: &str) -> Option<String> {
     Some(url_encoding::decode(value)?.into_owned())
 }
 
-/// The access key and its secret.
+/// The access key and secret key that the client sent, as Basic authentication or in the form.
 fn client(head: &request::Parts, form: &str) -> Option<(String, String)> {
     let Some(basic) = authorization(head, "basic") else {
         return field(form, "client_id").zip(field(form, "client_secret"));

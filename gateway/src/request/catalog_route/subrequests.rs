@@ -35,7 +35,8 @@ pub(super) fn out_of_memory() -> Error {
 }
 
 impl Subrequests<'_> {
-    /// The request has the client's address, and those of its headers that policies can test.
+    /// Builds a subrequest, signed with the caller's key. It carries the client's address and those of the client's headers that
+    /// policy conditions can test.
     fn sign(&self, request: S3Request) -> http::Result<http::Request<Body>> {
         let Credentials { principal, secret, token } = &self.credentials;
         let signer = Signer {
@@ -116,7 +117,8 @@ impl Transport for Subrequests<'_> {
     fn reserve(&self, bytes: u64) -> BoxFuture<'_, Result<Memory>> {
         Box::pin(async move {
             let memory = self.service.budgets.tables.reserve(bytes).await.map_err(|_| out_of_memory())?;
-            // Take a turn as a listing does, because parsing and serializing large metadata takes just as long.
+            // Wait for this account's turn, as a listing does: parsing and serializing large table metadata needs as much CPU
+            // time.
             transfer::take_turn().await;
             Ok(Memory::new(move |bytes| memory.shrink(bytes)))
         })

@@ -65,12 +65,12 @@ fn is_whole_range(content_range: &HeaderValue) -> Option<bool> {
 fn validate_value(spec: &OperationSpec, name: &str, value: &str) -> S3Result<()> {
     let invalid = || Err(s3_error!(InvalidArgument, "The value of {name} is not valid."));
     let default = match name {
-        // s3s would read only the leading digits of a number.
+        // Validate the number here, because s3s would parse its leading digits and ignore the rest.
         "x-amz-if-match-size" if value.parse::<i64>().is_err() => return invalid(),
         // A single-part object cannot have a composite checksum. On a part, this header repeats the upload's setting
         // and does not affect the part's checksum.
         "x-amz-checksum-type" if matches!(spec.body, BodyKind::Object) => value == "FULL_OBJECT",
-        // The C++ SDK, and therefore Arrow, sends the only S3 API version that exists.
+        // The AWS SDK for C++, which Apache Arrow uses, sends this header. S3 has only this one API version.
         "x-amz-api-version" => value == "2006-03-01",
         "x-amz-request-payer" => value == "requester",
         // Objects have no annotations, so both directives are equivalent.

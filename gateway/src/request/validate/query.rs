@@ -38,7 +38,8 @@ fn is_ignored(spec: &OperationSpec, name: &str) -> bool {
 pub fn validate(spec: &OperationSpec, query: &str) -> S3Result<()> {
     for pair in query_string::pairs(query)? {
         let sent: &str = pair.name.as_ref();
-        // Refuse a payload hash that is still in the query, because it would not be verified there.
+        // Normalization moves a payload hash from the query into a header. Refuse one that is still here, as it would not be
+        // verified.
         let is_signature = SIGNATURE_PARAMETERS.contains(&sent) && payload_hash(&pair).is_none();
         let supported = spec.subresource == Some(sent) || spec.parameters.contains(&sent) || is_signature;
         if !supported && sent == "replication-metrics" {

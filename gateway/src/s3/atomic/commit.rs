@@ -53,7 +53,7 @@ pub async fn commit(context: &Context, mut authorized: AuthorizedWrite, body: By
             }
             return Ok(response(&members, &order, &etags, &committed, true));
         }
-        // All members are authorized before any other error can reveal something about an object.
+        // Authorize all members first, so that no other error can reveal anything about an object to an unauthorized caller.
         let mut decisions = Vec::with_capacity(members.len());
         for (position, Member { action, key, version, headers, .. }) in members.iter().enumerate() {
             let decision = group.authorize(names(*action).0, key, version.as_deref(), headers).await;
@@ -160,8 +160,9 @@ async fn digests(context: &Context, body: Bytes) -> (Etag, Checksum) {
     (Etag { md5, parts: None }, Checksum { kind, digest, parts: None })
 }
 
-/// The ETag of the object that a member of an earlier commit created. The token's row stores no ETags, because they would
-/// identify encrypted content. The ETag of a copy is therefore known only while its version exists.
+/// For a commit that is replayed with its idempotency token: the ETag of the object that `member` created. The token's row stores
+/// no ETags, because they would identify encrypted content. The ETag of a put is computed again from its body, and that of a copy
+/// is known only while its version exists.
 async fn recorded_etag(
     context: &Context,
     decision: &Decision,

@@ -73,7 +73,7 @@ pub struct Member {
     pub object_headers: ObjectHeaders,
     pub conditions: Conditions,
     pub body: Bytes,
-    /// The source of a copy within the bucket, and whether it names a version.
+    /// For a copy from the same bucket: the source key, and whether the member names a version of it.
     pub local_source: Option<(ObjectKey, bool)>,
 }
 
@@ -222,8 +222,8 @@ impl RawMember {
         let source = self.source.as_ref();
         let source = source.map(|key| group::copy_source(source_bucket, key, self.source_version.as_deref()));
         let replace = |is_set: bool| (is_set && self.op == Action::Copy).then_some("REPLACE");
-        // Every condition except `If-None-Match: *` on a new object reveals something about the existing object. Setting
-        // `x-cairn-if-revision` then makes authorization require read permission.
+        // Every condition reveals something about the existing object, except `If-None-Match: *` on a put or a copy. For the
+        // others, set `x-cairn-if-revision`, which makes authorization also require permission to read the object.
         let reveals = self.if_match.is_some()
             || self.if_revision.is_some()
             || self.if_none_match.as_ref().is_some_and(|tag| tag != "*" || self.op == Action::Delete);

@@ -24,7 +24,7 @@ use crate::http::headers::CLIENT_HEADERS;
 use crate::http::url_encoding;
 use crate::protocol::error::{GatewayError, custom_error, unexpected};
 
-/// How often a group is built when its sources or its authorization change concurrently. After that the client gets SlowDown.
+/// The most attempts to build a group whose sources or authorization keep changing. After that the client gets SlowDown.
 pub const ATTEMPTS_MAX: usize = 16;
 
 /// The limit of S3 for `x-amz-client-token`.
@@ -79,7 +79,7 @@ pub struct Committed {
 }
 
 impl Committed {
-    /// The outcomes of a group's `members`, in the order in which they were added.
+    /// The outcomes of the members, in the order in which they were added. `members` is their number.
     pub fn of_members(&self, members: usize) -> &[Outcome] {
         &self.outcomes[self.outcomes.len().saturating_sub(members)..]
     }
@@ -132,8 +132,8 @@ impl<'a> Group<'a> {
         &self.decision
     }
 
-    /// The result of an earlier request with the same token. Call this before looking up sources, which that request may have
-    /// deleted. The lookup uses the time in the log, which may differ from this node's wall clock.
+    /// The result of an earlier request with the same token. Call this before looking up the sources of copies, which that
+    /// request may have deleted. Whether the token has expired is decided by the time in the log, not by this node's clock.
     pub fn recorded(&self) -> Result<Option<Committed>, GatewayError> {
         let Some(token) = self.token else { return Ok(None) };
         let client = &self.context.client;
@@ -179,7 +179,7 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
-    /// Records a new member of the group, and translates its conditions for the state machine.
+    /// Records a new member, and converts its conditions to the form that the state machine compares with the stored ETag.
     async fn begin_member(
         &mut self,
         decision: &Decision,
@@ -200,7 +200,7 @@ impl<'a> Group<'a> {
         self.operations.push(operation);
     }
 
-    /// Adds a member that creates no object. `operation` gets the translated conditions.
+    /// Adds a member that creates no object. `operation` receives the conditions as `begin_member` has converted them.
     pub async fn add(
         &mut self,
         decision: &Decision,

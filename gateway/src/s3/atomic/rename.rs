@@ -38,7 +38,7 @@ static SOURCE_HEADERS: [HeaderName; 4] = [
 
 struct Rename {
     source: ObjectKey,
-    /// If the source starts with the bucket's name, the key that results from taking that name as part of the key.
+    /// A source `BUCKET/KEY` could also mean a key that begins with the bucket's name. This is the key under that second reading.
     literal_source: Option<ObjectKey>,
     destination: ObjectKey,
     source_conditions: ReadConditions,
@@ -105,7 +105,7 @@ impl Rename {
         imports.extend(authorized.import_for(source(self.source.as_str())).await?);
         if let Some(literal) = &self.literal_source {
             match authorized.import_for(source(literal.as_str())).await {
-                // Ignore the literal key if it is denied: the caller cannot have meant a key that it may not rename.
+                // The caller may not rename `literal_source`, so it cannot have meant that key. Ignore the denial.
                 Err(GatewayError::Denied(_)) => {}
                 import => imports.extend(import?),
             }
@@ -113,7 +113,7 @@ impl Rename {
         Ok(imports)
     }
 
-    /// Identifies the request for its idempotency token.
+    /// The request's parameters, serialized. Their hash shows whether a reused idempotency token is for the same request.
     fn parameters(&self, headers: &HeaderMap) -> Vec<u8> {
         let values = |name| Vec::from_iter(headers.get_all(name).iter().map(|value| value.as_bytes()));
         let conditions = Vec::from_iter(SOURCE_HEADERS.iter().chain(&READ_HEADERS).map(values));
@@ -172,7 +172,8 @@ impl Rename {
         Ok(group::headers([
             ("if-match", self.if_match.as_deref()),
             ("if-none-match", (*if_none_match == Some(EtagCondition::Any)).then_some("*")),
-            // This dummy condition makes authorization require read permission.
+            // If a condition reveals something about the destination, this dummy header makes authorization require permission to
+            // read it.
             ("x-cairn-if-revision", reveals.then_some("*")),
             ("x-amz-copy-source", Some(&source)),
             ("x-amz-storage-class", class.as_ref().map(StorageClass::as_str)),

@@ -10,10 +10,10 @@ use s3s::S3Result;
 use crate::protocol::error::{GatewayError, custom_error};
 use crate::s3::object::copy::needs_rewrite;
 
-/// How much of a source is checked between pauses. This covers from 64 to about a thousand extents.
+/// How many bytes of a source are checked before the task yields. That is from 64 to about a thousand extents.
 const SLICE_BYTES: u64 = GIB;
 
-/// What checking one slice costs the client, in policy evaluation steps, which are the unit of throttling.
+/// What checking `SLICE_BYTES` counts toward throttling the client. The unit of throttling is one step of policy evaluation.
 const SLICE_STEPS: usize = 100_000;
 
 /// The copy sources that an atomic commit has checked, in any of its attempts.
@@ -24,7 +24,8 @@ pub struct CheckedSources {
 }
 
 impl CheckedSources {
-    /// Fails unless all extents of `source` have this profile. After a failure, the commit must not be attempted again.
+    /// Fails unless all extents of `source` have this profile. The source is recorded as checked even if it fails, so the commit
+    /// must not be attempted again after an error.
     pub async fn check(&mut self, source: &ObjectVersion, profile: ProfileId) -> Result<(), GatewayError> {
         let size = source.attributes.size;
         if !self.admit(&source.content, profile, size)? {
@@ -46,7 +47,7 @@ impl CheckedSources {
         Ok(())
     }
 
-    /// Counts a source, and returns whether it is new.
+    /// Records a source and counts its size against the commit's limit. Returns `false` if it was recorded before.
     pub fn admit(&mut self, content: &Content, profile: ProfileId, size: u64) -> S3Result<bool> {
         let source = (content.clone(), profile);
         if self.checked.contains(&source) {

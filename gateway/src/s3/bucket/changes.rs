@@ -32,7 +32,7 @@ use crate::s3::object::response_headers::format_timestamp;
 
 const PAGE_MAX: u64 = 1000;
 
-/// Below the usual timeouts of clients and proxies.
+/// The longest wait of a long poll. It is below the usual timeouts of clients and proxies.
 const WAIT_SECONDS_MAX: u64 = 20;
 
 /// How long a reader pauses after it was woken by changes outside its prefix, so that a busy bucket cannot keep it running.
@@ -41,7 +41,7 @@ pub const SKIP_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone)]
 pub struct ChangeFeed {
     pub authorizer: Authorizer,
-    /// Bounds the long polls and listeners.
+    /// Limits the number of concurrent long polls and ListenBucketNotification requests.
     pub waiters: FairSemaphore,
     /// Ends all waits.
     pub shutdown: CancellationToken,
@@ -54,7 +54,8 @@ struct Parameters {
     wait: Duration,
 }
 
-/// Refuses a repeated parameter, because a policy could test another value than the one that takes effect.
+/// Returns the value of a parameter. Refuses a repeated one, because a policy could then test a different value from the one
+/// used.
 pub fn single_value(pairs: &[Pair<'_>], name: &str) -> S3Result<Option<String>> {
     match pairs.iter().filter(|pair| pair.name == name).collect::<Vec<_>>()[..] {
         [] => Ok(None),
@@ -133,12 +134,14 @@ impl ChangeFeed {
                 }
                 Some(_) => return Err(malformed()),
                 None => match text.parse().map_err(|_| malformed())? {
-                    // Do not resolve an index against history, because the feed can reach further back than history does.
+                    // Use a log index as it is. `resolve_moment` would refuse one that is older than the bucket's history, but
+                    // the feed can reach further back.
                     Moment::Index(index) => index,
                     moment => {
                         match query::resolve_moment((view, view.index()), bucket, &moment, self.authorizer.clock.wall())
                         {
-                            // The feed has every import.
+                            // A moment during a migration cannot be read as a whole, but it is a valid position: the feed records
+                            // every imported version.
                             Err(MomentError::Migrating { index, .. }) => index,
                             resolved => resolved?,
                         }
@@ -184,7 +187,8 @@ fn invalid_cursor(reason: &str) -> GatewayError {
 
 fn read(decision: &Decision, request: &ChangesRequest<'_>) -> Result<ChangesPage, GatewayError> {
     let view = decision.view();
-    // Require history or an explicit feed. Changes that are kept only for consumers or listeners do not count.
+    // The feed is readable only if the bucket has history or an explicitly enabled feed. It is not readable if changes are
+    // recorded only for notifications or replication.
     let has_feed =
         HistoryRow::get(view, &request.bucket)?.is_some_and(|it| it.configured().is_some() || it.feed.is_some());
     let page = if has_feed { query::changes((view, view.index()), request) } else { Err(ChangesError::NoFeed) };

@@ -40,7 +40,8 @@ pub async fn put(
     input: PutBucketEncryptionInput,
 ) -> Result<(), GatewayError> {
     let sent = from_s3(input.server_side_encryption_configuration)?;
-    // Require some master key, or every write would fail. As on AWS, the named key is checked only on each write.
+    // Default encryption needs a master key on the server, or every write would fail. As on AWS, a key that the rule names is not
+    // checked here, but on each write.
     if sent.holder.is_some() {
         context.objects.keys().default_master_key()?;
     }
@@ -50,7 +51,8 @@ pub async fn put(
         if blocks_customer_keys == Some(true) || sent.holder.is_none() {
             decision.require_release_0_3("BlockedEncryptionTypes")?;
         } else if decision.machine_version()? < RELEASE_0_3_VERSION {
-            // Until the upgrade is finalized, behave like release 0.2.0, which accepted `NONE` but did not store it.
+            // Until the upgrade is finalized, behave like release 0.2.0, which accepted the blocked encryption type `NONE` but
+            // did not store it.
             blocks_customer_keys = None;
         }
         let default = if sent.holder.is_some() { sent.clone() } else { stored };

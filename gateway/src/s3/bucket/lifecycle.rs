@@ -80,7 +80,6 @@ fn parse(sent: Vec<S3Rule>) -> S3Result<Vec<LifecycleRule>> {
     Ok(rules)
 }
 
-/// Removes all rules. Succeeds if there are none.
 pub async fn delete(mut authorized: AuthorizedWrite) -> Result<(), GatewayError> {
     if authorized.peek().await?.config(ConfigKind::Lifecycle)?.is_none() {
         return Ok(());

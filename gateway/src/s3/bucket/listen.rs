@@ -1,8 +1,9 @@
 //! MinIO's ListenBucketNotification (`GET /bucket?events=...`): a bucket's events from now on, as an endless response with one JSON
 //! document on each line.
 //!
-//! The response reads the change feed only as fast as the client takes it, and each page is authorized again. The listener keeps
-//! renewing the bucket's `listened` time, which makes the bucket record its changes.
+//! The response reads the change feed only as fast as the client receives it, and each page is authorized again. A bucket without
+//! a feed records its changes only for a limited time after its `listened` timestamp, so the listener keeps renewing that
+//! timestamp.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -28,7 +28,7 @@ use crate::s3::object::storage_class;
 /// The S3 limit on the entries in a page.
 const PAGE_MAX: usize = 1000;
 
-/// The parameters common to both operations.
+/// The parameters that ListObjects and ListObjectsV2 share.
 struct ListParams<'a> {
     prefix: &'a str,
     delimiter: Option<&'a str>,
@@ -155,9 +155,8 @@ pub(crate) fn non_empty_parameter(text: Option<&str>) -> Option<&str> {
     text.filter(|text| !text.is_empty())
 }
 
-/// The common prefix into which this listing would roll up `text`, if any. A marker under a common prefix skips that
-/// whole prefix, which sorts before the marker and has already been returned. The last entry of any page is therefore a
-/// valid marker.
+/// The common prefix under which this listing groups the key `text`, if any. If a marker lies under a common prefix, the listing
+/// resumes after that whole prefix, because the prefix sorts before the marker and was already returned.
 pub fn common_prefix_of<'t>(text: &'t str, prefix: &str, delimiter: Option<&str>) -> Option<&'t str> {
     let delimiter = delimiter?;
     let at = text.strip_prefix(prefix)?.find(delimiter)?;

@@ -23,7 +23,7 @@ use crate::http::request_notes::LoggedBucket;
 use crate::protocol::error::GatewayError;
 use crate::protocol::names::DEFAULT_REGION;
 
-/// The limit in AWS. It leaves room for the rest of the key.
+/// The longest prefix of log object keys, as in AWS. It leaves room for the generated rest of the key.
 const PREFIX_BYTES_MAX: usize = 512;
 
 pub fn get(decision: &Decision) -> Result<GetBucketLoggingOutput, GatewayError> {
@@ -80,7 +80,6 @@ pub(super) fn normalize(sent: BucketLoggingStatus) -> S3Result<BucketLoggingStat
     Ok(BucketLoggingStatus { logging_enabled: parsed.map(|(target, prefix, format)| to_s3(&target, prefix, format)) })
 }
 
-/// Returns the target bucket, the prefix and the key format.
 fn parse(enabled: LoggingEnabled) -> S3Result<(BucketName, String, LogKeyFormat)> {
     let key_format =
         enabled.target_object_key_format.as_ref().map_or(Ok(LogKeyFormat::Unspecified), parse_key_format)?;
@@ -101,7 +100,7 @@ fn parse_key_format(format: &TargetObjectKeyFormat) -> S3Result<LogKeyFormat> {
     }
 }
 
-/// The key of a log object that is delivered now, and whose requests are from the day of `event`.
+/// The key of a log object that is delivered now. `event` is the time of a request in it; the `EventTime` format uses its date.
 pub fn log_key(context: &Context, source: &LoggedBucket, event: WallTime, unique: u64) -> S3Result<ObjectKey> {
     let (BucketLogging { prefix, key_format, .. }, now) = (&source.config, context.clock.wall());
     let region = context.region.as_deref().unwrap_or(DEFAULT_REGION);

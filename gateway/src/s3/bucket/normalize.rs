@@ -2,7 +2,6 @@
 
 use s3s::{S3Error, S3Result, s3_error, xml};
 
-/// Why a PUT request would reject a configuration.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidBucketConfiguration(String);
@@ -13,7 +12,6 @@ impl From<S3Error> for InvalidBucketConfiguration {
     }
 }
 
-/// Parses `document`, passes it through `normalize`, and serializes the result.
 pub(super) fn convert<T>(document: &str, normalize: impl FnOnce(T) -> S3Result<T>) -> S3Result<Vec<u8>>
 where
     T: for<'xml> xml::Deserialize<'xml> + xml::Serialize,

@@ -19,7 +19,7 @@ use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 
-/// Events that are never sent, but that `mc` includes in its defaults.
+/// Prefixes of events that Cairn never sends. They are accepted, because MinIO's client `mc` subscribes to them by default.
 const NEVER_SENT: [&str; 3] = ["s3:ObjectAccessed:", "s3:BucketCreated:", "s3:BucketRemoved:"];
 
 pub fn get(decision: &Decision) -> Result<GetBucketNotificationConfigurationOutput, GatewayError> {
@@ -122,7 +122,7 @@ fn target_name(arn: &str) -> Option<&str> {
     Some(if is_aws { resource } else { account }).filter(|name| validate_target_name(name).is_ok())
 }
 
-/// Refuses unknown event names, and a list that can never select anything.
+/// Refuses unknown event names, and a list that contains only events that are never sent.
 pub fn check_events(events: &[String]) -> S3Result<()> {
     let is_sent = |event: &String| EVENT_NAMES.iter().any(|name| selects(event, name));
     let is_known = |event: &&String| is_sent(event) || NEVER_SENT.iter().any(|family| event.starts_with(family));

@@ -14,13 +14,12 @@ use crate::authz::decision::Decision;
 use crate::context::Context;
 use crate::protocol::error::{GatewayError, unexpected};
 
-/// How many uploads are aborted at once. With the longest keys and guards they fill about 60 % of a proposal.
+/// How many uploads one proposal aborts. With the longest keys and guards, they take about 60% of a proposal's size limit.
 const ABORT_BATCH_MAX: usize = 512;
 
 /// The maximum number of batches per request. If uploads remain, the client gets BucketNotEmpty and can retry.
 const ROUNDS_MAX: usize = 48;
 
-/// Deletes a bucket that has no object versions.
 pub async fn delete(context: &Context, mut authorized: AuthorizedWrite) -> Result<(), GatewayError> {
     for _ in 0..ROUNDS_MAX {
         match authorized.propose(|decision| Ok(Operation::DeleteBucket { id: decision.bucket() })).await? {

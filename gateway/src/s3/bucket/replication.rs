@@ -54,7 +54,8 @@ pub async fn put(
     authorized.put_config(BucketConfig::Replication(Replication { role: sent.role, rules })).await
 }
 
-/// The targets that the bucket may use but does not replicate to yet, each with the prefix of one rule for that target.
+/// The targets in `rules` that the bucket may use but does not replicate to yet. Returns each name with the key prefix of one of
+/// its rules.
 fn new_targets<'r>(decision: &Decision, rules: &'r [ReplicationRule]) -> Result<Vec<(&'r str, &'r str)>, GatewayError> {
     let (view, id) = (decision.view(), decision.bucket());
     let Some(bucket) = BucketRow::get(view, &id)? else { return Ok(Vec::new()) };
@@ -71,8 +72,8 @@ fn new_targets<'r>(decision: &Decision, rules: &'r [ReplicationRule]) -> Result<
     Ok(targets)
 }
 
-/// Refuses a target whose bucket is known to have its own replication rule. If that is discovered only later, the replication
-/// worker stops (ADR 0141).
+/// Refuses a target whose bucket is known to have a replication rule of its own, because a replica must not be a source. If such
+/// a rule is discovered only later, the replication worker stops (ADR 0141).
 async fn refuse_sources(context: &Context, targets: Vec<(&str, &str)>) -> Result<(), GatewayError> {
     let Some(remote) = context.sources.0.get() else { return Ok(()) };
     let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;

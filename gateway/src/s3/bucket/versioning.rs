@@ -44,7 +44,7 @@ pub fn from_s3(configuration: &VersioningConfiguration) -> S3Result<Versioning> 
     }
 }
 
-/// The status is absent if versioning has never been enabled, and `MfaDelete` if no client has sent it.
+/// The response omits `Status` if versioning was never enabled, and omits `MfaDelete` if no client has ever sent it.
 pub fn get(decision: &Decision) -> Result<GetBucketVersioningOutput, GatewayError> {
     let row = &decision.target().row;
     let status = match row.versioning {

@@ -128,15 +128,15 @@ impl Marker<'_> {
             ObjectKey::new(key).map_err(|_| s3_error!(InvalidArgument, "The key marker is not a valid object key."))?;
         let position = match parse_marker(decision.target().row.id_prefix, version) {
             Some(position) => Some(position),
-            // The marker is the version id of a listed entry, so look it up. If that version has been deleted, its position is
-            // unknown.
+            // The marker encodes no position, so treat it as a version id and look it up. If that version has been deleted, its
+            // position is unknown.
             None => {
                 let choice = decision.resolve_version(&named, Some(version))?.ok_or_else(names::invalid_version_id)?;
                 query::version(view, bucket, &named, choice)?.map(|row| row.version)
             }
         };
-        // Restart at the key's newest version if it is older than the marker, because the client has deleted the versions that it
-        // saw. Do the same if the marker's position is unknown: that may repeat entries, but skips none.
+        // If the key's newest version is older than the marker, the client has deleted all versions that it saw, so start at that
+        // newest version. Do the same if the marker's position is unknown: that may repeat entries, but skips none.
         let newest = query::newest(view, bucket, &named)?;
         Ok(Some(match position.filter(|position| newest.is_none_or(|newest| newest.version >= *position)) {
             Some(version) => VersionStart::Version { key: key.to_owned(), version },
@@ -145,8 +145,8 @@ impl Marker<'_> {
     }
 }
 
-/// Formats `NextVersionIdMarker`. It encodes the version's position, so that it still works if the client deletes the version
-/// between pages. `id_prefix` distinguishes it from an imported id.
+/// Formats `NextVersionIdMarker`. It encodes the version's log position, so that it still works if the client deletes the version
+/// between pages. In a migrated bucket, `id_prefix` distinguishes the marker from a version id of the source.
 fn format_marker(id_prefix: Option<IdPrefix>, position: VersionId) -> String {
     id_prefix.map_or_else(|| position.to_string(), |prefix| prefix.id_at(position).as_str().to_owned())
 }

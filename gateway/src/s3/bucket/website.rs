@@ -44,7 +44,6 @@ fn parse(sent: WebsiteConfiguration) -> S3Result<Website> {
     Ok(website)
 }
 
-/// Removes the configuration. Succeeds if there is none.
 pub async fn delete(mut authorized: AuthorizedWrite) -> Result<(), GatewayError> {
     if authorized.peek().await?.config(ConfigKind::Website)?.is_none() {
         return Ok(());
@@ -196,7 +195,6 @@ fn rule_to_s3(rule: RoutingRule) -> S3Rule {
     }
 }
 
-/// Converts a redirect target to a header value, if it is valid as one.
 pub fn location(text: &str) -> Option<HeaderValue> {
     HeaderValue::try_from(text).ok()
 }

@@ -43,7 +43,7 @@ pub fn requested(algorithm: Option<&str>, kind: Option<&str>) -> S3Result<Option
     Ok(Some(UploadChecksum { kind: checksum, full_object }))
 }
 
-/// The algorithm for a part, given that of the upload and the one in the part's request.
+/// The checksum algorithm for a part. `named` is the one in the part's request, which must match the upload's if both are set.
 pub fn for_part(
     upload_checksum: Option<UploadChecksum>,
     named: Option<ChecksumKind>,

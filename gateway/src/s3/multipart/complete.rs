@@ -6,10 +6,10 @@
 //!        +----------- a part was replaced meanwhile ------+-------------------------------------+
 //! ```
 //!
-//! Each page adds a reference to its parts, so the upload stays intact until the last operation, even if the gateway
-//! crashes. The manifest of a failed attempt is released. Ten thousand parts take about forty log entries and a few
-//! seconds at most. Unlike AWS, the gateway therefore does not send an early 200 with whitespace, and the status is
-//! always accurate. Completion is idempotent: a retry gets the same response.
+//! Filling the manifest only adds references to the parts, so the upload stays intact until the last operation, even if the
+//! gateway crashes. The manifest of a failed attempt is released. Ten thousand parts take about forty log entries and a few
+//! seconds at most. Unlike AWS, the gateway therefore does not send an early 200 with whitespace, and the status is always
+//! accurate. Completion is idempotent: a retry gets the same response.
 
 use std::sync::Arc;
 
@@ -222,7 +222,7 @@ impl Completion {
         }
     }
 
-    /// Handles a missing upload. If the current version came from it, returns the original response again.
+    /// Handles an upload that no longer exists. If it was completed as the key's current version, repeats the original response.
     async fn replay_completed(
         &self,
         context: &Context,
@@ -255,7 +255,6 @@ impl Completion {
         Ok(DigestView::new(stored, key.map_err(super::upload_key_error)?.as_ref()))
     }
 
-    /// Validates the listed parts against the stored ones.
     fn validate_parts(
         &self,
         view: &View,
@@ -275,7 +274,8 @@ impl Completion {
                 let Some(requested) = remaining.next_if(|requested| requested.number <= number) else { continue };
                 let part_md5 = digests.etag(Etag { md5: row.md5, parts: None }).md5;
                 let part_checksum = digests.checksum(row.checksum);
-                // Without the key only the ETag can be compared. It identifies a part whose checksum was verified on upload.
+                // Without the SSE-C key, the stored checksum cannot be decrypted, so compare only the ETag. That is enough,
+                // because the part's checksum was verified when it was uploaded.
                 let requested_checksum =
                     requested.checksum.as_ref().filter(|_| !matches!(digests, DigestView::KeyUnavailable));
                 if let (Some((kind, _)), Some(required)) = (requested_checksum, upload.checksum)

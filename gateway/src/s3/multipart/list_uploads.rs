@@ -25,7 +25,7 @@ pub fn list(decision: &Decision, input: ListMultipartUploadsInput) -> Result<Lis
         start(non_empty_parameter(input.key_marker.as_deref()), input.upload_id_marker.as_deref(), prefix, delimiter)?;
     let page = query::list_client_uploads(view, &UploadsRequest { bucket, prefix, delimiter, start_after, limit })?;
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(text_of(entry)));
-    // Check the marker's key too, because it may be that of a hidden upload, which is not among the entries.
+    // The key of the next marker must fit in XML too. It can belong to an upload of a migration, which the listing hides.
     let url = url || matches!(&page.next, Some(UploadsStart::Upload { key, .. }) if !names::fits_xml(key));
     let mut output = to_s3(&grants::owner_to_s3(&decision.target().row.owner), view, page, url)?;
     output.prefix = Some(encoded(prefix, url));

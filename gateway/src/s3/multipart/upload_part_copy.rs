@@ -1,8 +1,8 @@
 //! UploadPartCopy: creates a part from a range of an existing object.
 //!
-//! Normally no data moves, and the part adds references to the source's extents. The data is rewritten if the upload
-//! has a different storage profile, or if either side is encrypted, because all parts of an upload share one data key.
-//! So is a fragmented range and, where a quota applies, one whose extents are much larger than itself.
+//! Normally no data moves, and the part adds references to the source's extents. The data is rewritten if the upload has a
+//! different storage profile, or if either side is encrypted, because all parts of an upload share one data key. It is also
+//! rewritten if the range is fragmented, or if a quota applies and the range uses only a small part of its extents.
 //!
 //! The ETag of a part is the MD5 of its data. Unless the range is a whole object whose ETag and checksum can be reused,
 //! the data is streamed and hashed.
@@ -182,7 +182,8 @@ impl Copy {
         let (view, (md5, checksum)) = match stored_digests(&attributes, &range, kind) {
             Some(stored) => (view, stored),
             None => {
-                // Move the view into the read, which can take long, so that no other copy stays open when the read renews it.
+                // Move the view into the read instead of cloning it. A long read replaces its view periodically, and a clone of
+                // the old view would keep delaying garbage collection.
                 let source = |view| ReadSource { view, content: content.clone(), cipher: None };
                 let digests = compute_digests(context, source(view), range.clone(), kind).await?;
                 let fresh = source(context.client.read_stale());
@@ -203,7 +204,6 @@ impl Copy {
         Ok(Stored { outcome, etag, checksum: stored_checksum })
     }
 
-    /// Resolves the requested range against the size of the source.
     fn bytes(&self, size: u64) -> Result<Range<u64>, GatewayError> {
         let range = self.range.clone().unwrap_or(0..size);
         if range.end > size {

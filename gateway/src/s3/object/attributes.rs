@@ -23,7 +23,6 @@ const CONTENT_HEADERS_BYTES_MAX: usize = 8 * 1024;
 /// The validated attributes from a request, available before the body is read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObjectHeaders {
-    /// The headers that are stored and returned on reads.
     pub headers: ContentHeaders,
     /// `x-amz-meta-*`, sorted.
     pub metadata: Vec<(String, String)>,
@@ -35,7 +34,7 @@ pub struct ObjectHeaders {
     pub lock: Option<VersionLock>,
 }
 
-/// The same attributes before validation.
+/// The attributes of [`ObjectHeaders`] before validation.
 #[derive(Debug)]
 pub struct RawObjectHeaders {
     headers: ContentHeaders,
@@ -93,7 +92,6 @@ macro_rules! impl_has_object_headers {
 impl_has_object_headers!(PutObjectInput, CopyObjectInput, CreateMultipartUploadInput);
 
 impl ObjectHeaders {
-    /// Moves the attributes out of the input and validates them.
     pub fn take(input: &mut impl HasObjectHeaders) -> Result<Self, S3Error> {
         let RawObjectHeaders { mut headers, metadata, tagging, class, mode, until, hold } = input.take();
         headers.content_encoding = headers.content_encoding.and_then(|value| without_aws_chunked(&value));

@@ -10,8 +10,8 @@
 //!        +--- the source changed meanwhile: retry <------------+
 //! ```
 //!
-//! A shared copy keeps the source's ETag and parts. S3 computes a single-part ETag, but that needs a full read. As in S3,
-//! the checksum of a copy is never composite. A rewritten copy has a single-part ETag.
+//! A copy that shares data keeps the source's ETag and parts. AWS would compute a single-part ETag, but that needs a read of all
+//! the data. A rewritten copy has a single-part ETag. As on AWS, the checksum of a copy is never composite.
 
 use cairn_core::units::PUT_BYTES_MAX;
 use cairn_core::{BucketId, DataKey, ObjectKey};
@@ -66,7 +66,6 @@ impl Source {
         Ok(Self { names_version, conditions, customer })
     }
 
-    /// Unwraps the source's data key, if it is encrypted.
     pub async fn cipher(&self, context: &Context, found: &ObjectVersion) -> Result<Option<DataKey>, GatewayError> {
         Ok(context.objects.keys().unwrap_key(found.attributes.encryption.as_ref(), self.customer.as_ref()).await?)
     }
@@ -152,7 +151,8 @@ pub async fn copy(
     Err(ObjectError::Busy.into())
 }
 
-/// The source and the attributes of a copy that is a member of a commit. The caller checks the profile of the source's extents.
+/// Returns the source and the new attributes for a copy in an atomic commit, which must share the source's data. The caller must
+/// check that the source's extents have the copy's profile.
 pub async fn prepare_shared(
     context: &Context,
     decision: &Decision,
@@ -288,8 +288,8 @@ impl Copy {
         Ok(())
     }
 
-    /// The data key of the copy: the source's key wrapped in the requested or default mode, or a new key if the source
-    /// is unencrypted. If no mode is specified, a source under a master key passes its encryption on.
+    /// The data key of the copy: the source's key, or a new one if the source is unencrypted, wrapped in the requested or the
+    /// bucket's default mode. Without either mode, the copy keeps the source's encryption unless that is SSE-C.
     async fn data_key(
         &self,
         context: &Context,
@@ -362,7 +362,7 @@ impl Copy {
         let redirects = self.object_headers.headers.website_redirect.is_some();
         let requests_change =
             self.object_headers.class.is_some() || self.checksum.is_some() || self.encryption.is_some();
-        // A copy never inherits SSE-C.
+        // A copy of an SSE-C source always counts as a change, because it never inherits the customer's key.
         self.replaces_metadata || redirects || requests_change || self.source.customer.is_some()
     }
 
@@ -397,7 +397,6 @@ impl Copy {
     }
 }
 
-/// Describes the new version.
 async fn response(
     context: &Context,
     bucket: BucketId,

@@ -28,7 +28,7 @@ use crate::s3::object::{lock, preconditions, replica};
 /// The S3 limit on the keys in one request.
 const KEYS_MAX: usize = 1000;
 
-/// The most bytes of keys and guards in one proposal, well below what one may have.
+/// The most bytes of keys and guards in one proposal. It is well below the size limit of a proposal.
 const PROPOSAL_BYTES_MAX: usize = 512 * 1024;
 
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ struct Deletion {
     key: ObjectKey,
     requested_version_id: Option<String>,
     version: VersionChoice,
-    /// The client's conditions, and their translation for the state machine.
+    /// The conditions as the client sent them. `conditions` holds the form that the state machine compares.
     requested: Conditions,
     conditions: Conditions,
     bypass: Option<Bypass>,
@@ -149,7 +149,8 @@ pub async fn delete_many(
     Ok(report.output())
 }
 
-/// Imports what the deletions need from the source of a migration. Reports the keys that are malformed or denied, and returns the others.
+/// In a bucket that is being migrated, first imports the keys that the deletions depend on from the source. Records an error for
+/// each malformed or denied key in `report`, and returns the other keys.
 async fn import_each(
     context: &Context,
     authorized: &mut AuthorizedWrite,
@@ -207,10 +208,10 @@ async fn authorize_each(
         };
         let mut required = vec![requirements::DELETE];
         required.extend(bypass.map(|_| requirements::BYPASS_GOVERNANCE));
-        // The result of a condition reveals something about the existing object.
+        // A conditional delete also needs read permission, because its result reveals something about the existing object.
         required.extend((!conditions.is_empty()).then_some(requirements::GET));
         let object_ref = ObjectRef { key: &object.key, version: object.version_id.as_deref(), upload: None };
-        // Policies see the ETag of a key as `s3:if-match`.
+        // Pass the ETag of this entry as `If-Match`, so that policies can test it with the condition key `s3:if-match`.
         let headers = object.e_tag.as_ref().and_then(|etag| etag.to_http_header().ok()).map(|etag| {
             let mut headers = request_context.headers.clone();
             headers.insert(http::header::IF_MATCH, etag);
@@ -220,7 +221,7 @@ async fn authorize_each(
         let of_key = RequestContext { headers, ..request_context.clone() };
         let guard = decision.authorize_key(&bucket_access, &required, object_ref, &of_key);
         if !decision.principal().is_root() {
-            // Policies are evaluated for each of up to a thousand keys; other requests must not wait for all of them.
+            // Yield after each key, so that other requests do not wait while policies are evaluated for up to a thousand keys.
             tokio::task::yield_now().await;
             if !cairn_objects::transfer::throttle_between_evaluations().await {
                 return Err(ObjectError::Busy.into());
@@ -265,7 +266,6 @@ fn parse_identifier(
     Ok((key, version, conditions))
 }
 
-/// Collects the result for each key.
 #[derive(Debug, Default)]
 struct Report {
     quiet: bool,

@@ -21,7 +21,7 @@ use crate::s3::object::{range, replica, storage_class};
 use crate::s3::sse;
 use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
 
-/// Changes with every write to the newest version, also with one that keeps the ETag.
+/// The header with the key's revision. Unlike the ETag, it changes with every write to the newest version.
 const REVISION: HeaderName = HeaderName::from_static("x-cairn-revision");
 
 /// The parameters of a read, other than the object.
@@ -29,7 +29,7 @@ const REVISION: HeaderName = HeaderName::from_static("x-cairn-revision");
 pub struct ReadRequest<'a> {
     /// The `partNumber` parameter.
     pub part: Option<i32>,
-    /// True for GET, and false for HEAD.
+    /// Whether the response has a body: true for GET, and false for HEAD.
     pub with_bytes: bool,
     /// The original headers, because s3s loses information when it parses conditions and ranges.
     pub headers: &'a HeaderMap,

@@ -81,7 +81,6 @@ fn date_in_past() -> S3Error {
     s3_error!(InvalidArgument, "The retain until date must be in the future!")
 }
 
-/// Rejects a retention date that has already passed.
 pub fn require_future_date(lock: Option<&VersionLock>, now: WallTime) -> S3Result<()> {
     match lock.and_then(|lock| lock.retention) {
         Some(retention) if retention.until <= now => Err(date_in_past()),
@@ -145,7 +144,6 @@ pub async fn put_retention(
     commit_lock_change(authorized, Operation::SetRetention { bucket, key, version, retention, bypass }).await
 }
 
-/// Sets or removes the legal hold of a version.
 pub async fn put_legal_hold(
     mut authorized: AuthorizedWrite,
     input: PutObjectLegalHoldInput,

@@ -1,7 +1,7 @@
 //! Keeps a copy from sharing data that is about to move to a weaker profile, or that the external backup excludes.
 //!
-//! A move to another profile skips shared data, but checks for sharing only before it reads the data. A copy that is committed
-//! after that check would get less redundancy than its own profile requires.
+//! A move to another profile skips shared data, but checks for sharing only once, before it reads the data. If a copy began to
+//! share the data after that check, it would be moved too, and get less redundancy than its own profile requires.
 
 use cairn_core::{BucketId, ObjectKey, WallTime};
 use cairn_metadata::query;
@@ -17,7 +17,8 @@ use cairn_state_machine::{Row, RowError};
 
 use crate::context::Context;
 
-/// How far ahead to look for due transitions. It exceeds the time from a copy's check to its commit.
+/// A transition that becomes due within this time counts as pending. It is longer than a copy takes from this check to its
+/// commit.
 const MARGIN_MILLIS: u64 = 3_600_000;
 
 struct Candidate<'a> {
@@ -71,7 +72,8 @@ fn weakens(context: &Context, candidate: &Candidate<'_>, profile: ProfileId) -> 
         Some(BucketConfig::Lifecycle(rules)) => rules,
         _ => Vec::new(),
     };
-    // Count from the creation time. A noncurrent version really ages from a later time, so it may seem due too early.
+    // Measure the version's age from its creation. The age of a noncurrent version really counts from when it was replaced, so a
+    // transition may seem due too early. That errs on the safe side.
     let version = LifecycleVersion { object: Some(FilterInput::from(candidate.attributes)), since: candidate.created };
     let soon = WallTime(context.client.confirmed_time().0.saturating_add(MARGIN_MILLIS));
     let classes =
@@ -79,7 +81,8 @@ fn weakens(context: &Context, candidate: &Candidate<'_>, profile: ProfileId) -> 
     if change.is_none() && classes.is_empty() {
         return Ok(false);
     }
-    // `query::profiles` omits remote classes. The state machine detects a race with a move to such a class.
+    // `query::profiles` omits remote classes, so a pending move to one is ignored here. The state machine detects that race
+    // itself.
     let profiles = query::profiles(&rows)?;
     let required = profiles.iter().find(|(id, _)| *id == profile).map(|(_, row)| row.geometry.tolerance());
     let mut targets = profiles.iter().filter(|(id, row)| change == Some(*id) || classes.contains(&row.class.as_str()));

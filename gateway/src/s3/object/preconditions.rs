@@ -17,7 +17,7 @@ use crate::protocol::error::GatewayError;
 pub static READ_HEADERS: [HeaderName; 4] =
     [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE];
 
-/// The same for the source of a copy.
+/// The conditional headers for the source of a copy, in the field order of [`ReadConditions`].
 pub static COPY_SOURCE_HEADERS: [HeaderName; 4] = [
     HeaderName::from_static("x-amz-copy-source-if-match"),
     HeaderName::from_static("x-amz-copy-source-if-none-match"),

@@ -62,10 +62,10 @@ pub async fn put(
     let has_master_keys = !context.objects.keys().master_keys().is_empty();
     let is_provisional = request.authorized.is_provisional();
     let WritePlan { to, entry } = match request.plan().await {
-        // Confirm a provisional plan before writing plaintext. The bucket may have just been given a default encryption, and even
-        // a rejected write reaches the drives.
+        // A provisional plan is based on local rows that may be stale, and may miss a new default encryption of the bucket.
+        // Confirm the plan before writing plaintext, because the data reaches the drives even if the commit is then rejected.
         Ok(plan) if is_provisional && has_master_keys && plan.to.cipher.is_none() => request.replan().await?,
-        // The error may be due to stale local rows, so confirm the decision and plan again.
+        // Planning may have failed only because the local rows are stale. Authorize against current rows, and plan again.
         Err(_) if is_provisional => request.replan().await?,
         planned => planned?,
     };

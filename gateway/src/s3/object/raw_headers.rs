@@ -23,7 +23,6 @@ pub const CONTENT_HEADERS: [HeaderName; 6] = [
 pub struct NonAsciiHeaders(pub Vec<(HeaderName, String)>);
 
 impl NonAsciiHeaders {
-    /// Removes the non-ASCII content headers from `headers`, if there are any.
     pub fn take(headers: &mut HeaderMap) -> Option<Self> {
         let texts: Vec<_> =
             CONTENT_HEADERS.iter().filter_map(|name| Some((name.clone(), non_ascii_value(headers, name)?))).collect();

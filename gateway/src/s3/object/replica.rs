@@ -14,7 +14,8 @@ use crate::context::Context;
 use crate::http::headers::text;
 use crate::protocol::error::GatewayError;
 
-/// The stamp of a replica write or delete; `None` for an ordinary one. Authentication has checked that it is signed.
+/// The stamp that a replicating site has sent with a write or delete, or `None` for an ordinary request. Authentication has
+/// already checked that the header is signed.
 pub fn stamp(headers: &HeaderMap, context: &Context) -> Result<Option<Stamp>, GatewayError> {
     let Some(sent) = text(headers, Stamp::HEADER) else { return Ok(None) };
     let invalid = |name| s3_error!(InvalidArgument, "The header {name} is malformed, or its time is in the future.");
@@ -29,7 +30,7 @@ pub fn stamp(headers: &HeaderMap, context: &Context) -> Result<Option<Stamp>, Ga
 /// The value of `x-amz-replication-status`.
 pub fn status(found: &ObjectVersion) -> Result<Option<&'static str>, RowError> {
     let ObjectVersion { view, bucket, key, version, .. } = found;
-    // This runs for every read, so avoid a second lookup of the version's row unless the bucket has consumers.
+    // This runs for every read, so look up the version's row again only if the bucket has a replication or notification target.
     if found.at().is_some() || HistoryRow::get(view, bucket)?.is_none_or(|history| history.consumed.is_none()) {
         return Ok(None);
     }

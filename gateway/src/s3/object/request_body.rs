@@ -32,7 +32,7 @@ pub fn with_declared_length(
     let declared = declared.ok_or_else(|| s3_error!(MissingContentLength))?;
     let length =
         u64::try_from(declared).map_err(|_| s3_error!(InvalidArgument, "The content length must not be negative."))?;
-    // Takes precedence over errors in the checksum headers.
+    // Check the size first, so that this error takes precedence over errors in the checksum headers.
     if length > PUT_BYTES_MAX {
         return Err(BodyError::TooLarge.into());
     }

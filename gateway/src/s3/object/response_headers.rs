@@ -75,7 +75,6 @@ impl ResponseHeaders {
         self.text(header::X_AMZ_CHECKSUM_TYPE, Some(names::checksum_type(composite)))
     }
 
-    /// Sets the server-side encryption headers.
     pub fn encryption(&mut self, status: &cairn_objects::encryption::EncryptionStatus) -> S3Result<()> {
         self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION, status.method)?;
         self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION_AWS_KMS_KEY_ID, status.key.as_deref())?;

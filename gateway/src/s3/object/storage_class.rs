@@ -14,7 +14,8 @@ use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 use crate::s3::object::attributes::ObjectHeaders;
 
-/// Selects the profile of a new object. A class that differs from the profile's name is stored with the object.
+/// Selects the profile of a new object. If the requested storage class is not the name of that profile, the class is also
+/// recorded in `object_headers`, so that reads can report it.
 pub fn choose<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,
@@ -29,7 +30,7 @@ pub fn choose<S: RowSource + ?Sized>(
     Ok(profile)
 }
 
-/// The profile for a storage class, or the bucket's default profile if there is none.
+/// The profile for a storage class, or the bucket's default profile if `class` is `None`.
 pub fn profile<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,

@@ -40,10 +40,11 @@ fn must_provide(what: &str) -> S3Error {
     )
 }
 
-/// Checks that encryption headers on a part or completion match those of the upload. AWS rejects such headers, but
-/// other servers ignore them, so some clients send them.
+/// Checks that the encryption headers of UploadPart or CompleteMultipartUpload match the upload's encryption. AWS rejects such
+/// headers, but other servers ignore them, so some clients send them.
 ///
-/// The key id is not compared, because a rewrap may have moved the upload to another master key. The response names that key.
+/// The key id is not compared, because the upload's data key may since have been wrapped with another master key. The response
+/// names the current one.
 pub fn validate_repeated(headers: &HeaderMap, stored: Option<&Encryption>) -> S3Result<()> {
     let implied = text(headers, KEY_ID_HEADER).map(|_| KMS);
     let method = EncryptionStatus::new(stored, None).method;

@@ -27,8 +27,8 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    /// Schedules the deletion of an old metadata file. A restore could make the file current again, and would rewrite the owner
-    /// record, so the deletion requires that record to be unchanged. Files that do not fit in one commit remain as orphans.
+    /// Schedules the deletion of an old metadata file. The deletion requires an unchanged owner record: a concurrent restore
+    /// could make the file current again, and it would rewrite that record. Files that do not fit in one commit are left behind.
     fn add_obsolete(&mut self, key: &str, table: &Found) {
         if self.cleanup.0.len() + 2 <= MEMBERS_MAX {
             self.cleanup.add(table.entry.directory.owner_key(), table.owner.clone(), Action::Check);
@@ -46,7 +46,8 @@ fn next_metadata_path(previous: Option<&Entry>, random: [u8; 16]) -> String {
 }
 
 impl Catalog<'_> {
-    /// Returns the new metadata of one of the tables. `request_bytes` is the length of the changes.
+    /// Commits `changes` atomically, and returns the new metadata of one of the tables. `request_bytes` is the size of the
+    /// request.
     pub(crate) async fn commit(
         &self,
         kind: Kind,
@@ -63,8 +64,8 @@ impl Catalog<'_> {
         };
         match self.find_committed(changes).await {
             Ok(Some(loaded)) => Ok(loaded),
-            // The requirements still hold, so an earlier attempt of this request could yet succeed. Respond with 429, after which
-            // clients keep their files.
+            // The commit kept losing to concurrent ones, but its requirements still hold, so an earlier send of the same request
+            // could yet succeed. Respond with 429, because clients keep their data files after that status.
             Ok(None) if refusal == Error::Stale => Err(Error::Throttled(refusal.to_string())),
             Ok(None) => Err(refusal),
             Err(error @ Error::OutcomeUnknown(_)) => Err(error),
@@ -106,7 +107,8 @@ impl Catalog<'_> {
         Ok(last)
     }
 
-    /// Finds a table by one of its files, because it may have been renamed since the request was first sent.
+    /// Loads the table whose directory contains the file at `url`. The name in the request is not used, because the table may
+    /// have been renamed since the request was first sent.
     async fn load_owner_of(&self, url: &str) -> Result<Option<(Identifier, Loaded)>> {
         let Some(directory) = self.key_of(url).and_then(Directory::containing) else { return Ok(None) };
         let owner = self.store.owner(&directory).await?;
@@ -203,7 +205,8 @@ impl Catalog<'_> {
         self.key_of(url).filter(|key| key.starts_with(&directory.prefix()))
     }
 
-    /// Detects a client that has written its files to another server or bucket.
+    /// Checks that the new manifest lists exist in the table's directory. This detects a client that wrote to another server or
+    /// bucket.
     async fn require_manifest_lists(&self, urls: &[String], directory: &Directory) -> Result<()> {
         for url in urls {
             let missing = || Error::Invalid(format!("The table's directory has no manifest list {url}"));

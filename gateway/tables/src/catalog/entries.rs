@@ -10,7 +10,7 @@ use crate::names::{Directory, Identifier, Kind};
 use crate::records::{self, Entry, OwnerRecord};
 
 impl Catalog<'_> {
-    /// Adds the conditions for a new entry: its namespace exists, and has no table or view with its name.
+    /// Adds to `batch` the conditions for a new entry: the namespace exists, and has no table or view with this name.
     pub(super) async fn claim_name(&self, kind: Kind, id: &Identifier, batch: &mut Batch) -> Result<()> {
         match self.occupant(kind, id, batch).await? {
             None => Ok(()),
@@ -43,7 +43,8 @@ impl Catalog<'_> {
         Ok(())
     }
 
-    /// A staged table gets a directory and metadata, but nothing is stored until the client commits it.
+    /// Creates a table or view. With `is_staged`, only returns a directory and metadata: nothing is stored until the client
+    /// commits.
     pub(crate) async fn create(&self, kind: Kind, id: &Identifier, request: &[u8], is_staged: bool) -> Result<Loaded> {
         self.retry(&|| Box::pin(self.try_create(kind, id, request, is_staged))).await
     }
@@ -84,7 +85,8 @@ impl Catalog<'_> {
         })?;
         let former = slot.entry.valid().map(|former| &former.directory);
         if former == Some(&entry.directory) {
-            // Rewrite the owner record, which stops an earlier commit from deleting the registered file as obsolete.
+            // Rewrite the owner record to change its revision. An earlier commit's pending cleanup then cannot delete the
+            // registered file.
             batch.add(entry.directory.owner_key(), slot.owner, OwnerRecord::put(&id.key(kind)));
         } else {
             self.claim_directory(&entry.directory, &id.key(kind), &mut batch).await?;
@@ -105,7 +107,7 @@ impl Catalog<'_> {
         Some(Entry { metadata: key.strip_prefix(&directory.prefix())?.to_owned(), directory })
     }
 
-    /// The files stay in their directory.
+    /// Renames a table or view. Its files stay in their directory.
     pub(crate) async fn rename(&self, kind: Kind, from: &Identifier, to: &Identifier) -> Result<()> {
         self.retry(&|| Box::pin(self.try_rename(kind, from, to))).await
     }

@@ -6,10 +6,10 @@ use crate::names::{CATALOG_PREFIX, Identifier, Kind, Namespace};
 use crate::store::{Depth, LISTED_BYTES_MAX, PAGE_KEYS_MAX};
 use crate::transport::Memory;
 
-/// The most names of a listing without paging.
+/// The most names that a listing returns to a client that does not request pages.
 const NAMES_MAX: usize = 10_000;
 
-/// Most listings are no longer than this, and so need only a small reservation.
+/// A listing without paging first tries this size, which is enough for most and needs only a small memory reservation.
 const SHORT_LISTING: usize = 100;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -52,7 +52,7 @@ impl Catalog<'_> {
         self.page(&namespace.entries_prefix(kind), request, |key| Some(Identifier::from_key(key)?.1)).await
     }
 
-    /// The result is not bounded, so this is only for the `cairn` command.
+    /// All namespaces, tables and views. The result is not bounded, so only the `cairn` command may call this, not the server.
     pub async fn contents(&self) -> Result<Contents> {
         let mut contents = Contents::default();
         for file in self.store.list_all(CATALOG_PREFIX, Depth::Recursive).await?.files {
@@ -62,8 +62,8 @@ impl Catalog<'_> {
         Ok(contents)
     }
 
-    /// Fails if the bucket or the moment does not exist. If the caller may use only some namespaces, the listing is denied and
-    /// the check passes.
+    /// Fails if the bucket, or the moment of an alias, does not exist. A denied listing is not a failure, because the caller may
+    /// have access to only some namespaces.
     pub(crate) async fn require_warehouse(&self) -> Result<()> {
         match self.store.list(CATALOG_PREFIX, Depth::OneLevel, None, 1).await {
             Ok(_) | Err(Error::Forbidden(_)) => Ok(()),

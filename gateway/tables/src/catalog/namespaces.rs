@@ -35,7 +35,7 @@ impl Catalog<'_> {
         if self.has_guard(namespace).await? { Ok(()) } else { Err(missing(namespace)) }
     }
 
-    /// Also creates the missing parents.
+    /// Creates a namespace and its missing parents.
     pub(crate) async fn create_namespace(&self, namespace: &Namespace, properties: &Properties) -> Result<()> {
         let document = encode(properties.clone())?;
         self.retry(&|| Box::pin(self.try_create_namespace(namespace, &document))).await

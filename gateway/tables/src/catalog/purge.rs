@@ -18,7 +18,7 @@ use crate::names::{Directory, FILES_PREFIX, Identifier, Kind};
 use crate::records::OwnerRecord;
 use crate::store::{Depth, LISTED_BYTES_MAX, Stored};
 
-/// How long a request deletes files. Clients time out after about a minute.
+/// How long a drop request spends on deleting the table's files. Clients time out after about a minute.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A directory that has files but no catalog entry. Its table was dropped, or is still being created.
@@ -44,7 +44,7 @@ fn owned(directory: &Directory) -> Error {
 }
 
 impl Catalog<'_> {
-    /// The request succeeds once the table is dropped. Files that remain are shown by `cairn tables ls --dropped`.
+    /// Drops a table and deletes its files. Succeeds even if some files remain; `cairn tables ls --dropped` shows those.
     pub(crate) async fn drop_and_purge(&self, id: &Identifier) -> Result<()> {
         let (directory, mark) = self.retry(&|| Box::pin(self.try_drop_and_mark(id))).await?;
         let failure = match tokio::time::timeout(PURGE_TIMEOUT, self.delete_files(&directory, mark, &|_| ())).await {
@@ -60,7 +60,8 @@ impl Catalog<'_> {
     async fn try_drop_and_mark(&self, id: &Identifier) -> Result<(Directory, Expected)> {
         let found = self.find(Kind::Table, id).await?;
         let loaded = self.load_found(Kind::Table, &found, 0).await?;
-        // Ignore `gc.enabled` in a fork. There it only protects the source bucket's files, which a purge does not touch.
+        // In a forked bucket, `gc.enabled=false` only protects the files of the source bucket. A purge does not touch those, so
+        // ignore it.
         let is_protected = loaded.metadata.property("gc.enabled").is_some_and(|it| !it.eq_ignore_ascii_case("true"));
         if is_protected && loaded.metadata.source_bucket().is_none() {
             return Err(Error::Invalid(format!("Cannot purge {id}, because its property gc.enabled is false")));
@@ -82,7 +83,7 @@ impl Catalog<'_> {
         mark: Expected,
         progress: &(dyn Fn(Purged) + Sync),
     ) -> Result<Purged> {
-        // Reserve several copies of each key: it appears in the listing, the commit and the commit's response.
+        // Reserve memory for several copies of each key: it appears in the listing, the commit and the commit's response.
         let _memory = self.store.transport.reserve(4 * MEMBERS_MAX as u64 * LISTED_BYTES_MAX).await?;
         let mut purged = Purged::default();
         let mut token = None;
@@ -121,8 +122,8 @@ impl Catalog<'_> {
         Ok(owner)
     }
 
-    /// The directories that entries name, including entries whose owner record is missing. Fails if an entry is unreadable,
-    /// because that entry could name any directory.
+    /// The directories that catalog entries refer to, even those without an owner record. Fails if an entry is unreadable,
+    /// because that entry could refer to any directory.
     async fn directories_in_use(&self) -> Result<BTreeSet<Directory>> {
         let read = |(kind, id): (Kind, Identifier)| async move {
             let entry = self.store.unverified_entry(&id.key(kind)).await?;

@@ -15,7 +15,7 @@ use crate::names::Kind;
 
 const TABLES_MAX: usize = 25;
 const UPDATES_MAX: usize = 1000;
-/// The size to which a commit may grow a metadata file. It leaves room for the properties that a relocation adds.
+/// The size to which a commit may grow a metadata file. It leaves room for the properties that `Metadata::relocate` adds.
 const GROWN_BYTES_MAX: usize = METADATA_BYTES_MAX as usize - (16 << 10);
 const GROWN_ELEMENTS_MAX: usize = ELEMENTS_MAX - 16;
 const LOGGED_FILES: &str = "write.metadata.previous-versions-max";
@@ -50,7 +50,7 @@ const TABLE_UPDATES: &[&str] = &[
     "add-encryption-key",
     "remove-encryption-key",
 ];
-/// The Java client sends these once for each snapshot that it expires, so only the size of the body limits their number.
+/// Updates that do not count toward `UPDATES_MAX`, because the Java client sends them once for each snapshot that it expires.
 const EXPIRY_UPDATES: &[&str] = &["remove-snapshots", "remove-statistics", "remove-partition-statistics"];
 const VIEW_UPDATES: &[&str] = &["add-view-version", "set-current-view-version"];
 
@@ -177,8 +177,8 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Whether this change's snapshots may have been committed earlier and have since expired. If so, later snapshots would still
-    /// use their data files.
+    /// Whether this change may have been committed earlier, although the table lacks its snapshots, because they have since been
+    /// expired. The client must then keep its data files, which later snapshots could still use.
     pub fn may_have_expired_from(&self, metadata: &Metadata) -> bool {
         let Body::Table(table) = &metadata.body else { return false };
         // Check the sequence number first. The check of parents below misses an expired snapshot if another branch begins at the
@@ -191,7 +191,8 @@ impl<'a> Change<'a> {
             BTreeSet::from_iter(records.texts().map(|it| Value::parse(it).ok()?.integer("parent-snapshot-id").ok()));
         let expired =
             Vec::from_iter(parents.iter().flatten().filter(|id| records.get(&Value::Integer(**id)).is_none()));
-        // True if a remaining snapshot has the same parent as this change, or if that parent is still current.
+        // We know what followed this change's parent snapshot if a remaining snapshot is its child, or if the parent is still
+        // current. Otherwise any expired snapshot could have been this change's.
         let is_successor_known = parents.contains(&self.parent) || self.parent == table.snapshots.current();
         expired.into_iter().any(|id| self.manifest_lists.contains_key(id) || !is_successor_known)
     }
@@ -311,8 +312,8 @@ impl Metadata {
         self.validate()
     }
 
-    /// Enforces the size limits. A table that exceeds them first drops its metadata log, whose entries are returned. Otherwise
-    /// the new log entry could fail a change that shrinks the table.
+    /// Enforces the size limits. A table that exceeds them first drops its metadata log, and the dropped entries are returned.
+    /// Without that, the log entry that each commit adds could make even a commit that shrinks the table fail.
     fn limit_growth(&mut self, before: &Writer) -> Result<Vec<LogEntry>> {
         let fits = |size: Writer| {
             size.bytes <= GROWN_BYTES_MAX.max(before.bytes) && size.elements <= GROWN_ELEMENTS_MAX.max(before.elements)

@@ -82,7 +82,7 @@ impl Definitions {
         self.get(self.current)
     }
 
-    /// Returns the id of an equal definition. If there is none, adds `value` under `fixed_id` or else the next id.
+    /// Returns the id of an equal definition if there is one. Otherwise adds `value`, under `fixed_id` or else the next free id.
     pub fn add(&mut self, mut value: Value, fixed_id: Option<i64>) -> Result<i64> {
         let compared = self.split(&mut value)?;
         let id = match self.by_content.get(&compared) {

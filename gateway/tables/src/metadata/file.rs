@@ -9,7 +9,7 @@ use crate::error::Result;
 
 const UNKNOWN_FIELDS_MAX: usize = 100;
 
-/// Reading a field removes it, so that the unknown ones remain.
+/// Reads the top-level fields of a metadata file. Reading a field removes it, so only the unknown fields remain at the end.
 pub struct Reader<'a> {
     fields: BTreeMap<String, Raw<'a>>,
     elements: usize,
@@ -72,7 +72,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The default writer only measures.
+/// Writes a metadata file. `Writer::default()` has no buffer, and only counts the bytes and elements.
 #[derive(Default)]
 pub struct Writer {
     pub text: Option<String>,

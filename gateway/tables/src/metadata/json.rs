@@ -31,7 +31,7 @@ fn unquote_key(token: &str) -> Result<String> {
     Ok(key)
 }
 
-/// The rest of a document whose syntax is valid, so that commas and colons can be skipped like white space.
+/// The unread rest of a JSON document. The syntax was validated before, so commas and colons can be skipped like white space.
 pub struct Cursor<'a>(&'a str);
 
 impl<'a> Cursor<'a> {

@@ -70,7 +70,8 @@ fn check_spec(spec: &mut Value) -> Result<()> {
     Ok(())
 }
 
-/// Only the current partition spec and sort order need their source columns. Earlier ones may name dropped columns.
+/// Validates the partition specs and sort orders against the current schema, `fields`. Only the current spec and order need their
+/// source columns to exist. Earlier ones may name dropped columns.
 pub fn validate(specs: &Definitions, orders: &Definitions, fields: &Fields) -> Result<()> {
     for id in specs.ids() {
         for field in specs.get(id)?.items("fields") {
@@ -78,8 +79,8 @@ pub fn validate(specs: &Definitions, orders: &Definitions, fields: &Fields) -> R
             let source = field.integer("source-id")?;
             let is_ambiguous = fields.by_id.contains_key(&source) && fields.id_of(name).is_some_and(|id| id != source);
             ensure!(!is_ambiguous, "The partition field {name} has the name of a column that is not its source");
-            // Check `bucket` and `truncate` even in earlier specs, because the Java client binds them to the column's current
-            // type.
+            // Check transforms with a width (`bucket[N]`, `truncate[N]`) even in earlier specs, because the Java client applies
+            // them to the column's current type.
             if fields.by_id.contains_key(&source) && field.string("transform")?.contains('[') {
                 check_source(field, fields)?;
             }

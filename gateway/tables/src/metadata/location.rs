@@ -4,14 +4,14 @@ use super::json::Value;
 use super::{Body, Metadata};
 use crate::error::{Error, Result};
 
-/// The property that names the bucket to which a relocated table's paths point. Such a table is read-only, so the catalog never
-/// stores the property.
+/// In a table that is loaded through a fork or an alias, this property names the original bucket, to which the table's file paths
+/// still point. Such a table is read-only, so the property is never stored.
 const SOURCE_BUCKET: &str = "cairn.source-bucket";
 const GC_ENABLED: &str = "gc.enabled";
 const PATH_PROPERTIES: [&str; 4] =
     ["write.data.path", "write.metadata.path", "write.object-storage.path", "write.folder-storage.path"];
 
-/// The bucket name and the key.
+/// Splits an `s3://` URL into the bucket name and the key.
 fn split(url: &str) -> Option<(&str, &str)> {
     url.strip_prefix("s3://")?.split_once('/').filter(|(bucket, _)| is_bucket_name(bucket))
 }
@@ -45,8 +45,9 @@ pub fn logged_file(entry: &str, location: &str) -> Option<String> {
 }
 
 impl Metadata {
-    /// Replaces the bucket name in the location, so that engines do not modify the source bucket. Refusing their commits would
-    /// not be enough, because they write and delete files before they commit.
+    /// For a table that is loaded through a fork or an alias: replaces the original bucket's name in the location, so that query
+    /// engines do not modify that bucket. Refusing their commits would not be enough, because they write and delete files before
+    /// they commit.
     pub fn relocate(&mut self, location: &str) -> Result<()> {
         if self.location == location {
             return Ok(());

@@ -7,7 +7,7 @@ use super::json::Value;
 use super::shape::{Shape, UNSIGNED};
 use crate::error::Result;
 
-/// The Java client refuses a table in whose logs the time goes back by more than this.
+/// The Java client refuses a table if a time in one of its logs is more than this before the time of the previous entry.
 pub const CLOCK_SKEW_MS_MAX: i64 = 60_000;
 
 pub struct Records {
@@ -117,8 +117,8 @@ impl Log {
         self.entries.push(LogEntry { timestamp_ms, id: entry.integer(self.subject_field).ok(), text: entry.to_text() });
     }
 
-    /// Removes all entries up to the last one whose snapshot or view version is gone. If a gap were left, a query by time would
-    /// find the wrong entry.
+    /// Removes all entries up to the last one whose snapshot or view version is gone. Removing only that entry would leave a gap,
+    /// and a query for a time in the gap would find the entry before it.
     pub fn expire(&mut self, exists: &dyn Fn(i64) -> bool) {
         if let Some(last) = self.entries.iter().rposition(|entry| !entry.id.is_some_and(exists)) {
             self.entries.drain(..=last);

@@ -27,7 +27,7 @@ const STRUCT: Shape = Object(&[("fields", List(&FIELD))]);
 const LIST: Shape = Object(&[("element-id", ID), ("element-required", Bool)]);
 const MAP: Shape = Object(&[("key-id", ID), ("value-id", ID), ("value-required", Bool)]);
 
-/// The keys under which a list or a map has its inner types. Their ids are under the same keys with `-id`.
+/// The JSON keys of the inner types of a list or a map. The id of each inner type is under its key followed by `-id`.
 pub fn inner_types(nested: &Value) -> &'static [&'static str] {
     match nested.string("type") {
         Ok("list") => &["element"],
@@ -56,7 +56,8 @@ pub struct Fields {
 }
 
 impl Fields {
-    /// Also normalizes the schema, so that the different spellings of clients compare as equal.
+    /// Validates a schema and indexes its fields. Also normalizes it, so that schemas that clients spell differently compare
+    /// equal.
     pub fn of(schema: &mut Value) -> Result<Self> {
         SCHEMA.check("schema", schema)?;
         let mut fields = Self::default();

@@ -91,7 +91,8 @@ impl Snapshots {
         if format_version >= 3 {
             file.integer("next-row-id", self.next_row_id);
         }
-        // Without a current snapshot, write `NO_SNAPSHOT` for older readers, which require the field. Version 3 forbids it.
+        // If there is no current snapshot, write `NO_SNAPSHOT`, because older readers require the field. Format version 3 forbids
+        // that value.
         if let Some(id) = self.current().or((format_version < 3).then_some(NO_SNAPSHOT)) {
             file.integer("current-snapshot-id", id);
         }
@@ -168,7 +169,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Ends a change. The snapshot log gets at most one entry, because no reader has seen the change's intermediate states.
+    /// Call after all updates of a change. Adds at most one entry to the snapshot log, because no reader saw the states in
+    /// between.
     pub fn finish(&mut self, now_ms: i64) {
         let exists = |id| self.records.get(&Value::Integer(id)).is_some();
         self.refs.retain(|_, target| exists(target.snapshot_id));

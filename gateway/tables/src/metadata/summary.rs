@@ -97,7 +97,7 @@ fn type_name(field_type: &Value) -> Result<String> {
     Ok(format!("{}<{}>", field_type.string("type")?, parts.join(", ")))
 }
 
-/// A partition field whose source is nested is shown under its own name.
+/// Describes each partition field, such as `day(created)`. One whose source is not a top-level column is shown by its own name.
 fn partitioning(spec: &Value, schema: &Value) -> Result<Vec<String>> {
     let mut names = std::collections::BTreeMap::new();
     for column in schema.items("fields") {
@@ -105,7 +105,8 @@ fn partitioning(spec: &Value, schema: &Value) -> Result<Vec<String>> {
     }
     let mut terms = Vec::new();
     for field in spec.items("fields") {
-        // Many partition fields can repeat the same source column, so its name is cut to 128 characters.
+        // Cut the column's name to 128 characters. Many partition fields can repeat one long name, which would multiply its
+        // memory.
         match (field.string("transform")?, names.get(&field.integer("source-id")?)) {
             ("void", _) => {}
             (_, None) => terms.push(field.string("name")?.to_owned()),

@@ -273,7 +273,7 @@ impl Table {
         self.metadata_log.entries.drain(..excess).collect()
     }
 
-    /// Ends a change.
+    /// Call after all updates of a change.
     pub fn finish(&mut self, now_ms: i64) {
         self.snapshots.finish(now_ms);
         self.updated_ms = self.updated_ms.max(now_ms).max(self.snapshots.log.last_ms());

@@ -24,7 +24,7 @@ fn kind(file: &Value) -> Kind {
     if file["view-uuid"].is_null() { Kind::Table } else { Kind::View }
 }
 
-/// Also checks that the file can be read again.
+/// Returns the JSON file of `metadata`, after checking that the file can be parsed again.
 fn stored(metadata: &Metadata) -> Value {
     let file = metadata.to_json().unwrap().parse().unwrap();
     parse(&file).unwrap();

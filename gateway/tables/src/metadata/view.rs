@@ -61,7 +61,7 @@ pub struct View {
     pub schemas: Definitions,
     pub versions: Definitions,
     pub log: Log,
-    /// The current and the highest version before the change that is being applied.
+    /// The current version id before the change that is being applied. `previous_highest` is the highest id at that time.
     previous: Option<i64>,
     previous_highest: Option<i64>,
 }

@@ -69,7 +69,7 @@ pub(super) const ROUTES: &[(&str, &str, Operation)] = {
     ]
 };
 
-/// What the head of a request names.
+/// The parsed method, path and query of a request.
 #[derive(Debug)]
 pub struct Route {
     pub(super) operation: Operation,
@@ -122,7 +122,7 @@ impl Route {
         self.variables.first().map_or(configured.trim_start_matches("s3://").trim_end_matches('/'), String::as_str)
     }
 
-    /// The error to report for this route. A commit reports an unknown outcome instead of a 503, after which clients may delete
+    /// Adjusts an error for this route. For a commit, a 503 becomes "outcome unknown", because after a 503 clients may delete
     /// files that an earlier attempt has already committed.
     pub fn report(&self, error: Error) -> Error {
         match (error, self.operation) {
@@ -149,11 +149,11 @@ impl Route {
     }
 
     pub(super) fn parent(&self) -> Result<Option<Namespace>> {
-        // Some clients encode the separator twice.
+        // Decode `parent` a second time, because some clients percent-encode the separator twice.
         self.parameter("parent").map(|parent| Namespace::parse(&decode(parent)?, SEPARATOR)).transpose()
     }
 
-    /// A client that can page sends an empty token for the first page.
+    /// Parses the paging parameters. A client that supports paging sends an empty `pageToken` for the first page.
     pub(super) fn page(&self) -> Result<PageRequest<'_>> {
         let size = self.parameter("pageSize").map(str::parse).transpose();
         let size = size.map_err(|_| Error::invalid("pageSize must be a positive number"))?;

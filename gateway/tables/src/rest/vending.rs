@@ -22,8 +22,8 @@ pub struct VendedKey {
 cairn_core::opaque_debug!(VendedKey, access_key);
 
 pub trait KeyVendor: Sync {
-    /// Issues a key restricted by [`session_policy`]. With `redirects`, the key is read-only, and its requests go to the
-    /// warehouse regardless of the bucket that they name.
+    /// Issues a key restricted by [`session_policy`]. `redirects` is for a table in a fork or an alias, whose files name the
+    /// original bucket: the key is then read-only, and its requests go to the warehouse whichever bucket they name.
     fn vend<'a>(&'a self, directory: &'a Directory, redirects: bool) -> BoxFuture<'a, Result<VendedKey>>;
 }
 
@@ -85,7 +85,8 @@ pub(super) async fn credentials(
         "s3.region": key.region,
         "client.region": key.region,
     });
-    // With a `source` bucket there are two credentials. The Java client can refresh only one, so offer no refresh then.
+    // A table in a fork or an alias gets two credentials, one for each bucket name. The Java client can refresh only one, so
+    // offer the refresh endpoint only for other tables.
     if table.metadata_url.is_some() && source.is_none() {
         let namespace = encode_query_value(&id.namespace().levels().join(&SEPARATOR.to_string()));
         let path =

@@ -1,8 +1,8 @@
 //! Compares the catalog with its state at the restore point, and derives the commits of a restore.
 //!
-//! A directory has at most one entry, so a renamed table cannot get its former name back and keep the new one. Names that are
-//! linked in this way form a **group**, which is restored together. The links are the same in both directions, so undoing a restore
-//! reaches the same names.
+//! A directory has at most one catalog entry, so restoring the former name of a renamed table must also remove its new name.
+//! Names that share a directory, then or now, form a **group**, which is restored together. The relation is symmetric, so undoing
+//! a restore affects the same names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,11 @@ use crate::names::{Directory, Identifier, Kind, Namespace};
 use crate::records::{self, Entry, OwnerRecord, Slot};
 use crate::store::Store;
 
-/// One name, then and now.
+/// The state of one table or view name at the restore point and now.
 #[derive(Debug)]
 struct Comparison {
     id: Identifier,
-    /// The error is [`Error::Damaged`].
+    /// The entry at the restore point, or `None` if there was none. An error is always [`Error::Damaged`].
     past: Result<Option<Former>>,
     /// The current state of the name as a table and as a view. After damage, both keys can hold an object.
     present: Vec<(Kind, Slot)>,
@@ -116,7 +116,8 @@ impl Restore<'_> {
             let (owner, name) = owner_of(&self.present.store, &entry.directory).await?;
             let has_owner = name.is_some();
             links.extend(name);
-            // The restore point may be after an attack. Its damaged state must not replace a table that has since been repaired.
+            // Refuse a past state that is itself damaged, as after an attack. It must not replace a table that has since been
+            // repaired.
             self.require_intact_past(kind, &entry).await?;
             let lost = self.lost_files(&entry.directory, Lost::MissingOrChanged).await?;
             let lost_bytes = lost.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
@@ -137,7 +138,8 @@ impl Restore<'_> {
         }
     }
 
-    /// The restore of one table leaves an intact namespace as it is.
+    /// Plans the restore of a namespace. `is_needed`: a restored table is in it. `is_whole`: the whole warehouse is restored.
+    /// Unless `is_whole`, an intact namespace keeps its present properties.
     async fn plan_namespace(
         &self,
         namespace: &Namespace,

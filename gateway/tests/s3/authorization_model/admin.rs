@@ -1,4 +1,4 @@
-//! Random requests to the admin APIs. Their actions come from the documentation.
+//! Random requests to the admin APIs. The IAM action that each endpoint requires is read from the API reference.
 
 use serde_json::{Value, json};
 
@@ -39,7 +39,8 @@ impl Generator {
         Some(Request { admin: Some(call), place: Place::default(), account: 0, ..base })
     }
 
-    /// The requests change no object: a rewind has a prefix without keys, and a fork has the name of the other bucket.
+    /// A random request to a history endpoint. It never changes an object: a rewind is limited to a prefix without keys, and a
+    /// fork names a bucket that already exists.
     pub fn history_request(&self, base: Request) -> Option<Request> {
         let is_on_live_bucket =
             |path: &str| path.starts_with("history/") && !matches!(path, "history/deleted" | "history/undelete");

@@ -32,7 +32,8 @@ impl Run {
         reading(&Request { operation, caller, place: destination, ..Request::default() }, place)
     }
 
-    /// In half of the cases, a `Deny` with a condition on a value that may differ when an alias is used.
+    /// In half of the cases, returns a `Deny` statement whose condition key might get another value in a read through an alias
+    /// than in a direct read.
     fn random_deny(&self, place: &Place) -> Option<Statement> {
         let (key, value) = match self.generator.below(6) {
             0 => ("s3:ExistingObjectTag/level", self.generator.word("red blue").to_owned()),
@@ -61,7 +62,8 @@ impl Run {
         let Some(version) = self.world.object(&alias).map(|it| it.identity.version_id.clone()) else { return };
         let by_id = Place { version: Some(version), ..current.clone() };
         self.change_as_root("PutObjectTagging", current, findings).await;
-        // The requests are sent directly under each policy, and through the alias after the version has been replaced.
+        // First send each read directly, under a random policy, and record the result. Later, replace the version and repeat each
+        // read through the alias, under the same policy.
         let mut cases = Vec::new();
         for operation in [READS; 2].into_iter().flat_map(str::split_whitespace) {
             let read = self.random_read(operation, current);
@@ -75,7 +77,8 @@ impl Run {
             self.compare(&reading(&read, &alias), is_denied, counts, findings).await;
             let response = self.send(&reading(&read, &by_id), async {}).await;
             let is_version_denied = response.status == 403;
-            // Without versioning, the alias needs no `Allow` for reading versions, so only an explicit `Deny` counts.
+            // In the unversioned bucket, a read through the alias needs no permission to read versions. A denied read by version
+            // id therefore predicts a denial there only if an explicit `Deny` caused it.
             let is_explicit = response.xml("Message").is_some_and(|message| message.contains("denies it"));
             is_denied |= is_version_denied && (current.bucket == LOCKED || is_explicit);
             cases.push((change, read, is_denied, is_version_denied));

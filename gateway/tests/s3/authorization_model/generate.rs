@@ -35,7 +35,7 @@ const ACTIONS: &str =
 
 const KEY_PATTERNS: &str = "* * * ann/* ???/a */b x X ${aws:username}/* ${aws:PrincipalTag/team}/* ${aws:Referer}";
 
-/// `key | operators | values`. `Null` applies to every key.
+/// The conditions to choose from, as lines of `key | operators | values`. Any key may also get the operator `Null`.
 const CONDITIONS: &str = "
     s3:prefix | StringEquals StringNotEquals StringLike StringNotLike | ann/ ann/* red/* * ${aws:username}/*
     s3:max-keys | NumericLessThan | 10
@@ -228,7 +228,7 @@ impl Generator {
         let (is_locked, whole) = (place.bucket == LOCKED, Place { key: None, ..base.place.clone() });
         let any_source = || {
             let source = Place { bucket: self.below(2), past: self.one_in(4), key: self.pick(KEYS), version: None };
-            // The id of a delete marker is not a valid source.
+            // The id of a delete marker is not a valid copy source. If one was picked, copy from the key without a version id.
             Some(self.with_version(world, source.clone())).filter(|it| world.object(it).is_some()).or(Some(source))
         };
         let other_key = |offset: usize| {
@@ -269,7 +269,8 @@ impl Generator {
             }
             "Commit" => {
                 for offset in 0..=self.below(2) {
-                    // Only the first member may be a copy, because a copy reads its source before other members change it.
+                    // Only the first member may be a copy. The server reads all sources before it applies any member, but the
+                    // model applies the members in order.
                     let operations =
                         if offset == 0 { "CopyObject PutObject" } else { "PutObject DeleteObject HeadObject" };
                     let mut member = self.request(world, self.word(operations), &other_key(offset), None)?;

@@ -49,8 +49,8 @@ impl S3Transport for Source {
                 return std::future::pending().await;
             }
             let key = request.uri().path().strip_prefix("/bucket/").unwrap_or_default();
-            // Do not record the listing with which the job reads the source's clock. A client causes that listing only after a
-            // HEAD, which is recorded.
+            // Do not record the listing that only reads the source's clock, because the migration job sends it too. A client
+            // request causes that listing only after a HEAD, which is recorded.
             if !query.contains("max-keys=1&prefix=&") {
                 self.requested.lock().unwrap().insert(key.to_owned());
             }

@@ -103,7 +103,8 @@ fn covers<T>(list: &List<T>, test: impl FnMut(&T) -> Truth) -> Truth {
     if list.negated || list.items.is_empty() { !found } else { found }
 }
 
-/// Whether a statement uses a condition key about the caller. In an inherited session policy, its value is unknown.
+/// Whether a statement uses a condition key that describes the caller. In an inherited session policy, the reference treats the
+/// result of such a statement as unknown.
 fn describes_caller(statement: &Statement) -> bool {
     let values = statement.conditions.iter().flat_map(|it| &it.values).chain(&statement.resources.items);
     let mut texts = values.map(String::as_str).chain(statement.conditions.iter().map(|it| it.key));
@@ -139,7 +140,7 @@ impl<'a> Need<'a> {
 /// The result of evaluating the policies for one [`Need`].
 struct Findings {
     denied: Truth,
-    /// Whether the identity policies allow it.
+    /// Whether the identity policies allow the action.
     identity: Truth,
     /// Whether the resource policy allows the action to the caller itself. `to_account` is the same for the caller's account.
     to_caller: Truth,
@@ -147,7 +148,7 @@ struct Findings {
     /// Whether the resource policy names the caller's session. If so, no session policy has to allow the action, unless the
     /// session derives from another session.
     to_session: Truth,
-    /// Whether every session policy allows it.
+    /// Whether every session policy allows the action.
     session: Truth,
 }
 
@@ -307,7 +308,8 @@ impl World {
                 (identity & (by_owner | (manages_upload && is_initiator))) | ((to_caller | public) & is_local)
             }
         };
-        // A public grant lets a writer of another account manage its own uploads.
+        // An ACL grant on the bucket may let a caller of another account abort or list the multipart uploads that it began. The
+        // reference leaves this case open.
         let as_writer = Maybe & manages_upload & is_initiator & !is_local & !stored.acl.grants.is_empty();
         !denied & (session | (to_session & is_local)) & (granted | as_writer | (who == Who::Root(0)))
     }
@@ -328,7 +330,7 @@ impl World {
         };
         let history = if place.past { on_bucket("cairn:ReadHistory", None) } else { Yes };
         let Some(object) = need.object else {
-            // For an operation on tags or locks, its own permission is enough to learn that the object is missing.
+            // If the object is missing, an operation on tags or locks may reveal that without the `s3:ListBucket` permission.
             if ["Tagging", "Retention", "LegalHold"].iter().any(|ending| need.action.ends_with(ending)) {
                 return history & self.permits(need);
             }
@@ -475,8 +477,9 @@ impl World {
         (if login.has_role { is_trusted } else { is_mapped.into() }) & (login.signed_by == request.account)
     }
 
-    /// Whether `request` may make the server request `key` from the source of a migration: only if some response of the source
-    /// would authorize the caller. The empty key stands for a listing, which also confirms that a key is missing.
+    /// Whether the server may fetch `key` from the migration source while it handles `request`. It may do so only if the caller
+    /// would be authorized for some object that the source could return. The empty key stands for a listing, which the server
+    /// also uses to confirm that a key is missing.
     pub fn may_consult_source(&self, request: &Request, bucket: usize, key: &str) -> Truth {
         let acl = Acl { owner: self.buckets[bucket].stored.acl.owner, ..Acl::default() };
         let any_object = Version { acl, has_unknown_tags: true, ..Version::default() };
@@ -491,7 +494,8 @@ impl World {
                 None => self.permits(&need),
             }
         };
-        // The source of a rename may also be a key that starts with the bucket's name.
+        // The rename source `plain/x` can mean the key `x` in the bucket `plain`, or the key `plain/x`. The server may look up
+        // both.
         let literal = ["plain/ann/a", "plain/bob/a", "plain/red/b", "plain/x"].into_iter().find(|it| *it == key);
         let verdict = if request.operation == "RenameObject" && literal.is_some() {
             admits("s3:GetObject", &Place { key: literal, ..request.place.clone() })

@@ -40,7 +40,8 @@ use crate::support::{ACCESS_KEY, CLUSTER_SECRET, OTHER_KEY, OTHER_SECRET, SECRET
 const KEY_COUNT: usize = 16;
 const SESSIONS_MAX: usize = 16;
 
-/// The report row for requests of federated sessions. These requests are also counted in their usual rows.
+/// The name of the report's row that counts the requests of federated sessions. Each such request is also counted in the row of
+/// its operation.
 pub const FEDERATED: &str = "(federated sessions)";
 
 /// The errors that an authorized request may get. Any other means that the generator made an invalid request.
@@ -127,8 +128,8 @@ fn draw_entities(random: &Generator, world: &mut World, number: usize) -> Vec<Id
     changes
 }
 
-/// The result of a request, or of each key of DeleteObjects. A response header that reveals tags or Object Lock state adds a
-/// served request for that data, such as GetObjectTagging.
+/// Classifies a response as served, denied or refused; for DeleteObjects, once per key. If a response header reveals tags or
+/// Object Lock state, that counts as a further served request, such as GetObjectTagging.
 pub fn results(request: &Request, response: &TestResponse) -> Vec<(Request, Result)> {
     let contains = |text| String::from_utf8_lossy(&response.body).contains(text);
     let result = match response.status.as_u16() {
@@ -174,7 +175,7 @@ impl Run {
             let (http, owner) = (&run.server.http, run.generator.below(3));
             let creation = http.request("PUT", &format!("/{name}")).signer(run.world.credentials[owner].signer.clone());
             creation.header("x-amz-bucket-object-lock-enabled", &(bucket == LOCKED).to_string()).send().await.ok();
-            // This key makes every DeleteBucket fail.
+            // No generated request deletes this key, so the bucket is never empty and DeleteBucket always fails.
             http.put(&format!("/{name}/kept"), "").await.ok();
             run.server
                 .administer("history/settings", json!({"bucket": name, "settings": {"window_seconds": 3600}}))
@@ -405,7 +406,8 @@ impl Run {
             && !response.status.is_server_error()
             && (request.admin.is_none() || matches!(response.status.as_u16(), 404 | 409));
         for (number, (part, result)) in results(request, response).into_iter().enumerate() {
-            // Another error may take precedence over a public access block or Object Lock, but not over a missing permission.
+            // If the request failed with an error other than a denial, check only its permissions: such an error may take
+            // precedence over a public access block or Object Lock, but not over a missing permission.
             let decide = if result == Result::Refused { World::authorizes } else { World::allows };
             let verdicts = Vec::from_iter(states.iter().map(|state| decide(state, &part)));
             let is_always = |verdict| verdicts.iter().all(|it| *it == verdict);
@@ -440,7 +442,8 @@ impl Run {
         self.check(std::slice::from_ref(&before), request, &response, findings);
         let served = Vec::from_iter(results(request, &response).into_iter().filter(|it| it.1 == Result::Served));
         served.iter().for_each(|(part, _)| self.world.apply(part));
-        // Even a denied request can change rows: the object may be imported first, and then denied by its tags.
+        // Even a denied request can change rows: the server may import the object from the migration source, and only then deny
+        // the request because of the object's tags.
         let may_change_rows = !served.is_empty() || !self.source.requested.lock().unwrap().is_empty();
         if !self.is_in_state(&self.world) || (!may_change_rows && rows != self.rows()) {
             let place = &request.place;

@@ -226,7 +226,7 @@ fn parameters(world: &World, request: &Request, action: &str) -> Pairs {
         "GetSessionToken" => Vec::new(),
         _ => vec![holder],
     };
-    // To attach a session policy to GetSessionToken, send it as AssumeRole without a role.
+    // GetSessionToken takes no session policy. A request that has one is sent as AssumeRole without a role instead.
     let action = if action == "GetSessionToken" && !request.policy.is_empty() { "AssumeRole" } else { action };
     parameters.extend(policy(if action.starts_with("AssumeRole") { "Policy" } else { "PolicyDocument" }));
     if let Some(login) = request.login {

@@ -106,7 +106,8 @@ pub struct Credential {
     pub token: Option<String>,
     pub usable: bool,
     pub removed: bool,
-    /// The index of the underlying access key's credential: this credential, or the one from which this session derives.
+    /// The index in [`World::credentials`] of the access key behind this credential: the key itself, or the key from which this
+    /// session derives.
     pub key: usize,
     /// The users, roles and providers whose revocation ends this session.
     pub ancestors: Vec<Who>,
@@ -273,7 +274,7 @@ pub struct Request {
     pub prefix: Option<&'static str>,
     pub max_keys: Option<u32>,
     pub upload: Option<String>,
-    /// The equivalent requests for the keys of DeleteObjects, a rename or a commit.
+    /// For DeleteObjects, a rename or a commit: one equivalent single-key request for each key that it affects.
     pub members: Vec<Request>,
     pub policy: Policy,
     pub block: PublicAccessBlock,
@@ -285,7 +286,7 @@ pub struct Request {
     pub enable: bool,
     pub login: Option<Login>,
     pub admin: Option<AdminCall>,
-    /// The tag `team`, and the name of a role session.
+    /// The value of the tag `team`. It also serves as the name of a role session.
     pub team: Option<&'static str>,
 }
 

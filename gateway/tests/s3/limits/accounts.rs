@@ -15,12 +15,12 @@ use tokio::time::{Instant, sleep, timeout};
 const SECOND: Duration = Duration::from_secs(1);
 const FOREVER: Duration = Duration::from_secs(3600);
 
-/// As in the server.
+/// The time that a request may wait for memory. This is the server's default.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The longest wait for a request of any size, if its account holds at most a sixteenth of the budget. A small request, of up
-/// to a 160th of the budget, does not wait at all.
+/// The longest that a request may wait for memory, if its account holds at most a sixteenth of the budget. A small request, of up
+/// to 1/160 of the budget, does not wait at all.
 const WAIT_MAX: Duration = Duration::from_millis(18_500);
 
 const INNOCENT: u64 = 100;
@@ -46,7 +46,7 @@ struct Request {
     /// The client cancels the request after waiting this long for memory.
     wait_max: Duration,
     hold: Duration,
-    /// Bytes per second. `None` if the request waits for the server and not for its client.
+    /// The client's transfer rate in bytes per second. `None` if the request is waiting for the server and not for its client.
     rate: Option<u64>,
     /// How long the request keeps its memory after it has noticed that it was evicted.
     release: Duration,
@@ -111,7 +111,7 @@ fn pick<T: Copy>(entropy: &dyn Entropy, choices: &[T]) -> T {
     choices[entropy.next_u64() as usize % choices.len()]
 }
 
-/// A random size: either exactly a threshold of the budget's rules, or an arbitrary size up to one.
+/// Picks a fraction of the budget at which the budget's rules change, and returns either that size or a random smaller one.
 fn any_size(entropy: &dyn Entropy, total: u64) -> u64 {
     let bytes_max = total / pick(entropy, &[1, 2, 4, 8, 9, 10, 16, 40, 160]);
     pick(entropy, &[bytes_max, 1 + entropy.next_u64() % bytes_max])
@@ -132,7 +132,8 @@ fn any_request(entropy: &dyn Entropy, total: u64) -> Request {
     }
 }
 
-/// Starts clients that renew their requests forever. They have few kinds of request, because the strongest attacks are uniform.
+/// Starts hostile clients that repeat their requests forever. They use only a few kinds of request, because an attack is
+/// strongest when its requests are alike.
 fn attack(budget: &MemoryBudget, entropy: &dyn Entropy, total: u64) {
     let kinds = Vec::from_iter((0..pick(entropy, &[1, 2, 3, 12])).map(|_| any_request(entropy, total)));
     for account in 1..=pick(entropy, &[1, 2, 3, 5, 7, 8, 8, 8]) {
@@ -200,7 +201,8 @@ async fn holder_that_waits_for_another_budget_is_evicted() {
     tokio::spawn(async move {
         let transfer = Arc::default();
         let _tables = hostile.reserve(&held, &transfer).await.unwrap();
-        // Each of these subrequests waits for read memory that the same account's download holds.
+        // While it holds memory of `tables`, this request keeps waiting for memory of `reads`, which another request of its
+        // account holds.
         while hostile.reserve(&reads, &transfer).await.is_none() && !transfer.is_cancelled() {}
     });
     sleep(SECOND / 2).await;

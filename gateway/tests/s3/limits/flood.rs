@@ -16,7 +16,7 @@ use crate::support::client::HttpClient;
 /// How often a hostile connection sends its next byte.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Both ends of every connection are in this process, beside the other tests.
+/// The number of open files that the test needs. Both ends of every connection are in this process, and so are the other tests.
 const DESCRIPTORS: u64 = 12_000;
 
 #[derive(Default)]

@@ -16,7 +16,8 @@ use crate::support::signer::Signer;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_have_not_arrived_reserve_no_memory() {
-    // A request that has to wait for memory fails, so eviction cannot hide a reservation.
+    // With a zero timeout, a request fails instead of waiting for memory. A wrong reservation then shows as a failure, and is not
+    // hidden by an eviction.
     let server = start(GatewayConfig { memory_timeout: Duration::ZERO, ..small_budget() }).await;
     let (user, before, mut held) = (user(&server), requests_seen(&server), Vec::new());
     let requests = [("POST", "/open/k?uploadId=1", 3 << 20), ("PUT", "/open/k", 1 << 30), ("PUT", "/open/k", 1 << 20)];
@@ -123,7 +124,8 @@ async fn stalled_listings_are_bounded_and_do_not_block_other_clients() {
     let _unread = futures::future::join_all((0..60).map(|_| hostile::send(&server, 0, &head))).await;
     until("the share is used up", || metric(&server, "reserved_bytes") > (24 << 20) - 600_000).await;
     assert!(metric(&server, "requests_total") < completed + 60);
-    // Another key gets memory at once. The same key at another address waits for an eviction and is executed again.
+    // A listing with another access key gets memory at once. One with the same key, from another address, waits until an unread
+    // listing is evicted, and is then executed again.
     for http in [&server.http, &user] {
         assert_eq!(within("a listing completes", http.get("/open?prefix=k")).await.ok().xml_all("Key").len(), KEYS);
     }

@@ -46,7 +46,8 @@ async fn unfinished_signed_chunk_of_a_small_object_reserves_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn temporary_keys_share_the_memory_of_their_owner() {
-    // With a zero timeout, a request fails instead of waiting for memory, so eviction cannot hide an oversized share.
+    // With a zero timeout, a request fails instead of waiting for memory, so no eviction can hide that one client has taken more
+    // than its share.
     let server = start(GatewayConfig { memory_timeout: Duration::ZERO, ..small_budget() }).await;
     let user = user(&server);
     let mut held = Vec::new();

@@ -73,7 +73,7 @@ async fn conditions_are_evaluated_at_completion() {
     http.put("/bucket/k", "old").await.ok();
     with("if-match", &old).send().await.ok();
     assert_body(&http.get("/bucket/k").await, b"new");
-    // The failed attempts abandoned their manifests.
+    // Each of the three failed completions had built a manifest. Wait until all three are queued for removal.
     let abandoned = async {
         while server.count_rows(Table::Retirement) < 3 {
             tokio::task::yield_now().await;

@@ -82,7 +82,8 @@ async fn large_parts_have_manifests_and_small_ones_are_batched() {
     let server = server_with_small_extents().await;
     let http = &server.http;
     let upload = Upload::create(http, "/bucket/k").await;
-    // The five parts: more than a page of 32 extents, more than a row of 8, a single row, batched, and empty.
+    // With 1 MiB extents, the five parts need two manifest pages (of 32 extents), one page, no manifest, a shared stripe, and no
+    // extent.
     let bodies: Vec<_> =
         [40, 9, 5].into_iter().zip(1..).map(|(mib, seed)| seeded_bytes(seed, mib * MIB as usize)).collect();
     let mut parts = Vec::new();
@@ -234,7 +235,7 @@ async fn interrupted_part_leaves_nothing() {
     connection.write_all(format!("{head}\r\n").as_bytes()).await.unwrap();
     connection.write_all(&body[..50 << 20]).await.unwrap();
     drop(connection);
-    // A page had been committed, so the manifest must be abandoned.
+    // The first page of the part's manifest was committed before the disconnect. Wait until the manifest is queued for removal.
     let abandoned = async {
         while server.count_rows(Table::Retirement) == 0 {
             tokio::task::yield_now().await;

@@ -55,7 +55,7 @@ async fn any_source_range_becomes_part() {
     server.check_invariants();
 }
 
-/// The range has more extents than one page holds, and its source consists of copied parts.
+/// The copied range has more extents than one manifest page holds, and the source object itself consists of copied parts.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_ranges_are_copied_in_pages() {
     let server = server_with_small_extents().await;
@@ -139,7 +139,8 @@ async fn copied_parts_use_storage_class_of_upload() {
     assert_body(&got, &whole);
     assert_eq!(got.header("x-amz-storage-class"), "MIRRORS");
 
-    // Extents that match the profile are shared. Others are rewritten, even for an upload without a class.
+    // A part copy shares the source's extents if they match the upload's profile. Otherwise it rewrites them, even if the upload
+    // names no storage class.
     let begin = http.request("POST", "/bucket/same?uploads=").header("x-amz-storage-class", "MIRRORS");
     let stripes = server.count_rows(Table::Stripe);
     Upload::create_with(http, "/bucket/same", begin).await.copy(1, "/bucket/k", None).await.ok();

@@ -84,7 +84,6 @@ impl Server {
         Self::with_config(6, GatewayConfig { memory_bytes_max: 64 * MIB, ..GatewayConfig::default() }).await
     }
 
-    /// Creates the bucket `bucket`.
     pub async fn with_bucket(self) -> Self {
         self.http.put("/bucket", "").await.ok();
         self
@@ -94,7 +93,6 @@ impl Server {
         Self::at_version(cairn_state_machine::STATE_MACHINE_VERSION, drive_count, config).await
     }
 
-    /// Starts with this state machine version.
     pub async fn at_version(version: u8, drive_count: usize, config: GatewayConfig) -> Self {
         let drives = MemoryDrives::new(drive_count);
         let cipher = SecretCipher::new(&CLUSTER_SECRET);

@@ -39,7 +39,6 @@ impl Signer {
         format!("{}/{}/{}/aws4_request", &self.timestamp()[..8], self.region, self.service)
     }
 
-    /// The access key and credential scope.
     pub fn credential(&self) -> String {
         format!("{}/{}", self.access_key, self.scope())
     }

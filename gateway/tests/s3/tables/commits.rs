@@ -149,7 +149,7 @@ impl KeyVendor for FaultyTransport<'_> {
     }
 }
 
-/// Returns the error as a client sees it.
+/// Appends a snapshot to the table `orders` while `fault` is injected. Returns the error as a client sees it.
 async fn append_with(fault: Fault<'_>, http: &HttpClient, snapshot: u64) -> Value {
     let route = Route::parse(&Method::POST, &format!("/v1/{ORDERS}"), "").unwrap();
     let clock = SystemClock::start();

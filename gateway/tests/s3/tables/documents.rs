@@ -11,7 +11,7 @@ pub fn table(name: &str) -> Value {
     json!({"name": name, "schema": schema()})
 }
 
-/// The properties with which each commit deletes an old metadata file.
+/// Table properties that keep only one previous metadata file, so that each commit deletes an older one.
 pub fn short_metadata_log() -> Value {
     json!({"write.metadata.delete-after-commit.enabled": "true", "write.metadata.previous-versions-max": "1"})
 }

@@ -60,7 +60,8 @@ async fn what_s3_denies_is_denied_through_the_catalog() {
         ("DELETE", &format!("{ORDERS}?purgeRequested=true"), None, &["s3:DeleteObject"]),
     ] {
         for action in actions {
-            // The subrequests must come from the caller's address.
+            // The `Deny` applies only to the caller's address, so it also checks that the catalog's S3 requests carry that
+            // address.
             deny(&server, action, json!({"IpAddress": {"aws:SourceIp": "127.0.0.1/32"}})).await;
             let body = body.as_ref().map(Value::to_string).unwrap_or_default();
             let response = rest(&user, method, route).body(body).send().await;

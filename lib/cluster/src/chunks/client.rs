@@ -24,7 +24,7 @@ use crate::client::pool::Pool;
 use crate::message::Payload;
 use crate::service::{Declined, Method, ServiceId};
 
-/// Long enough for a disk to retry a bad sector. A caller with a shorter deadline drops the future.
+/// The timeout of one call, long enough for a disk to retry a bad sector. A caller with a shorter deadline drops the future.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A drive on another node. It is registered in [`cairn_core::Drives`] like a local drive.
@@ -35,8 +35,8 @@ pub struct RemoteDrive {
     drive: DriveId,
     health_cache: Mutex<HealthCache>,
     is_in_other_zone: AtomicBool,
-    /// Limits concurrent calls, for each class. A drive gets half of its node's limit, so that a slow drive does not hold up the
-    /// others.
+    /// Limits the concurrent calls to this drive in each traffic class. The limit is half of that for the whole node, so that a
+    /// slow drive cannot take all connections.
     calls: [Semaphore; 3],
     /// Why the node is considered down, or `None` while it is considered alive.
     down_reason: watch::Sender<Option<Arc<str>>>,
@@ -59,7 +59,7 @@ async fn refresh_node(drives: &[&RemoteDrive]) {
         Ok(response) => {
             wire::decode_node_health(&response.head).map_err(|malformed| format!("node {node} returned a {malformed}"))
         }
-        // This says nothing about the drives.
+        // The node or the connections to it are only busy, which says nothing about its drives. Keep their cached health.
         Err(CallError::Declined(_, Declined::Busy) | CallError::PoolExhausted(_)) => return,
         Err(error) => Err(error.to_string()),
     };

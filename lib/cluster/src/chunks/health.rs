@@ -14,10 +14,11 @@ use tokio::time::{Instant, timeout_at};
 
 use super::wire::HealthReport;
 
-/// Reading the health takes one system call, which needs no I/O on a working filesystem.
+/// A drive that takes longer to report its health counts as hung. Reading the health is one system call that normally needs no
+/// I/O.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Where a poll reads the health of the drives.
+/// Where the service reads the health of its drives when another node polls it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HealthReads {
     /// On tokio's blocking pool, so that a hung drive does not hold up the others.
@@ -41,8 +42,8 @@ type HealthRead = Shared<BoxFuture<'static, Option<HealthReport>>>;
 #[derive(Default)]
 struct DriveReports {
     number: Mutex<u64>,
-    /// The unfinished health read and its deadline. Polls share the read, so a hung drive occupies one thread and is waited for
-    /// once.
+    /// The health read in progress, and its deadline. Later polls share both, so a hung drive occupies only one thread, and polls
+    /// after the deadline do not wait again.
     reading: Mutex<Option<(HealthRead, Instant)>>,
 }
 

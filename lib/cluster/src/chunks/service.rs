@@ -90,7 +90,6 @@ impl ChunkService {
         }
     }
 
-    /// Builds a reply that includes the drive's current health.
     fn reply_with_health(&self, store: &dyn ChunkStore, result: Result<Bytes, ChunkError>) -> Reply {
         let result = result.as_ref().map(|value| &value[..]);
         Reply::head(wire::encode_response(result, Some(self.reporter.report(store))))

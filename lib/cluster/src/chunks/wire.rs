@@ -20,7 +20,7 @@ pub(super) const DELETE: Method = Method(5);
 pub(super) const LIST: Method = Method(6);
 pub(super) const DIGEST: Method = Method(8);
 pub(super) const DELETE_AROUND: Method = Method(9);
-/// Returns the health of all drives of a node. Replaces method 7, which covered one drive.
+/// Returns the health of all drives of a node. It replaces the retired method number 7, which covered one drive.
 pub(super) const NODE_HEALTH: Method = Method(10);
 pub(super) const GET_UNCACHED: Method = Method(11);
 
@@ -273,7 +273,8 @@ impl ErrorWire {
         }
     }
 
-    /// The drive id is not transmitted, since it is always that of the request.
+    /// Converts back to a `ChunkError`. The drive id is not transmitted, so the caller supplies the one that it put in the
+    /// request.
     fn error(self, drive: DriveId) -> Result<ChunkError, Malformed> {
         Ok(match self {
             Self::NotFound(name) => ChunkError::NotFound(decode_name(&name)?, drive),
@@ -313,7 +314,7 @@ pub(super) struct ResponseHead {
     pub health: Option<HealthReport>,
 }
 
-/// The length of `bytes` was already limited when the message was received.
+/// Decodes a response header. No size check is needed here, because the transport has already limited the length of `bytes`.
 pub(super) fn decode_response(drive: DriveId, bytes: &[u8]) -> Result<ResponseHead, Malformed> {
     let response: ResponseWire = minicbor::decode(bytes).map_err(|_| Malformed("answer"))?;
     let result = match response.error {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 const DELAY_MIN: Duration = Duration::from_millis(50);
 
-/// Bounds how long it takes to notice that a peer is back, even if it does not contact this node.
+/// The longest delay. It bounds how long this node takes to reconnect to a peer that has come back.
 const DELAY_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]

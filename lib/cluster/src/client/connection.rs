@@ -24,7 +24,7 @@ use crate::outbound::{Envelope, Outbound};
 use crate::server::{HANDSHAKE_TIMEOUT, IDLE_TIMEOUT};
 use crate::service::Declined;
 
-/// Applies even if the caller's deadline is later, because a powered-off machine never responds.
+/// The time limit for connecting, even if the caller's deadline is later. A powered-off machine never refuses a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The local node's id, keys and environment, shared by all outgoing connections.
@@ -52,7 +52,7 @@ pub(super) struct Connection {
 }
 
 pub(super) enum CallOutcome {
-    /// The response, and the connection if it can be reused. It cannot after a streamed request or response.
+    /// The response, and the connection if it can be reused. A connection is not reused after a streamed request or response.
     Completed(CallResponse, Option<Connection>),
     /// The connection had closed while idle. Nothing was sent, so the call is returned for a retry.
     Unsent(Call),
@@ -61,8 +61,8 @@ pub(super) enum CallOutcome {
 impl Connection {
     /// Connects and performs the handshake, trying each accepted key in turn because the peer may not have the newest.
     ///
-    /// A peer that does not know a key closes the connection silently, as does a peer that is overloaded with
-    /// handshakes. A timeout or an I/O error implies nothing about the key, so no further key is tried.
+    /// The next key is tried if the peer closes the connection silently, which it does for an unknown key (or when it is
+    /// overloaded with handshakes). A timeout or an I/O error implies nothing about the key, so it ends the attempt.
     pub(super) async fn open(
         identity: &Identity,
         target: Target,
@@ -88,7 +88,7 @@ impl Connection {
                         return Err(CallError::Rejected(target, rejection));
                     }
                     Err(HandshakeError::Closed) => CallError::Unreachable(target, ConnectError::ClosedInHandshake),
-                    // In TLS 1.3, a client learns only from its first read that its certificate was refused.
+                    // This I/O error can be a refused certificate: in TLS 1.3, a client learns of that only on its first read.
                     Err(HandshakeError::Io(error)) => return Err(CallError::Unreachable(target, error.into())),
                     Err(error) => {
                         return Err(CallError::Unreachable(target, ConnectError::Other(error.to_string().into())));

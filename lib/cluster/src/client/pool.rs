@@ -46,7 +46,7 @@ struct Peer {
 #[derive(Debug)]
 struct Connections {
     permits: Arc<Semaphore>,
-    /// Used in LIFO order, so that surplus connections reach the idle timeout.
+    /// The most recently used connection is reused first, so that surplus connections stay idle and time out.
     idle: Mutex<Vec<Connection>>,
 }
 
@@ -153,7 +153,8 @@ impl Pool {
             };
             let outcome = connection.call(call, deadline).await;
             if outcome.as_ref().is_err_and(CallError::may_have_happened) {
-                // The idle connections may be dead too, and each would cost another call a full timeout.
+                // The connection failed, so the idle ones may be dead too. Discard them, or each would cost a later call a full
+                // timeout.
                 connections.idle.lock().clear();
             }
             match outcome? {

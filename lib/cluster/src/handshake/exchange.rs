@@ -20,7 +20,7 @@ fn random_nonce(entropy: &dyn Entropy) -> Nonce {
     nonce
 }
 
-/// Treats a stream that ends within a message like one that ends before it.
+/// Reads one handshake message. If the stream ends before or within the message, the error is `HandshakeError::Closed`.
 async fn read_message<const N: usize>(stream: &mut BoxStream) -> Result<[u8; N], HandshakeError> {
     let mut bytes = [0; N];
     match stream.read_exact(&mut bytes).await {

@@ -12,12 +12,12 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use super::{ConnectionKey, HandshakeRejection, Local};
 
-/// How many consecutive inconclusive attempts mark this node's keys as outdated. An attempt is inconclusive if the peer
-/// rejects one key as retired and closes silently on the others. An overloaded peer drops handshakes regardless of the
-/// key, but is very unlikely to admit the old key and drop the new one this many times in a row.
+/// After this many consecutive inconclusive connection attempts, this node concludes that it has missed a secret rotation. An
+/// attempt is inconclusive if the peer rejects one key as retired and closes silently on the others. An overloaded peer also
+/// closes silently, but is very unlikely to do so only for the newer key this many times in a row.
 const INCONCLUSIVE_ATTEMPTS_MAX: u32 = 16;
 
-/// The subkey that authenticates handshake messages. It is not sufficient to complete a handshake.
+/// The subkey that authenticates the hello and its response. It cannot produce the proof, so it alone cannot open a connection.
 #[derive(Clone, Zeroize, ZeroizeOnDrop)]
 pub struct HandshakeKey(pub(super) [u8; 32]);
 
@@ -47,7 +47,7 @@ cairn_core::opaque_debug!(HandshakeKey);
 pub struct Keys {
     /// Newest first, which is the order in which they are tried.
     pub accepted: Vec<ConnectionKey>,
-    /// Accepted from clients that do not know the cluster's id yet. Never used for outgoing connections.
+    /// Keys that are accepted from clients that do not know the cluster's id yet. They are never used for outgoing connections.
     pub discovery: Vec<ConnectionKey>,
     pub retired: Vec<HandshakeKey>,
 }
@@ -147,7 +147,8 @@ impl Keyring {
         self.inconclusive_attempts.store(0, Ordering::Relaxed);
     }
 
-    /// Records that a peer rejected keys as retired. Unless `all` is set, it closed silently on the remaining keys.
+    /// Records a failed connection attempt in which the peer rejected keys as retired. `all` is whether it rejected every key
+    /// that way, or else closed silently on some.
     pub(crate) fn mark_retired(&self, all: bool) {
         if all || self.inconclusive_attempts.fetch_add(1, Ordering::Relaxed) + 1 >= INCONCLUSIVE_ATTEMPTS_MAX {
             self.outdated.cancel();

@@ -18,7 +18,7 @@ use super::{Liveness, Member, Members, NodeInfo};
 /// The number of heartbeat intervals retained per node.
 const SAMPLES_MAX: usize = 100;
 
-/// The weight of the configured interval in the mean, in samples.
+/// The mean heartbeat interval includes the configured interval as if it had been observed this many times.
 const PRIOR_WEIGHT: u32 = 5;
 
 /// The mean is capped at this multiple of the configured interval.
@@ -69,7 +69,6 @@ struct Peer {
     info: Option<NodeInfo>,
 }
 
-/// Tracks the liveness of all other nodes.
 #[derive(Debug)]
 pub struct FailureDetector {
     local_node: NodeId,

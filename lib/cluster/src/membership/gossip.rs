@@ -38,8 +38,8 @@ pub enum GossipError {
 pub struct GossipOptions {
     /// Required by chitchat, although connections are already restricted to one cluster.
     pub cluster: ClusterId,
-    /// Must increase at each start, or peers will ignore the restarted node. It is a counter rather than a timestamp
-    /// because the wall clock may be set back.
+    /// A number that must increase at each start of this node, or peers will ignore the node. It is a counter rather than a
+    /// timestamp, because the wall clock may be set back.
     pub generation: u64,
     /// The advertised address of the listener, as in `info`.
     pub address: SocketAddr,
@@ -105,7 +105,8 @@ impl GossipMembership {
         Ok(Self { node, members, info, contacts, stopping, watcher_task })
     }
 
-    /// A channel for addresses beyond the seeds, which are fixed. Each address written to it gets one round of gossip.
+    /// A channel for further addresses to contact, because the seeds cannot be changed after the start. Each address written to
+    /// it gets one round of gossip.
     pub fn contacts(&self) -> watch::Sender<Vec<SocketAddr>> {
         self.contacts.clone()
     }

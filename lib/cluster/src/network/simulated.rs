@@ -32,7 +32,7 @@ pub struct Faults {
     pub delay: RangeInclusive<Duration>,
     /// One in this many streams is reset partway; 0 disables resets.
     pub reset_one_in: u64,
-    /// Such a stream is reset within this many bytes in either direction.
+    /// A stream that is chosen for a reset is reset before this many bytes have passed in either direction.
     pub reset_bytes_max: u64,
     /// One in this many writes has a bit flipped; 0 disables corruption.
     pub flip_one_in: u64,

@@ -19,7 +19,7 @@ impl TcpNetwork {
     }
 }
 
-/// Disables Nagle's algorithm. The peer waits for each message, and no further data follows to fill the packet.
+/// Disables Nagle's algorithm, which would delay the end of each message while the peer is waiting for it.
 fn configure(stream: TcpStream) -> io::Result<BoxStream> {
     stream.set_nodelay(true)?;
     Ok(Box::new(stream))

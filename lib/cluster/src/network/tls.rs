@@ -53,8 +53,8 @@ cairn_core::opaque_debug!(TlsCredentials);
 pub struct InvalidCredentials(String);
 
 impl TlsCredentials {
-    /// Also verifies the node's own certificate against `authorities`, to report at startup one that peers would
-    /// reject.
+    /// Builds the configurations. Also verifies the node's own certificate against `authorities`, so that a certificate that
+    /// peers would reject is reported at startup.
     pub fn new(
         certified: Arc<CertifiedKey>,
         authorities: Arc<RootCertStore>,
@@ -65,7 +65,8 @@ impl TlsCredentials {
         let verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider.clone()).build();
         let verifier = verifier.map_err(|error| invalid(&error))?;
         let (own, chain) = certified.cert.split_first().ok_or_else(|| invalid(&"no certificate found"))?;
-        // Check both uses: peers would reject outgoing connections if the certificate were valid only for servers.
+        // Check the certificate both as a server's and as a client's, because a node also presents it on its outgoing
+        // connections.
         let now = UnixTime::now();
         server_verifier.verify_chain(own, chain, now).map_err(|error| invalid(&error))?;
         verifier.verify_client_cert(own, chain, now).map_err(|error| invalid(&error))?;
@@ -233,7 +234,7 @@ async fn open(stream: BoxStream, config: Arc<ServerConfig>, allow_plaintext: boo
     if first == TLS_HANDSHAKE_RECORD {
         return Ok(Box::new(TlsAcceptor::from(config).accept(stream).await?));
     }
-    // Close silently, as for any unauthenticated peer.
+    // If plaintext is not allowed, close the connection without a reply, as for any unauthenticated peer.
     if allow_plaintext {
         Ok(Box::new(stream))
     } else {

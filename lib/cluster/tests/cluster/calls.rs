@@ -130,7 +130,8 @@ async fn calls_resume_after_peer_restart() {
     let address = b.listener.address();
     b.listener.stop().await;
     let again = Node::tcp_at(b.id, address, &SECRET).await;
-    // The idle connections are dead. The pool either notices this or finds that nothing was sent.
+    // The restart closed the pool's idle connections. A call must either use a new connection, or fail without having been
+    // executed.
     tokio::task::yield_now().await;
     for _ in 0..20 {
         match a.pool.call(b.id, Class::Control, call(), CALL_TIMEOUT).await {

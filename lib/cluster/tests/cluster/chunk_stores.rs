@@ -174,7 +174,7 @@ impl ChunkStore for RemoteFixture {
 
     fn delete(&self, name: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>> {
         async move {
-            // A retried delete reports that the chunk did not exist, so check beforehand.
+            // If an earlier attempt deleted the chunk, the retry reports that it did not exist. So check for the chunk first.
             let existed = !self.retries || self.header(name).await.is_ok();
             let deleted = self.retry(|| self.remote.delete(name)).await?;
             Ok(if self.retries { existed } else { deleted })

@@ -117,7 +117,8 @@ impl Fixture {
         fixture
     }
 
-    /// Polls until exactly these drives are not writable, because on a busy machine any drive can be late once.
+    /// Polls until exactly the `expected` drives are not writable, and returns the number of polls. One poll is not enough,
+    /// because on a busy machine a healthy drive can respond late.
     async fn poll_until_unwritable(&self, expected: &[u64]) -> u64 {
         for polls in 1..=20 {
             refresh_health(&self.remote).await;

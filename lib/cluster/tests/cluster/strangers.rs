@@ -266,7 +266,8 @@ async fn injected_bytes_get_no_error_page() {
 
 #[tokio::test]
 async fn modified_protocol_version_fails_authentication() {
-    // The handshake's unit tests cover the rejection of a newer version.
+    // Raise the version byte of the hello in transit. The unit tests of the handshake cover a peer that really has a newer
+    // version.
     let node = Node::tcp_at(NodeId(1), loopback(), &SECRET).await;
     let peer = Node::tcp_at(NodeId(2), loopback(), &SECRET).await;
     let change: Tamper = Arc::new(|direction_seen, passed, bytes| {
@@ -313,7 +314,7 @@ async fn secret_rotation_keeps_connectivity_and_rejects_old_secret() {
         call(&peer, &node).await.unwrap();
         call(&node, &peer).await.unwrap();
     }
-    // The existing connection is closed, and a new one is rejected with the reason.
+    // `stale_node` still has the old secret. Its open connection is closed, and a new one is rejected as using a retired secret.
     let error = loop {
         match call(&stale_node, &node).await {
             // The call raced with the closing of the connection.
@@ -377,7 +378,8 @@ async fn dropped_handshake_does_not_mark_secret_outdated() {
     assert!(timeout(Duration::from_millis(50), peer.keys.outdated()).await.is_err());
     call().await.unwrap();
 
-    // If the new key is never accepted, it really is unknown: a concurrent rotation won.
+    // If the other node keeps refusing the new secret, a concurrent rotation has chosen another one. The peer must then conclude
+    // that its own secret is outdated.
     peer.keys.replace(keys(&[9, 1], &[]));
     let mut calls = 0;
     while timeout(Duration::from_millis(1), peer.keys.outdated()).await.is_err() {

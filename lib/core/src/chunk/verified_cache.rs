@@ -15,7 +15,7 @@ use twox_hash::XxHash3_64;
 use crate::Entropy;
 use crate::entropy::SystemEntropy;
 
-/// Covers 2 GiB of large objects with 2 MiB of memory.
+/// The number of blocks in the cache. That covers 2 GiB of large objects, and takes 2 MiB of memory.
 const ENTRIES: usize = 1 << 17;
 
 /// Set associativity. With a direct-mapped table, a quarter of the blocks of a 640 MiB working set evicted each other.
@@ -27,8 +27,9 @@ const NO_FINGERPRINT: u64 = 0;
 static TABLE: [Entry; ENTRIES] =
     [const { Entry { block: AtomicU64::new(0), tag: AtomicU64::new(NO_FINGERPRINT) } }; ENTRIES];
 
-/// Per-process fingerprint key, as long as xxh3's default. It must be secret, because clients choose the data and could
-/// otherwise construct collisions. It affects only speed, so simulations need not seed it.
+/// The key of the fingerprints, which is random in each process and as long as xxh3's default secret. It must be secret, because
+/// clients choose the data and could otherwise construct collisions. Its value affects only speed, so simulations need not seed
+/// it.
 static SECRET: LazyLock<[u8; 192]> = LazyLock::new(|| {
     let mut secret = [0; 192];
     SystemEntropy.fill(&mut secret);

@@ -133,7 +133,7 @@ fn positions_spread_over_zones_then_nodes_then_drives() {
 
 #[test]
 fn unbalanced_topology_is_usable() {
-    // One node with five drives, one with one: nothing else is possible for 4+2.
+    // One node has five drives and the other has one. A 4+2 stripe needs all six, so five chunks must share a node.
     let node = |n: u64| u64::from(n == 5);
     let ring = Ring::new((0..6).map(|n| drive(n, node(n), "", 100)));
     let placed = ring.place(stripe(1), 6, &any).unwrap();

@@ -24,9 +24,10 @@ pub struct FairQueue<T> {
 /// The queued items of one [`Share`]. A lane is never empty.
 #[derive(Debug)]
 struct Lane<T> {
-    /// With their weights, by sequence number.
+    /// The items and their weights, by sequence number.
     items: BTreeMap<u64, (T, usize)>,
-    /// The sequence numbers since which the lane has waited for a turn at each level: account, user and source.
+    /// For each level (account, user, source), the sequence number at which the lane was created or that level was last served.
+    /// The lowest has waited longest.
     since: [u64; 3],
 }
 
@@ -54,7 +55,7 @@ impl<T> FairQueue<T> {
         let mut dropped = Vec::new();
         while self.weight > self.weight_max {
             let largest = self.holdings.largest().expect("the queue has weight");
-            // Among equals, the newcomer yields.
+            // If the share of the new item ties with the largest one, drop its own newest item, not another client's.
             let share = if self.holdings.rank(share) == self.holdings.rank(largest) { share } else { largest };
             let (&sequence, _) = self.lanes[&share].items.last_key_value().expect("a lane is not empty");
             let newest = Ticket { sequence, share };

@@ -9,8 +9,8 @@ use futures::channel::oneshot;
 use super::{FairQueue, Holdings, Share, Ticket};
 use crate::lock::{Mutex, MutexGuard};
 
-/// With a reserve, how many permits an account, a user and a source may hold for each free permit. Without competition they get
-/// 5/6, 4/5 and 3/4 of all permits. The next client gets the same fraction of the rest.
+/// In a semaphore with a reserve, how many permits an account, a user and a source may hold for each permit that is still free. A
+/// lone account can thus take 5/6 of all permits, a user 4/5 and a source 3/4.
 const HELD_PER_FREE: [u64; 3] = [5, 4, 3];
 
 /// Clones share the permits.
@@ -97,7 +97,7 @@ impl State {
         !self.has_reserve || self.held.rank(share).into_iter().zip(HELD_PER_FREE).all(is_within)
     }
 
-    /// A waiter whose turn has come is not overtaken by one that needs fewer permits.
+    /// Grants permits in turn. It stops at a waiter that needs more than are free, so that small requests cannot starve it.
     fn grant(&mut self) {
         while self.free > 0
             && let Some(ticket) = self.waiting.next(&self.held, |share| self.is_eligible(share))

@@ -37,7 +37,8 @@ struct ErasurePattern {
 
 static ROW_CACHE: Mutex<Option<HashMap<ErasurePattern, Arc<DecodeRow>>>> = Mutex::new(None);
 
-/// Returns the row that computes position `wanted` from distinct survivors that determine it, in ascending order.
+/// Returns the row that computes position `wanted` from the positions `survivors`. They must be distinct, ascending, and
+/// sufficient to decode it.
 pub(super) fn decode_row(geometry: Geometry, survivors: &[u8], wanted: u8) -> Arc<DecodeRow> {
     let pattern = ErasurePattern { geometry, survivors: survivors.iter().fold(0, |set, at| set | 1 << at), wanted };
     if let Some(found) = row_cache().get_or_insert_default().get(&pattern) {
@@ -67,7 +68,8 @@ fn compute_row(geometry: Geometry, survivors: &[u8], wanted: u8) -> DecodeRow {
         survivors.iter().zip(weights).filter(|(_, weight)| *weight != 0).map(|(&at, w)| (at, field.log(w))).collect();
     // Adjacent survivors of equal weight need no multiplication between them.
     weighted.sort_by_key(|&(at, log)| (log, at));
-    // a*w + b*v + c*u is ((a * w/v + b) * v/u + c) * u.
+    // Horner form: each step multiplies by the quotient of its weight and the next one, because a*w + b*v + c*u is ((a * w/v + b)
+    // * v/u + c) * u.
     let following = weighted.iter().skip(1).map(|&(_, log)| log).chain([0]);
     let steps = weighted.iter().zip(following).map(|(&(at, log), next)| (at, field.quotient_log(log, next))).collect();
     DecodeRow { steps }
@@ -80,8 +82,9 @@ pub(super) fn generator_matrix(geometry: Geometry) -> Vec<Vec<GfElement>> {
     for data in 0..k {
         rows[data][data] = 1;
         if let Some(group) = geometry.group_of(data as u8) {
-            // Squaring is linear in this field, so the global rows stay independent after a local parity has been used
-            // to eliminate a chunk. That makes the code maximally recoverable (Huang et al., USENIX ATC 2012).
+            // The weight in each global parity row is the square of that in the row before. Squaring is linear in this field, so
+            // these rows stay independent after a local parity has eliminated a chunk. The code thus survives every loss that any
+            // code of this layout can (Huang et al., USENIX ATC 2012).
             rows[k + usize::from(group)][data] = 1;
             for (global, row) in rows[k + geometry.local_groups()..].iter_mut().enumerate() {
                 row[data] = tables::get_exp_log().exp[data << global];
@@ -115,7 +118,7 @@ impl Field {
         if b == 0 { 0 } else { tables::mul(a, self.log(b), &self.0.exp, &self.0.log) }
     }
 
-    /// The logarithm of a quotient, from logarithms.
+    /// Returns log(a / b), given log(a) and log(b).
     fn quotient_log(&self, dividend: GfElement, divisor: GfElement) -> GfElement {
         let modulus = u32::from(GF_MODULUS);
         ((u32::from(dividend) + modulus - u32::from(divisor)) % modulus) as GfElement

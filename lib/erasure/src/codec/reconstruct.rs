@@ -49,7 +49,7 @@ pub fn reconstruct(geometry: Geometry, survivors: &[Survivor], wanted: &[u8], by
     for survivor in survivors {
         by_position[survivor.position as usize] = Some(Cursor::new(&survivor.body));
     }
-    // Filled column by column. Zeroing it first would write every byte twice.
+    // The buffers start empty and are filled column by column. Zeroing them first would write every byte twice.
     let mut decoded: Vec<Vec<u8>> = wanted.iter().map(|_| Vec::with_capacity(bytes)).collect();
     let mut at = 0;
     while at < bytes {

@@ -140,7 +140,8 @@ fn one_data_chunk_is_mirrored_without_a_copy() {
     assert!(encode(geometry(5, 0), 640, &data(3, 5, 640)).is_empty());
 }
 
-/// If this fails, existing data can no longer be decoded. A different code needs a new number in the chunk header.
+/// If this test fails, the parity has changed, and existing data can no longer be decoded. A different erasure code needs a new
+/// number in the chunk header.
 #[test]
 fn parity_matches_known_vectors() {
     let bytes = 64 * 1024 + 192;

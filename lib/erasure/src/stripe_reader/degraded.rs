@@ -8,10 +8,11 @@
 //! parity 0  |--=======------|  /
 //! ```
 //!
-//! A local reconstruction code reads only the chunk's group, unless another member of that has failed or is slow.
+//! A local reconstruction code reads only the lost chunk's local group, unless another chunk of that group has failed or is slow.
 //!
-//! A failed chunk is not read again, with one exception: scattered corruption can leave fewer than k chunks intact over
-//! a long range although every row of blocks has k. The range is then decoded row by row.
+//! A failed chunk is not read again, with one exception. Scattered corruption can leave fewer than k chunks intact over a long
+//! range, although every *row* (the blocks at one offset in all chunks) has k intact blocks. The range is then decoded row by
+//! row.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -44,7 +45,7 @@ struct Candidate {
     is_started: bool,
 }
 
-/// Ordered by preference.
+/// How soon a candidate is expected to deliver its data, from the most to the least preferred.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Speed {
     Arrived,
@@ -91,7 +92,8 @@ impl StripeReader {
         let mut waiting = VecDeque::from(groups(lost.clone()));
         while let Some(group) = waiting.pop_front() {
             let decoded = self.decode_columns(stripe, &mut state, group.columns.clone(), &group.positions).await;
-            // Retry each range alone: a group covers more than was requested, and the undecodable block may be in the excess.
+            // A group is decoded over the union of its ranges, so the failure may be in a block that was not requested. Retry
+            // each range alone.
             if decoded.is_err() && group.positions.len() > 1 {
                 let members = lost.iter().filter(|run| group.positions.contains(&run.position));
                 waiting.extend(members.flat_map(|run| groups(vec![run.clone()])));
@@ -148,8 +150,8 @@ impl StripeReader {
         Ok(decoded_columns.into_iter().map(BytesMut::freeze).collect())
     }
 
-    /// Returns one row of blocks of the wanted chunks. A chunk that is corrupt elsewhere is read first, and decoded
-    /// only if that fails.
+    /// Returns one row of blocks of the wanted chunks. A chunk that was corrupt in another row may be intact in this one, so it
+    /// is read first, and decoded only if that fails.
     async fn row(
         &self,
         stripe: &StripePlacement,
@@ -221,8 +223,8 @@ impl StripeReader {
             let awaited =
                 candidates.iter().position(|it| it.is_started && matches!(it.speed, Speed::Normal | Speed::Avoided));
             let awaited = awaited.filter(|_| candidates.iter().any(|it| !it.is_started));
-            // Hedge a rebuild within a local group as late as possible: leaving the group doubles the reads, which would only
-            // slow down busy drives.
+            // A rebuild from a local group waits the longest delay before it hedges. Decoding without the slow chunk needs k
+            // chunks instead of one group, and those reads would only slow down busy drives further.
             let is_local_rebuild = state.is_rebuild && sources.len() < geometry.k();
             let delay = if is_local_rebuild { HEDGE_DELAY_MAX } else { self.hedge_policy.hedge_delay(columns.len()) };
             match next_or_hedge(&mut reads, awaited.map(|_| delay)).await {
@@ -238,7 +240,7 @@ impl StripeReader {
                 None => candidates[awaited.expect("the delay applies only to an awaited read")].speed = Speed::Late,
             }
         }
-        // Cancel the slow reads, so that they leave any queues.
+        // Cancel the reads that are still pending, so that they do not wait in a drive's queue while this task decodes.
         drop(reads);
         let (wanted, bytes, count) = (wanted.to_vec(), columns.len(), survivors.len());
         let decoding = move || reconstruct(geometry, &survivors, &wanted, bytes);

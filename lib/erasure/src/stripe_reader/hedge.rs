@@ -69,7 +69,8 @@ impl StripeReader {
             outcomes[at] = fetched.into();
         }
         let (mut hedge, mut hedge_at) = (None, started + self.hedge_policy.hedge_delay(bytes));
-        // A hedge decodes without any of the pending reads. A failed hedge is retried only when fewer reads are pending.
+        // A hedge decodes without the chunks whose reads are pending. If it fails, another attempt can succeed only after one of
+        // those reads has finished, so remember how many were pending.
         let (mut pending_at_hedge, mut recorded) = (usize::MAX, false);
         while fetches.len() + skipped.len() > 0 {
             let pending = fetches.len() + skipped.len();

@@ -35,12 +35,13 @@ const HEDGE_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const SIZE_CLASS_LIMITS: [usize; 2] = [256 * 1024, 1024 * 1024];
 const SIZE_CLASSES: usize = SIZE_CLASS_LIMITS.len() + 1;
 
-/// The hedge delay is recomputed after this many responses per [`DRIVES_PER_UPDATE`] drives, and never after fewer. An update
-/// takes a few microseconds per drive, so its cost per read does not grow with the cluster.
+/// The hedge delay is recomputed after this many responses for every [`DRIVES_PER_UPDATE`] drives, rounded up. An update takes a
+/// few microseconds per drive, so its cost per read does not grow with the cluster.
 const RESPONSES_PER_UPDATE: u64 = 64;
 const DRIVES_PER_UPDATE: usize = 16;
 
-/// This many responses earn one hedge token, so that general slowness is not amplified by reading everything k times.
+/// A hedge costs one token, and this many responses earn one. Without the limit, general slowness would turn every read into k
+/// reads.
 const RESPONSES_PER_TOKEN: u64 = 16;
 
 const TOKENS_MAX: u64 = 32;
@@ -104,7 +105,8 @@ impl DriveLatency {
         self.state.lock()
     }
 
-    /// Whether to bypass the drive now. After the period ends, the first read that needs the drive probes it.
+    /// Whether to bypass the drive now. Once the period has ended, the first read that `wanted` the drive is sent to it as a
+    /// probe, and a new period starts for all others.
     fn is_avoided(&self, now: Instant, wanted: bool) -> bool {
         match &mut self.state().avoided {
             None => false,
@@ -125,8 +127,9 @@ impl HedgePolicy {
         Duration::from_micros(self.hedge_delay[size_class(bytes)].load(Ordering::Relaxed))
     }
 
-    /// The bitmask of a stripe's positions on avoided drives, or 0 if the stripe cannot be decoded without them. A `wanted`
-    /// position that is due for a probe is omitted for this caller only.
+    /// The bitmask of a stripe's positions on drives that are avoided as slow, or 0 if the stripe cannot be decoded without them.
+    /// `wanted` is the bitmask that the caller needs. If one of those drives is due for a probe, it is left out, so that this
+    /// caller probes it.
     pub fn avoided(&self, stripe: &StripePlacement, wanted: u32) -> u32 {
         if self.avoided.load(Ordering::Relaxed) == 0 {
             return 0;
@@ -151,7 +154,7 @@ impl HedgePolicy {
         let responses = self.responses.fetch_add(1, Ordering::Relaxed) + 1;
         if responses.is_multiple_of(RESPONSES_PER_TOKEN) {
             let more = |tokens: u64| (tokens < TOKENS_MAX).then_some(tokens + 1);
-            // An error means that the bucket is full.
+            // An error only means that there are already `TOKENS_MAX` tokens.
             let _full = self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
         }
         let rounds = || self.drives.read().len().div_ceil(DRIVES_PER_UPDATE) as u64;

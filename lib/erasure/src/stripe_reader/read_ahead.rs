@@ -38,7 +38,7 @@ impl StripeReader {
         if runs.len() < 2 || !runs.iter().any(|run| bypassed >> run.position & 1 == 1) {
             return None;
         }
-        // Limit the k chunks of a column to what can be verified and decoded in the CPU cache.
+        // Choose the width of a column so that its k parts together can be verified and decoded in the CPU cache.
         let blocks = (INLINE_VERIFY_BYTES_MAX / shape.geometry.k()) as u32 / shape.block_bytes;
         let width = blocks.max(1) * shape.block_bytes;
         let first = runs[0].range.start / width;
@@ -53,8 +53,9 @@ impl StripeReader {
         Some((first..shape.chunk_bytes.div_ceil(width)).chain(0..first).filter_map(column))
     }
 
-    /// Whether a sequential reader should request much of this chunk at once, because each request waits for a device or a node.
-    /// Short steps are better for cached data, which then stays in the CPU cache, and for decoding, which needs k times the memory.
+    /// Whether a sequential reader should use long reads for this chunk. They help if each request must wait for a device or a
+    /// node. Short reads are better for cached data, which then stays in the CPU cache, and for decoding, which needs k times the
+    /// memory.
     pub fn prefers_long_reads(&self, stripe: &StripePlacement, next: ChunkRange) -> bool {
         let next = self.nearest_copy(stripe, next);
         let store = self.drives.get(stripe.positions[usize::from(next.position)].drive);

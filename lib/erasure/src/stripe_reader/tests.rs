@@ -225,7 +225,8 @@ fn failed_chunk_is_not_read_again() {
     let stripe = Fixture::new("4+2", SMALL_BLOCK_BYTES, &[200_000]);
     stripe.fail(0, FaultKind::Missing);
     stripe.fail(1, FaultKind::Missing);
-    // The end of one chunk and the start of the next have no column in common, so they are decoded separately.
+    // The range covers the end of one chunk and the start of the next. Their offsets within the chunks do not overlap, so the two
+    // parts are decoded separately.
     let middle = u64::from(stripe.places.shape.chunk_bytes);
     assert_eq!(stripe.read(middle - 100..middle + 100).unwrap(), stripe.data[middle as usize - 100..][..200]);
     let reads = reads(&stripe);

@@ -1,7 +1,7 @@
 //! Tracks the drives whose most recent read failed as unavailable.
 //!
-//! Reads still try these drives, since that is how their return is detected. The set only decides whether to use
-//! read-ahead.
+//! Reads still try these drives, since that is how their return is detected. The set only predicts for `read_ahead` which chunks
+//! will have to be decoded.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};

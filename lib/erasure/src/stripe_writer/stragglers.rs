@@ -16,10 +16,10 @@ use cairn_core::DriveId;
 use cairn_core::lock::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-/// Ten times the minimum put timeout.
+/// How long a drive is avoided after an abandoned put has succeeded: ten times the minimum put timeout.
 pub(super) const COOLDOWN: Duration = Duration::from_secs(30);
 
-/// Local to one writer and its clones. Slowness is not reported as a fault.
+/// The drives on which puts have timed out. Each writer and its clones keep their own set, and do not report it to repair.
 #[derive(Debug, Default)]
 pub struct Stragglers(Mutex<BTreeMap<DriveId, Straggler>>);
 
@@ -46,7 +46,8 @@ impl Stragglers {
         self.known().entry(drive).or_default().pending_puts += 1;
     }
 
-    /// Records the end of an abandoned put. A failure needs no cooldown, because the drive's own health reflects it.
+    /// Records the end of an abandoned put. If the put failed, no cooldown starts, because a failing drive reports itself as
+    /// unhealthy.
     pub(super) fn record_finished(&self, drive: DriveId, stored: bool) {
         let mut known = self.known();
         let known = known.get_mut(&drive).expect("a drive with pending puts is tracked");

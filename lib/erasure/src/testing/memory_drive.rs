@@ -45,7 +45,7 @@ pub struct MemoryDrive {
     state: Mutex<State>,
     /// Notified when the fault changes.
     changed: Notify,
-    /// Each blocked call holds a clone, so cancelled calls are not counted.
+    /// Counts the blocked calls by its reference count. Each holds a clone, which is also dropped if the call is cancelled.
     held: Arc<()>,
 }
 
@@ -268,8 +268,8 @@ impl ChunkStore for MemoryDrive {
         })
     }
 
-    /// There is no physical layout. A healthy drive also deletes the second candidate, so that callers see both
-    /// outcomes.
+    /// Memory has no physical neighbors. A healthy drive deletes the second of the `candidates` anyway, so that tests see both a
+    /// deleted and a surviving candidate.
     fn delete_with_neighbors(
         &self,
         name: ChunkName,

@@ -1,7 +1,7 @@
 //! Aligned buffers for direct I/O.
 //!
-//! Write buffers use huge pages if available. With small pages, 2 MiB are 512 segments that the kernel must pin and
-//! pass to the device. See ADR 0046.
+//! Write buffers use huge pages if available. With small pages, a 2 MiB write consists of 512 pieces of memory, each of which the
+//! kernel must pin and pass to the device. See ADR 0046.
 
 use std::io;
 
@@ -11,14 +11,14 @@ use memmap2::MmapMut;
 /// Alignment of offsets, lengths and memory: the largest common sector size. The kernel's page size does not matter.
 pub const ALIGNMENT: u64 = 4096;
 
-/// Also the size of the largest buffer.
+/// The size of a huge page, and of the largest pooled buffer.
 pub const HUGE_PAGE_BYTES: usize = 2 * 1024 * 1024;
 
-/// Small buffers share one huge page, so an idle server needs only one.
+/// One pool of quarter-page buffers and one of whole pages. With the former, a nearly idle server needs only one huge page.
 static POOLS: [Pool; 2] = [Pool::new(HUGE_PAGE_BYTES / 4), Pool::new(HUGE_PAGE_BYTES)];
 
-/// A pool of equal-sized buffers. They are never freed; their number is the peak concurrency, and each journal has one
-/// writer.
+/// A pool of equal-sized buffers. They are never freed, but there are few: only as many as were ever in use at once, and each
+/// journal has only one writer.
 struct Pool {
     buffer_bytes: usize,
     buffers: Mutex<Vec<&'static mut [u8]>>,

@@ -1,7 +1,8 @@
 //! Probes the capabilities of a filesystem with a small temporary file.
 //!
-//! Hole punching depends on the kernel, the block size and the mount, so it is tried. The result counts only on the types of
-//! filesystem whose files report their true size (ADR 0149). Cairn works without these capabilities, less efficiently.
+//! Hole punching depends on the kernel, the block size and the mount, so it is tried. A success is trusted only on types of
+//! filesystem that report a file's allocated size truthfully (ADR 0149). Cairn works without these capabilities, but less
+//! efficiently.
 
 use std::io;
 use std::path::Path;
@@ -18,7 +19,7 @@ pub struct FsCapabilities {
     pub preallocates: bool,
     /// Punching a hole of one journal block is certain to free that space.
     pub punches: bool,
-    /// `SEEK_DATA` finds such a hole.
+    /// `SEEK_DATA` skips a punched hole of one journal block.
     pub reports_holes: bool,
     /// Direct reads work.
     pub reads_device: bool,
@@ -30,7 +31,7 @@ impl FsCapabilities {
     /// The name of the temporary file. A leftover from a crash is removed by the next probe.
     pub const PROBE_FILE: &str = "fitness.probe";
 
-    /// At least the block size of any filesystem.
+    /// The unit in which the probe file is laid out. It is at least the block size of any filesystem.
     const STEP_BYTES: usize = 64 * 1024;
 
     /// Probes an existing directory, blocking for a few milliseconds. Fails on I/O errors and on a full filesystem.
@@ -74,7 +75,7 @@ impl FsCapabilities {
         file.write_all_vectored_at(&[Bytes::from(vec![1; 3 * Self::STEP_BYTES])], 0)?;
         file.sync_data()?;
         let mut block = vec![0; Self::STEP_BYTES];
-        // Test this before punching, while the range still has data on the device.
+        // Test direct reads before the hole is punched, while the range still has data on the device.
         let reads_device =
             supported(file.read_exact_at_direct(&mut block, step))? && block.iter().all(|&byte| byte == 1);
         let before = file.allocated_bytes()?;

@@ -114,7 +114,6 @@ fn direct_and_buffered_io_are_coherent() {
         file.write_all_vectored_at_direct(parts, offset as u64).unwrap();
         let whole = parts.concat();
         expected[offset..offset + whole.len()].copy_from_slice(&whole);
-        // A buffered read.
         let mut back = vec![0; expected.len()];
         file.read_exact_at(&mut back, 0).unwrap();
         assert!(back == expected, "{} bytes at {offset}", whole.len());
@@ -207,7 +206,7 @@ fn lengths(files: &dyn FileSystem, dir: &Path) {
         Ok(()) => assert_eq!(buffer, long[77..]),
         Err(error) => assert_eq!(error.kind(), ErrorKind::Unsupported),
     }
-    // These ranges begin and end within blocks, and the file does too.
+    // Most of these ranges begin or end in the middle of a block. The file also ends in the middle of one.
     for range in [77..long.len(), 4096..(1 << 20) + 4096, 5000..300_000, 9..9, 9..long.len() + 1] {
         match (file.read_direct(range.start as u64, range.len()), long.get(range)) {
             (Err(error), _) if error.kind() == ErrorKind::Unsupported => {}

@@ -14,14 +14,15 @@ use rustix::io::Errno;
 use super::aligned::{self, ALIGNMENT, HUGE_PAGE_BYTES};
 use super::read_buffer::ReadBuffer;
 
-/// Shorter reads do not need a huge page.
+/// A read up to this size uses a temporary buffer instead of a huge page.
 const SMALL_READ_BYTES_MAX: usize = 64 * 1024;
 
-/// The data of a shorter read is copied, so that the caller does not hold on to a mostly empty huge page.
+/// A read of at least this size returns its huge-page buffer to the caller. A shorter one is copied out, so that the caller does
+/// not hold on to a mostly empty huge page.
 const UNCOPIED_BYTES_MIN: usize = HUGE_PAGE_BYTES / 2;
 
-/// The bulk of a write starts at a file offset that is a multiple of this. Virtual disks process each memory segment
-/// separately, and take a third longer for an unaligned one. See ADR 0051.
+/// A long write is split so that its main part, the *bulk*, starts at a file offset that is a multiple of this. Virtual disks
+/// take a third longer for a piece of memory that is written at an unaligned offset. See ADR 0051.
 const BULK_ALIGNMENT: u64 = 64 * 1024;
 
 /// Whether a write's offset and length are aligned for direct I/O.
@@ -95,8 +96,8 @@ pub fn write_all(file: &fs::File, parts: &[Bytes], offset: u64) -> io::Result<()
     })
 }
 
-/// Splits a write buffer into a lead, up to the next [`BULK_ALIGNMENT`] offset, and the bulk. Short writes have no
-/// lead. The lead is placed after the bulk in memory, because the kernel merges adjacent segments.
+/// Splits the buffer for a write at `at` into the *lead*, which reaches to the next multiple of [`BULK_ALIGNMENT`], and the bulk.
+/// Short writes have no lead. In memory the lead follows the bulk, because otherwise the kernel would merge the two again.
 fn lead_and_bulk(memory: &mut [u8], at: u64) -> (&mut [u8], &mut [u8]) {
     let lead_bytes = if memory.len() as u64 > BULK_ALIGNMENT { at.next_multiple_of(BULK_ALIGNMENT) - at } else { 0 };
     let (bulk, lead) = memory.split_at_mut(memory.len() - lead_bytes as usize);

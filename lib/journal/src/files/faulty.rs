@@ -16,8 +16,8 @@
 //! [`FaultyFs::corrupt_next`], [`FaultyFs::power_off_after`], [`FaultyFs::flip_bit`], [`FaultyFs::rot`] and
 //! [`FaultyFs::before_each`] (delays).
 //!
-//! Directories are durable as soon as they are created, and only [`FaultyFs::move_tree`] renames them. No tested code
-//! depends on either.
+//! Unlike on a real filesystem, a new directory is durable at once, and `rename` cannot move one; only [`FaultyFs::move_tree`]
+//! can. No tested code depends on these differences.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -110,7 +110,7 @@ impl FaultyFs {
         disk.power_off_after = None;
     }
 
-    /// Cuts the power during the mutation that follows the next `operations` mutations. All operations then fail until
+    /// Lets `operations` more mutations succeed, and cuts the power during the next one. All operations then fail until
     /// [`Self::crash`].
     pub fn power_off_after(&self, operations: u64) {
         self.disk().power_off_after = Some(operations);
@@ -154,7 +154,7 @@ impl FaultyFs {
         self.disk().delete_tree(path);
     }
 
-    /// [`FileSystem::open_dir`] with a concrete result.
+    /// Like [`FileSystem::open_dir`], but returns a `FaultyFs` instead of a trait object.
     pub fn directory(&self, path: &Path) -> io::Result<Self> {
         Ok(Self { base: Some((self.at(path, Disk::inode_at)?, path.to_owned())), ..self.clone() })
     }

@@ -1,7 +1,7 @@
 //! A pool of buffers in huge pages, into which the device reads.
 //!
-//! The device gets one memory segment for each page. A virtual disk reads five times as fast into huge pages as into small ones.
-//! Unlike write buffers, these buffers are handed to readers, so the pool shrinks again after the readers drop them.
+//! The kernel passes each page of a buffer to the device separately, so a virtual disk reads five times as fast into huge pages
+//! as into small ones. Unlike write buffers, these are handed to readers, and the pool shrinks after the readers drop them.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,14 +12,15 @@ use memmap2::MmapMut;
 
 use super::aligned::{HUGE_PAGE_BYTES, map_huge_pages};
 
-/// Small pages after the huge ones, so that a record's header and the alignment do not need another huge page.
+/// Each buffer has this many bytes of small pages after its huge pages, so that a record's header and alignment padding do not
+/// need another huge page.
 const TAIL_BYTES: usize = 64 * 1024;
 
 /// The pool keeps this many free huge pages, plus one for each page that is in use.
 const IDLE_PAGES_MAX: usize = 12;
 
-/// Excess pages are kept for up to this long, as in the allocator. Faulting in a new page costs more than verifying and sending
-/// its data.
+/// Excess pages are kept for up to this long, in case they are needed again: faulting in a new page costs more than verifying and
+/// sending the data in it.
 const SHRINK_DELAY: Duration = Duration::from_secs(2);
 
 static POOL: Mutex<Pool> =
@@ -47,7 +48,7 @@ impl Pool {
         self.free.remove(at)
     }
 
-    /// Returns whether the caller must arrange for the pool to shrink.
+    /// Returns a mapping to the pool. The result is true if the caller must start the thread that shrinks the pool.
     fn put(&mut self, mapping: Mapping) -> bool {
         self.pages_in_use -= mapping.pages;
         self.free_pages += mapping.pages;

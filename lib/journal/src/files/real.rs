@@ -125,7 +125,7 @@ impl RealFile {
     fn direct(&self) -> io::Result<&fs::File> {
         if self.direct.get().is_none() {
             let opened = page_cache::reopen_direct(&self.file)?;
-            // If two threads raced, the second descriptor is closed.
+            // If two threads raced to open the file, the loser's descriptor is closed here.
             drop(self.direct.set(opened));
         }
         self.direct.get().and_then(Option::as_ref).ok_or_else(|| io::ErrorKind::Unsupported.into())
@@ -174,7 +174,7 @@ impl File for RealFile {
 
     fn read_direct(&self, offset: u64, length: usize) -> io::Result<Bytes> {
         // Opening the `O_DIRECT` descriptor fails at the limit of open files, or on a filesystem that has become read-only.
-        // Report both as `Unsupported`.
+        // Report both as `Unsupported`, so that the caller falls back to a buffered read.
         let file = self.direct().map_err(|_| io::ErrorKind::Unsupported)?;
         direct::read(file, offset, length)
     }
@@ -243,7 +243,7 @@ mod tests {
         let before = syncs();
         file.sync_data().unwrap();
         RealFs.sync_dir(dir.path()).unwrap();
-        // Other tests of this process sync as well.
+        // The count is for the whole process, so other tests may have raised it too.
         assert!(syncs() >= before + 2);
     }
 }

@@ -9,8 +9,8 @@
 //! metadata.reserve   | table | table | .... | extent | .... | extent | .... |
 //! ```
 //!
-//! Removing such a file returns its extents to the reserve and never to the filesystem, so a program that takes every
-//! freed block cannot take these. Using the reserve needs no new inode, directory entry or block.
+//! Removing such a file returns its extents to the reserve and never to the filesystem, so another program that fills the disk
+//! cannot take that space. Using the reserve needs no new inode, directory entry or block.
 //!
 //! - `store`: the reserve file, and the order in which changes become durable
 //! - `allocator`: which ranges of it are in use; `table`: the persisted list of files
@@ -95,7 +95,8 @@ impl Reserve {
         self.files.space(&self.root)
     }
 
-    /// A path's name in the table: relative to the drive's directory, which may be mounted elsewhere later.
+    /// The name under which the reserve's table lists a path. It is relative to the drive's directory, which may be mounted
+    /// elsewhere later.
     fn name<'a>(&self, path: &'a Path) -> io::Result<&'a str> {
         let name = path.strip_prefix(&self.root).ok().and_then(Path::to_str);
         name.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path is outside the drive's directory"))
@@ -124,7 +125,8 @@ impl FileSystem for Reserve {
         }))
     }
 
-    /// An ordinary file is returned as it is: only the handle that created a file can continue it in the reserve.
+    /// A file that has no part in the reserve is opened as an ordinary file. It cannot grow into the reserve: only the handle
+    /// from `create` can do that.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let name = self.name(path)?;
         let Some(stored) = self.store.get(name) else { return self.files.open(path) };
@@ -145,8 +147,8 @@ impl FileSystem for Reserve {
         Ok(entries)
     }
 
-    /// A file that is entirely in the reserve hides an ordinary file of the same name, so the rename takes effect atomically when
-    /// the table is committed.
+    /// Renaming a file that is entirely in the reserve is atomic: it takes effect when the reserve's table is committed, and from
+    /// then on the file hides any ordinary file named `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let (old, new) = (self.name(from)?, self.name(to)?);
         let (source, target) = (self.store.get(old), self.store.get(new));
@@ -165,7 +167,8 @@ impl FileSystem for Reserve {
         Ok(())
     }
 
-    /// After a crash before the directory is synced, the prefix may reappear alone, like a file whose writing was cut short.
+    /// Removes both parts of a file. After a crash before the directory is synced, the ordinary part may reappear alone, and then
+    /// looks like an incompletely written file.
     fn remove(&self, path: &Path) -> io::Result<()> {
         let name = self.name(path)?;
         if self.store.get(name).is_none() {

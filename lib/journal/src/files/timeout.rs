@@ -22,7 +22,8 @@ use cairn_core::lock::{Mutex, MutexGuard};
 
 use super::{DirEntry, File, FileSystem, Space};
 
-/// Enough for the reads that a busy node has in flight. Further threads exit after their call.
+/// How many threads are kept for reuse: enough for the reads that a busy node has in flight. Further threads exit after their
+/// call.
 const IDLE_THREADS_MAX: usize = 64;
 
 /// Wraps a filesystem with a timeout for each call.
@@ -83,9 +84,10 @@ impl Calls {
         let worker = idle.map_or_else(Worker::spawn, Ok)?;
         let sent = worker.calls.send(Box::new(move || {
             let result = call(&target);
-            // Drop this reference before sending the result, so that the owner's drop closes the file.
+            // Drop this thread's reference to the file before sending the result, so that the file is closed as soon as the
+            // caller drops it.
             drop(target);
-            // The caller may have timed out.
+            // The send fails if the caller has timed out.
             drop(done.send(result));
         }));
         assert!(sent.is_ok(), "an idle thread waits for its next call");

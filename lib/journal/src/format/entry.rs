@@ -12,7 +12,8 @@ use crate::record::{BODY_BYTES_MAX, HEADER_BYTES_MAX, RecordInfo};
 
 const FIXED_BYTES: usize = 22;
 
-/// The kind byte holds the kind in its low bits, and above them the record's offset within its block, in steps.
+/// An entry's kind byte holds the [`EntryKind`] in this many low bits. The other bits are the record's offset within its block,
+/// in units of `STEP_BYTES`.
 const KIND_BITS: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,8 +23,8 @@ pub(crate) enum EntryKind {
     Record = 0,
     /// A corrupt record or byte range.
     Damaged = 1,
-    /// A punched record. An envelope overwritten with zeros is not a hole, so without this entry recovery would
-    /// consider the record live.
+    /// A deleted record. Deletion may overwrite its envelope with zeros instead of punching a hole, and without this entry
+    /// recovery would then consider the record live.
     Gone = 2,
 }
 

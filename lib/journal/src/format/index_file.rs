@@ -26,7 +26,7 @@ const FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 const SUMMARY: u8 = 1;
 const DELETES: u8 = 2;
 
-/// A hash of a sequence of frames. It detects a valid frame in the wrong place.
+/// A running hash of all frames in their order. It detects a frame that has a valid checksum but is in the wrong place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Chain([u8; CHECKSUM_BYTES]);
 
@@ -62,7 +62,7 @@ impl IndexHeader {
         Bytes::from(bytes)
     }
 
-    /// Another version is treated like corruption, because the file can be rebuilt.
+    /// Returns `None` if the header is corrupt, and also if it has another version, because the index file can simply be rebuilt.
     pub fn decode(block: &[u8; BLOCK_BYTES as usize]) -> Option<Self> {
         let (covered, sum) = block.split_at(HEADER_CHECKSUM_OFFSET);
         let mut fields = Fields(covered);
@@ -76,7 +76,7 @@ impl IndexHeader {
     }
 }
 
-/// The state of a sealed segment without damage, apart from the list of its live records.
+/// What the index file records about a sealed, undamaged segment, besides the list of its live records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub key: SegmentKey,
@@ -170,7 +170,7 @@ impl Frame {
         Entry::decode_list(rest, live_records as usize, BLOCK_BYTES..summary.length, VERSION_SHARED)
     }
 
-    /// Decodes everything before the entries, and returns their bytes.
+    /// Decodes the frame except for the entries of a summary, which are returned still encoded.
     fn split(&self) -> Option<(FrameContent, &[u8])> {
         let mut fields = Fields(&self.0[FRAME_PREFIX_BYTES - 1..self.0.len() - CHECKSUM_BYTES]);
         let content = match fields.u8()? {

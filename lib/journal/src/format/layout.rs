@@ -12,10 +12,11 @@
 /// The unit of filesystem allocation.
 pub const BLOCK_BYTES: u64 = 4096;
 
-/// The alignment of small records. A block has few enough such offsets to scan them all and to encode one in six bits.
+/// The alignment of small records. A block has only 64 such offsets, so a scan can try them all, and an entry encodes one in six
+/// bits.
 pub(crate) const STEP_BYTES: u64 = 64;
 
-/// The largest record that shares a block. Two larger ones would not fit.
+/// The largest record that shares a block with others. Two larger records would not fit in one block.
 const SMALL_BYTES_MAX: u64 = BLOCK_BYTES / 2;
 
 pub(crate) const fn is_small(length: u64) -> bool {

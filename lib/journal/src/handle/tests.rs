@@ -122,7 +122,7 @@ fn queue_is_bounded() {
                 completed.fetch_add(1, Ordering::SeqCst);
             }
         };
-        // The writer task has not run yet, so five records of two blocks fill the queue.
+        // The writer task has not run yet, so nothing leaves the queue. Five records of two blocks each fill it.
         let taken = (0..10).take_while(|&number| handle.submit(append(number, 5000), count()).is_ok()).count();
         assert_eq!(taken, 5);
         assert!(matches!(handle.submit(append(9, 5000), count()), Err(JournalError::Busy)));
@@ -201,7 +201,7 @@ fn acknowledged_records_survive_reopen_on_real_disk() {
             if round > 0 {
                 handle.close().await.unwrap();
             } else {
-                // No clean shutdown, but wait until the writer is idle.
+                // Do not close the journal in this round. Only wait until its writer is idle.
                 handle.sync().await.unwrap();
             }
         });

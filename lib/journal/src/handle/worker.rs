@@ -24,7 +24,7 @@ const CONTROLS_MAX: usize = 32;
 /// The writer lingers only after a group of at least this many appends.
 const LINGER_GROUP_MIN: usize = 16;
 
-/// Limits on lingering. The poll count bounds it if the clock does not advance.
+/// Limits on lingering, in time and in polls of the queue. The second ends it even if a test clock does not advance.
 const LINGER_MAX: Duration = Duration::from_micros(800);
 const LINGER_POLLS_MAX: usize = 1000;
 
@@ -69,8 +69,9 @@ impl Drop for Completion {
     }
 }
 
-/// Adaptive linger, based on the previous group. Its callers usually return one by one with their next records;
-/// committing the first alone would make the others wait for an extra sync.
+/// The last group that was written, which decides whether the writer *lingers*: waits for more appends. That group's callers
+/// usually come back one by one with their next records, and committing the first alone would make the others wait for an extra
+/// sync.
 #[derive(Debug, Clone, Copy, Default)]
 struct PreviousGroup {
     size: usize,
@@ -108,9 +109,10 @@ pub(super) struct Worker {
     poisoned: Arc<OnceLock<Fault>>,
     busy: Arc<Busy>,
     previous: PreviousGroup,
-    /// Only a dedicated thread may linger.
+    /// False for a writer that runs as a task, because lingering spins and would block the runtime.
     can_linger: bool,
-    /// Declared last, so that the queue is closed before the poison becomes visible.
+    /// Declared last, and so dropped after `queue`: a caller that sees the journal poisoned by a panic finds the queue already
+    /// closed.
     _panic_guard: PanicGuard,
 }
 
@@ -198,8 +200,8 @@ impl Worker {
         }
     }
 
-    /// Takes up to one group of queued commands. Appends go first, because callers wait for them. Reordering is
-    /// safe: a control command can refer only to records that were already acknowledged.
+    /// Takes up to one group of commands from the queue, and writes the appends. The control commands run afterwards, in
+    /// [`Self::finish_batch`]. That reordering is safe, because they can refer only to records that were already acknowledged.
     fn write_batch(&mut self, first: Command) -> Batch {
         let mut batch = Batch::default();
         batch.add(first);
@@ -223,7 +225,7 @@ impl Worker {
     fn finish_batch(&mut self, batch: Batch) -> ControlFlow<oneshot::Sender<SharedResult<()>>> {
         let Batch { waiting, results, controls, closing, .. } = batch;
         assert_eq!(waiting.len(), results.len(), "every append has a result");
-        // Publish the poison first, so that a caller that sees the error also sees the cause.
+        // If the write poisoned the journal, publish that first, so that a caller that sees the error can also see its cause.
         self.publish_poison();
         waiting.into_iter().zip(results).for_each(|(done, result)| done.complete(result));
         for action in controls {
@@ -242,7 +244,7 @@ impl Worker {
         }
     }
 
-    /// Yields until the previous group's callers have returned or the linger limit is reached.
+    /// Waits until the batch has as many appends as the previous group, or until a linger limit is reached.
     fn linger(&mut self, batch: &mut Batch) {
         let started = self.now();
         let mut last_arrival = started;
@@ -276,7 +278,7 @@ impl Worker {
         self.permits.close();
         self.queue.close();
         let result = self.journal.close().map_err(Arc::new);
-        // The caller may have been cancelled.
+        // The send fails if the caller was cancelled.
         drop(done.send(result));
     }
 }

@@ -16,7 +16,7 @@ use crate::options::OwnerKind;
 use crate::sealed::read_footer;
 use crate::segments::Segments;
 
-/// Reading a gap of this size takes less time than a seek on a hard disk.
+/// Two summaries up to this far apart are fetched with one read. On a hard disk, reading the gap is faster than a seek.
 const GAP_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The combined frames of one segment.
@@ -39,7 +39,8 @@ pub(crate) struct LoadedIndex {
     pub(super) file: FrameFile,
     /// The indexed segments, without those whose files are no longer in the journal's directory.
     pub(super) stored: BTreeMap<u32, StoredSegment>,
-    /// The highest ordinal in any frame. Reusing an ordinal would make the next start discard the file.
+    /// The highest segment ordinal in any frame. A new segment needs a higher one, or the next start would discard the index file
+    /// as stale.
     pub last_ordinal: Option<u32>,
     /// Summaries that were read ahead.
     fetched: BTreeMap<u32, Bytes>,
@@ -68,7 +69,8 @@ impl LoadedIndex {
             return Err(corrupt("the frames do not match the header"));
         }
         for (ordinal, stored) in &mut index.stored {
-            // Do not trust a segment that appears empty: it must be opened to confirm that before it is removed.
+            // A segment without live records will be removed, so do not take the index file's word for that: the start must open
+            // the segment to confirm it.
             stored.trusted = stored.deleted.len() < stored.live_records as usize && !header.changed.contains(ordinal);
             stored.deleted.sort_unstable();
         }
@@ -124,7 +126,8 @@ impl LoadedIndex {
         Ok((stored.summary, entries))
     }
 
-    /// Reads the next summaries in file order, which differs from segment order where a summary was replaced.
+    /// Reads ahead the summaries of the segments from `first` on. They are read in file order, which differs from segment order
+    /// where a summary was replaced.
     fn fetch_from(&mut self, first: u32) -> io::Result<()> {
         let (mut wanted, mut wanted_bytes) = (Vec::new(), 0);
         for (&ordinal, stored) in self.stored.range(first..).filter(|(_, stored)| stored.trusted) {

@@ -45,7 +45,7 @@ enum SegmentKind {
     Unused,
     /// Could not be identified because of read errors. It may hold records.
     Unreadable,
-    /// Contains unrecognizable data after its header. A crash cannot cause that, because the header is synced first.
+    /// Has no valid header, but has unrecognizable data after it. A crash cannot cause that, because the header is synced first.
     Overwritten,
     /// Contains no data of this journal.
     Unknown,
@@ -84,7 +84,7 @@ pub(crate) fn open(
     let names = prepare(&*files, dir)?;
     let segments = Arc::new(Segments::new(files, dir.to_owned(), options.open_files_max));
     let recovery = RecoveryReport { clean: true, ..RecoveryReport::default() };
-    // A filesystem does not report holes smaller than its blocks. Holes then cannot reveal deleted records.
+    // If `SEEK_DATA` does not report a hole of one journal block, holes cannot show which records were deleted. Do not use them.
     let holes = (!options.filesystem.reports_holes).then_some(HoleSupport::Unsupported);
     let mut opener = Opener {
         segments,
@@ -108,7 +108,8 @@ pub(crate) fn open(
         kinds.push((ordinal, opener.classify(ordinal)?));
         opener.handler.progress(done, 2 * count);
     }
-    // Count unreadable and overwritten segments too: if one is the newest, no older segment may be treated as the tail.
+    // Only the newest segment can end in a torn write, or be resumed. Unreadable and overwritten segments count here, so that an
+    // older segment is not mistaken for the newest.
     let ours = |kind: &SegmentKind| !matches!(kind, SegmentKind::Unused | SegmentKind::Unknown);
     let newest = kinds.iter().rev().find(|(_, kind)| ours(kind)).map(|&(ordinal, _)| ordinal);
     let mut scanned = opener.scan_unsealed(&kinds, newest)?.into_iter();
@@ -329,7 +330,8 @@ impl Opener<'_> {
         Ok(false)
     }
 
-    /// Recovers a sealed segment from its footer, reading only small records. Returns whether it was removed.
+    /// Recovers a sealed segment from its footer. Of its records, only the small ones are normally read, to see whether they were
+    /// deleted. Returns whether the segment was removed.
     fn recover_sealed(&mut self, ordinal: u32) -> Result<bool, JournalError> {
         let (path, file, length) = self.open_file(ordinal)?;
         let Some(mut footer) = read_owned_footer(&*file, ordinal, length, &path, self.options.owner)? else {
@@ -406,8 +408,8 @@ impl Opener<'_> {
             self.recovery.truncated_bytes += plan.truncated_bytes;
             return self.remove(key.ordinal);
         }
-        // A footer must not record deletes that may not be durable. An unsealed segment is scanned again at the next
-        // start.
+        // A footer must not list a record as deleted unless that is durable, so repeat the deletes first. If that fails, the
+        // segment stays unsealed, and the next start scans it again.
         let not_redone = |error: &io::Error| tracing::warn!(path = %path.display(), %error, "failed to repeat deletes during recovery; the segment stays unsealed until the next start");
         let in_doubt =
             plan.unreadable || redo_deletes::redo(&*file, &key, &plan.entries).inspect_err(not_redone).is_err();
@@ -530,11 +532,12 @@ fn counts(entries: &[Entry], file: &dyn File, holes: HoleSupport) -> SegmentUsag
     counts
 }
 
-/// The length of the hole at `blocks`. A batch punch may extend it up to the `next` record.
+/// The length of the hole that starts at `blocks`. If a batch was punched, the hole also covers a group header, and may reach to
+/// `next`, the offset of the next record.
 fn hole_bytes(file: &dyn File, blocks: &Range<u64>, next: u64) -> u64 {
     // Without `SEEK_DATA`, assume that the blocks were punched.
     let end = file.next_data(blocks.start).map_or(blocks.end, |data| data.map_or(next, |data| data.min(next)));
-    // A torn write or a zeroed envelope still occupies space.
+    // If the blocks are not entirely a hole, the record was torn or only had its envelope zeroed, and no space was freed.
     if end < blocks.end { 0 } else { end - blocks.start }
 }
 
@@ -556,8 +559,8 @@ fn read_owned_footer(
     }
 }
 
-/// Recovered data may be only in the device's volatile cache. It is synced before it is reported and before a footer
-/// lists it: a footer whose sync fails stays in the page cache, and the next start would trust it.
+/// Syncs the recovered records, which may be only in the device's volatile cache. This must precede the footer: a footer whose
+/// own sync fails stays in the page cache, and the next start would trust it although its records never became durable.
 fn sync_kept(file: &dyn File, path: &Path) -> Result<(), JournalError> {
     file.sync_data().map_err(|source| JournalError::io("sync", path, source))
 }

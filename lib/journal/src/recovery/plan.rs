@@ -38,8 +38,8 @@ pub(super) struct SegmentPlan {
     pub next_sequence: u64,
 }
 
-/// `cached` is a scan of the whole segment through the page cache; `on_device` is a direct scan after the durable end.
-/// In the `newest` segment, invalid data at the end is a torn write.
+/// Plans from two scans of the segment: `cached` covers all of it through the page cache, and `on_device` covers the part after
+/// the durable end with direct I/O. In the `newest` segment, invalid data in that part counts as a torn write instead of damage.
 pub(super) fn plan_segment(segment: u32, cached: &Scan, on_device: &Scan, newest: bool) -> SegmentPlan {
     let durable = durable_end(cached);
     let before = cached.pieces.iter().filter(|piece| piece.entry.offset < durable);
@@ -77,8 +77,8 @@ pub(super) fn plan_segment(segment: u32, cached: &Scan, on_device: &Scan, newest
     plan
 }
 
-/// The highest durable end recorded in the segment's own groups. If that offset is inside an intact record, returns the record's
-/// end.
+/// The offset up to which the segment is known to have been synced: the highest that one of its group headers records. If that is
+/// inside an intact record, returns the record's end.
 pub(super) fn durable_end(cached: &Scan) -> u64 {
     let durable = cached.durable.max(BLOCK_BYTES);
     let intact = cached.pieces.iter().filter(|piece| piece.state == State::Intact && piece.entry.offset < durable);
@@ -101,8 +101,8 @@ impl SegmentPlan {
                 self.entries.push(entry);
             }
             State::Gone => {
-                // Where a write may be torn, report zeros as torn and not as a delete, because a write that never reached the
-                // device also reads as zeros. A false report is better than silently dropping an acknowledged record.
+                // A deleted record and a write that never reached the device both read as zeros. Where a write may be torn,
+                // report them as torn: a false alarm is better than silently dropping an acknowledged record.
                 self.findings.push(if bad == DamageKind::Torn { damage(bad) } else { Finding::Gone });
                 if kept {
                     self.entries.push(Entry { kind: EntryKind::Gone, ..entry });

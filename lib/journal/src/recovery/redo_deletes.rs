@@ -5,8 +5,8 @@
 //! the next start              would list a record that reads cannot find, or omit one that reappears later
 //! ```
 //!
-//! These deletes were acknowledged, so recovery repeats and syncs them before it reports records or writes a footer.
-//! Zeros alone do not prove a delete: only the traces that a punch leaves count.
+//! These deletes were acknowledged, so recovery repeats and syncs them before it reports records or writes a footer. Zeros alone
+//! do not prove a delete; it takes a hole, or a zeroed envelope in front of the record's other bytes.
 
 use std::io;
 

@@ -1,7 +1,7 @@
 //! Scans a segment that has no valid footer.
 //!
-//! The scan follows the group headers. After an invalid header it continues block by block, and in steps within blocks
-//! of small records. Each record can be identified by its envelope, so a lost group header loses no record.
+//! The scan follows the group headers. After an invalid header it tries each block, and within a block each offset at which a
+//! small record can start. Each record can be identified by its envelope, so a lost group header loses no record.
 
 use std::cell::Cell;
 use std::io;
@@ -67,7 +67,8 @@ pub(super) struct Scanner<'a> {
     handler: Option<&'a mut dyn RecoveryHandler>,
     scan: Scan,
     window: Option<(u64, Bytes)>,
-    /// The last block read for a record, or `None` for its data if the read failed. Small records share it.
+    /// The offset and data of the last block that was read for a record, kept because small records share blocks. The data is
+    /// `None` if the read failed.
     last_block: Option<(u64, Option<Bytes>)>,
     /// Whether the previous block held nothing valid, in which case reads use a large window.
     searching: bool,
@@ -142,7 +143,7 @@ impl<'a> Scanner<'a> {
             return Ok(at + BLOCK_BYTES);
         };
         if block.iter().all(|&byte| byte == 0) {
-            // Probably zero-fill, which spans many blocks.
+            // This is probably the start of a long range that the writer filled with zeros in advance, so switch to large reads.
             self.searching = true;
             return Ok(at + BLOCK_BYTES);
         }
@@ -169,8 +170,8 @@ impl<'a> Scanner<'a> {
         Ok(at + BLOCK_BYTES)
     }
 
-    /// Finds the small records in a block whose group header is lost, and returns whether any is intact. Any of them
-    /// may be deleted or damaged.
+    /// Searches a block whose group header is lost for small records, and returns whether any has a valid header. The whole block
+    /// is searched, because a deleted or damaged record may precede intact ones.
     fn small_records(&mut self, at: u64, block: &Bytes) -> Result<bool, ScanError> {
         let key = self.key;
         let mut found = Vec::new();
@@ -232,13 +233,13 @@ impl<'a> Scanner<'a> {
         }
         match self.record(entry.offset, Some(front))? {
             Some(header) if entry_of(&header) == *entry => self.verify(&header),
-            // `record` returns `None` for both read errors and corruption.
+            // `record` returns `None` for both read errors and corruption, so read again to tell them apart.
             _ if self.unreadable_at(entry) => Ok(State::Unreadable),
             _ => Ok(State::Corrupt),
         }
     }
 
-    /// Whether reading a multi-block envelope and header fails.
+    /// Whether the record's envelope and header span several blocks, and reading them fails.
     fn unreadable_at(&self, entry: &Entry) -> bool {
         let front_bytes = entry.info(self.key.ordinal).map_or(0, |info| info.body_start);
         front_bytes > BLOCK_BYTES && self.source.read(entry.offset, front_bytes).is_err()
@@ -297,7 +298,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Reads one block, through the window while searching.
+    /// Reads one block. While the scan searches for a valid structure, it reads [`WINDOW_BYTES`] at once and serves blocks from
+    /// them.
     fn block(&mut self, at: u64) -> Result<Option<Bytes>, ScanError> {
         if let Some((start, window)) = &self.window
             && let Some(skip) = at.checked_sub(*start)

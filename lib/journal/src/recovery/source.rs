@@ -12,7 +12,8 @@ use crate::format::BLOCK_BYTES;
 pub(super) enum ReadMode {
     /// Sufficient for data that is known to be synced.
     Cached,
-    /// Required for other data, because a failed sync leaves bytes in the page cache that the device never received.
+    /// Required for data that may not be synced, because a failed sync leaves bytes in the page cache that the device never
+    /// received.
     Direct,
 }
 

@@ -18,14 +18,14 @@ enum Step {
     Punch(usize),
     /// Punches consecutive records one by one, covering shared blocks fully or partly.
     PunchSome(usize, usize),
-    /// Punches a batch around a record. Every n-th record is not a candidate.
+    /// Punches a record together with its neighbors, in one batch. The second field is n: every n-th record is left out.
     PunchBatch(usize, u64),
     Sync,
     RemoveBelow(u32),
     /// The process is killed, but the page cache survives.
     Restart,
     Close,
-    /// The power fails during a later mutation.
+    /// The power fails after this many further changes to the filesystem.
     PowerOff(u64),
     Crash,
     FailSync,
@@ -45,7 +45,7 @@ fn step_with_index_file() -> impl Strategy<Value = Step> {
     let path = proptest::sample::select(vec![".index", ".index", ".index.new"]);
     prop_oneof![
         40 => step(),
-        // Large records seal segments, and deleting many empties them.
+        // Large records fill segments quickly, so that they are sealed. Long series of punches then empty those segments.
         6 => proptest::collection::vec(10_000usize..30_000, 2..6).prop_map(Step::Append),
         3 => (any::<usize>(), 10usize..60).prop_map(|(first, count)| Step::PunchSome(first, count)),
         2 => (operation, path).prop_map(|(operation, path)| Step::Fail(operation, path)),
@@ -105,8 +105,8 @@ struct Run {
 
 impl Run {
     fn new(seed: u64, index_file: Option<IndexFileOptions>) -> Self {
-        // One disk in four cannot punch. Disks without direct I/O are not tested: they serve data from a failed sync
-        // and lose it in a crash.
+        // One disk in four cannot punch holes. All have direct I/O: without it, recovery could serve data whose sync had failed
+        // from the page cache, and a later crash would lose that data.
         let plan = FaultPlan { punches: !seed.is_multiple_of(4), tears_holes: seed % 2 == 1, ..FaultPlan::default() };
         Self {
             seed,
@@ -174,7 +174,8 @@ impl Run {
                 assert_eq!(held.body, body(number, self.lengths[&number]), "only the page cache differs");
                 continue;
             }
-            // The hole was torn after the header. The owner's checksums would detect the partly zeroed body.
+            // A crash interrupted the punch, so the header may remain while part of the body is zeroed. The journal's user would
+            // detect that with its own checksums.
             if self.plan.tears_holes && self.to_delete.contains(&number) {
                 let held = journal.reader().read_record(location, &name(number)).unwrap().body;
                 let written = body(number, self.lengths[&number]);
@@ -185,7 +186,7 @@ impl Run {
                 }
             }
             check_record(&journal, location, number, self.lengths[&number]);
-            // Once served, the record must persist.
+            // Recovery has returned this record, so every later start must find it too.
             self.expectations.insert(number, Expectation::Present);
             self.to_delete.remove(&number);
         }
@@ -267,7 +268,7 @@ impl Run {
             self.expectations.insert(number, outcome);
             self.locations.remove(&number);
         }
-        // The newest segment is removed only if it is sealed, so its outcome is unknown.
+        // The newest segment is removed only if it is sealed, so its records may or may not be gone.
         let newest: Vec<u64> = self.locations.iter().filter(|(_, p)| p.segment < ordinal).map(|(&n, _)| n).collect();
         for number in newest {
             self.expectations.insert(number, Expectation::Unknown);
@@ -309,7 +310,7 @@ impl Run {
         }
     }
 
-    /// Whatever the outcome of this start, the next one must find all records.
+    /// Starts the journal while one segment read fails. Whether or not that start succeeds, the next one must find all records.
     fn start_with_a_failing_read(&mut self) {
         let names = self.files.list(&dir()).unwrap_or_default();
         let Some(segment) = names.iter().find(|entry| entry.name.ends_with(".segment")) else { return };
@@ -326,7 +327,7 @@ impl Run {
         self.start();
     }
 
-    /// Completes a crash if the power is off. After other failures the page cache survives.
+    /// If the power is off, simulates the crash and returns true. Otherwise the page cache is left intact.
     fn restore_power(&self) -> bool {
         let off = self.files.list(Path::new("/")).is_err();
         if off {

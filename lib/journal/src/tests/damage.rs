@@ -39,7 +39,7 @@ fn failed_sync_poisons_and_recovery_keeps_only_durable_data() {
             kept += 1;
             check_record(&journal, info.location, 1, 6000);
         }
-        // Once served, the record must survive a crash.
+        // A record that recovery has returned must also survive a later crash.
         drop(journal);
         files.crash();
         let (.., after) = open(&files);
@@ -262,8 +262,8 @@ fn punching_torn_record_keeps_its_neighbor() {
     assert_eq!(journal.reader().segments(), [0; 0]);
 }
 
-/// If a segment cannot be opened, for example for lack of descriptors, the next sync must cover its punches and those
-/// of later segments.
+/// A sync fails because a segment cannot be opened, as with too many open files. The next sync must still make the punches in
+/// that segment, and in the later ones, durable.
 #[test]
 fn interrupted_sync_forgets_no_punch() {
     const PUNCHED: [u64; 6] = [0, 2, 4, 6, 8, 10];
@@ -281,7 +281,7 @@ fn interrupted_sync_forgets_no_punch() {
     assert!(matches!(journal.sync(), Err(JournalError::Io { operation: "open", .. })));
     files.rename(&moved, &segment_path(1)).unwrap();
     journal.sync().unwrap();
-    // A snapshot contains no pending changes.
+    // Reopen from a snapshot of the disk, which contains only what has been synced.
     let survivor = FaultyFs::from_snapshot(2, FaultPlan::default(), files.snapshot());
     let (.., recorder) = try_open(&survivor, options(2, 64 * 1024)).unwrap();
     assert_eq!(recorder.found.len(), locations.len() - PUNCHED.len());

@@ -311,7 +311,7 @@ impl File for Counting<dyn File> {
     }
 }
 
-/// Has 75,000 segments with `CAIRN_LONG=1`, like a full drive of 20 TB. They take 1.5 GB.
+/// With `CAIRN_LONG=1`, the journal has 75,000 segments, as on a full drive of 20 TB. The test then needs 1.5 GB.
 #[test]
 fn start_makes_under_one_percent_of_the_reads_without_index_file() {
     let (segments, limits) = match std::env::var_os("CAIRN_LONG") {

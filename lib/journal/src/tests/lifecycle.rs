@@ -65,12 +65,12 @@ fn segments_roll_over_and_are_removed_when_empty() {
     check_usage(&journal, &files);
     let allocated: u64 = segments.iter().map(|&ordinal| segment_file(&files, ordinal).allocated_bytes().unwrap()).sum();
     assert_eq!(journal.usage().allocated_bytes(), allocated, "usage matches the filesystem");
-    // More segments than may be open at once, in both directions.
+    // Read backward and then forward through more segments than may be open at once.
     for number in (0..40).rev().chain(0..40) {
         check_read(&journal, &locations, number);
     }
 
-    // Every second record, then the first segments as a whole.
+    // Punch every second record. Further below, the first segments are removed entirely.
     for number in (0..40).step_by(2) {
         assert!(journal.punch(locations[number], &name(number as u64)).unwrap());
         assert!(!journal.punch(locations[number], &name(number as u64)).unwrap(), "already deleted");
@@ -224,7 +224,8 @@ fn space_is_freed_by_segment_without_hole_punching() {
     assert_eq!(journal.usage().punched_bytes, 0);
     check_usage(&journal, &files);
     drop(journal);
-    // Zeroed envelopes are not holes, but recovery recognizes them in both scanned and sealed segments.
+    // Without hole punching, a delete only zeroes the record's envelope. Recovery must recognize that both when it scans the
+    // segment (first start) and after the segment is sealed (second start).
     for _ in 0..2 {
         let (journal, recovery, recorder) = try_open(&files, options(1, 64 * 1024)).unwrap();
         assert_eq!((recovery.records, recovery.records_deleted), (5, 1));
@@ -254,7 +255,8 @@ fn close_is_clean_when_segment_is_full() {
     }
 }
 
-/// Zero-fill follows consecutive small groups, is overwritten by later groups, and is ignored by recovery.
+/// After several small groups in a row, the journal writes zeros ahead of them. Later groups overwrite the zeros, and recovery
+/// ignores them.
 #[test]
 fn zero_fill_follows_only_consecutive_small_groups() {
     let files = disk(1);

@@ -111,7 +111,7 @@ fn lost_group_header_loses_no_small_record() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
     let locations = append_small(&mut journal, 0..9);
-    // The first, middle and last record of a block.
+    // Delete one record from each block: the first of its three, the middle one, and the last.
     for gone in [0, 4, 8] {
         journal.punch(locations[gone], &name(gone as u64)).unwrap();
     }
@@ -182,7 +182,7 @@ fn damaged_record_is_reported_without_group_header() {
 fn unreadable_block_counts_as_one_error() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
-    // Enough records that one error for each would abort recovery.
+    // Use so many records that recovery would abort if it counted a read error for each record instead of each block.
     let locations = journal.append_group((0..100).map(|number| append(number, 0)).collect()).unwrap();
     journal.append_group(vec![append(100, 0)]).unwrap();
     drop(journal);
@@ -212,7 +212,7 @@ fn failed_delete_redo_leaves_segment_unsealed() {
     append_small(&mut journal, 3..4);
     journal.punch(locations[1], &name(1)).unwrap();
     drop(journal);
-    // Recovery's first write is the hole punching probe.
+    // Fail a segment write of recovery. Let its first write pass, because that only tests whether the filesystem can punch holes.
     let (failing, writes) = (files.clone(), AtomicUsize::new(0));
     files.before_each(move |operation, _| {
         if operation == FileOperation::Write && writes.fetch_add(1, Ordering::Relaxed) == 1 {

@@ -26,7 +26,7 @@ const ROWS_PER_ENTRY: usize = 32;
 const PAGES: u64 = 200;
 const PAGE_ROWS: usize = 1000;
 
-/// With the key, the 190 bytes that a small object takes in a run.
+/// A value that, together with its key, takes the same 190 bytes in a run as the row of a small object.
 static VALUE: [u8; 130] = [7; 130];
 
 fn setting(name: &str) -> Option<u64> {
@@ -59,7 +59,7 @@ struct Bench {
     options: LsmOptions,
     directories: [PathBuf; 1],
     counters: Arc<Counters>,
-    /// The peak of temporary space: bytes in use beyond those that remained once compaction had caught up.
+    /// The most extra space that compaction has needed: the peak of the stored bytes, minus the bytes left when it had finished.
     temporary_bytes: u64,
 }
 
@@ -93,7 +93,7 @@ impl Bench {
         self.temporary_bytes = self.temporary_bytes.max(peak_bytes - self.stored_bytes());
     }
 
-    /// Looks up each key before writing it, as a commit does. Returns the reads of those lookups.
+    /// Inserts rows, and looks up each key first, as a commit does. Returns the number of file reads that the lookups caused.
     fn insert(&mut self, numbers: std::ops::Range<u64>) -> u64 {
         let mut reads = 0;
         for first in numbers.clone().step_by(ROWS_PER_ENTRY) {

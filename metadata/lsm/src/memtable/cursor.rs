@@ -54,7 +54,7 @@ impl MemtableCursor {
         self.row += 1;
         if self.row == self.page.len() && self.more {
             let (last, _) = self.page.last().expect("a page that may be followed by rows is full");
-            // The key's immediate successor.
+            // Continue at the smallest key that is greater than the last one.
             let next = [last.as_ref(), &[0]].concat();
             self.page_rows = (2 * self.page_rows).min(PAGE_ROWS_MAX);
             self.fill(&next);

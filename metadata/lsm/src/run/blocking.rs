@@ -15,7 +15,7 @@ use crate::run_set::RunId;
 /// What a view does when a block is not in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadClass {
-    /// Always waits for the device. For callers whose number is bounded.
+    /// Always waits for the device. Only for callers of which there are few, because each blocks a thread.
     Essential,
     /// Waits for the device unless [`ReadHooks::wait_for_device`] refuses.
     Client,
@@ -25,8 +25,8 @@ pub enum ReadClass {
 
 /// Connects the reads of views to the caller's runtime. Without hooks, a read blocks its thread.
 pub trait ReadHooks: Send + Sync + Debug + 'static {
-    /// Must call the blocking `read` once, or return without calling it to refuse a [`ReadClass::Client`] read. The caller holds
-    /// no lock of the store that another read needs.
+    /// Runs `read`, which blocks. An implementation must call it exactly once, except that it may refuse a [`ReadClass::Client`]
+    /// read by returning without the call. No lock that another read needs is held meanwhile.
     fn wait_for_device(&self, class: ReadClass, read: &mut dyn FnMut());
 
     /// Reports that a read found no intact copy of a part of this run. Must not block.

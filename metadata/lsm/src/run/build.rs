@@ -6,9 +6,9 @@
 //!    -> the checkpoint is durable -> remove the replaced runs
 //! ```
 //!
-//! This order is required. Before the read-back, the device may not have the run, so neither readers nor a checkpoint
-//! may depend on it. Replaced runs are needed again if the checkpoint is lost. An interrupted run is in no checkpoint,
-//! and its id is never reused.
+//! This order is required. Until the read-back has succeeded, the device may not have the run, so neither readers nor a
+//! checkpoint may depend on it. The replaced runs stay until the checkpoint is durable, because a crash before then would need
+//! them. A run that a crash interrupts is in no checkpoint, and its id is never reused.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,7 +31,8 @@ use crate::run_set::RunRef;
 /// Blocks are buffered up to this size per write.
 const WRITE_BYTES: usize = 1024 * 1024;
 
-/// Sync periodically. A single sync at the end would occupy the device and delay small syncs, such as those of the log.
+/// A run is synced each time this much has been written. A single large sync at the end would delay small syncs, such as those of
+/// the log.
 const SYNC_BYTES: u64 = 8 * 1024 * 1024;
 
 /// The read size for verification. At least one block is always read.
@@ -49,7 +50,7 @@ pub struct RunBuilder {
     outputs: Vec<Output>,
     block: BlockBuilder,
     separator: Vec<u8>,
-    /// The index blocks, each with the separator of its first data block.
+    /// The index blocks, each with the separator key that marks where its first data block begins.
     indexes: Vec<(IndexBuilder, Vec<u8>)>,
     data_blocks: u32,
     /// The filter is built at the end, when its size is known.

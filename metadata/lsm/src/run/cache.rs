@@ -1,7 +1,7 @@
 //! A cache of blocks, bounded in bytes and shared by all runs.
 //!
-//! It is sharded to reduce lock contention, and each shard uses CLOCK eviction. Blocks are inserted as unreferenced, so
-//! a scan does not evict the blocks that lookups use.
+//! It is sharded to reduce lock contention, and each shard uses CLOCK eviction. A new block starts without its reference bit, so
+//! the blocks that a scan reads once are evicted before those that lookups reuse.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

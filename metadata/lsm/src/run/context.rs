@@ -33,7 +33,8 @@ pub(crate) struct RunContext {
     pub(super) block_cache: Cache<Block>,
     /// Separate from the block cache, so that data blocks do not evict the filters that every lookup needs.
     pub(super) index_cache: Cache<IndexPart>,
-    /// Every run that a view, a pin or the store refers to. Their files are opened on demand, so they must not be removed.
+    /// Every run that the store, a view or a `PinnedRuns` refers to. Their files must not be removed, because they are opened
+    /// only on demand.
     pub(super) in_use: Mutex<BTreeMap<RunId, Weak<Run>>>,
 }
 

@@ -14,10 +14,11 @@ use super::format::RunFileError;
 use crate::error::BadCopy;
 use crate::run_set::{RunId, RunRef};
 
-/// A bad copy usually fails many reads, so a few reports are enough.
+/// The most damage reports that are queued. A bad copy usually fails many reads, so most reports are repeats.
 const REPORTS_MAX: usize = 64;
 
-/// Runs of at least this size are read from different copies, to use all their disks. Smaller ones stay in the page cache.
+/// For a run of at least this size, its id chooses which copy reads try first, which spreads the reads over all disks. Smaller
+/// runs stay in the page cache anyway.
 const SPREAD_FROM_BYTES: u64 = 1 << 20;
 
 /// An open copy.
@@ -93,7 +94,7 @@ impl OpenFiles {
     }
 }
 
-/// A copy that may be open.
+/// The path of a copy, and its file for as long as that is open.
 #[derive(Debug)]
 struct Location {
     path: PathBuf,
@@ -223,7 +224,7 @@ impl RunCopies {
             match all[number].open(context, run).and_then(|file| read(file.as_ref())) {
                 Ok(value) => {
                     if attempt > 0 {
-                        // Failing devices are slow, so start with this copy next time.
+                        // The preferred copy has failed, and failing devices are slow, so start with this copy next time.
                         self.preferred.store(number, Ordering::Relaxed);
                     }
                     return (Some(value), bad);

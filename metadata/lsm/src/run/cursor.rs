@@ -27,7 +27,8 @@ impl RunCursor {
         Ok(cursor)
     }
 
-    /// On error the cursor stays where it was, so that it is never mistaken for one at the end of its run.
+    /// Moves to the start of a block. On error the cursor stays where it was, so that a failed read is never mistaken for the end
+    /// of the run.
     fn load_block(&mut self, number: usize) -> Result<(), LsmError> {
         let exists = number < self.run.name().first_index_block();
         let next = if exists { Some((self.reader.data_block(&self.run, number)?, number)) } else { None };

@@ -78,8 +78,8 @@ pub fn block_hash(block: &[u8]) -> [u8; BLOCK_HASH_BYTES] {
     truncated_hash(block)
 }
 
-/// CRC-64/NVME, which detects hardware corruption in a tenth of the time of BLAKE3. Hashing would dominate an uncached
-/// lookup.
+/// CRC-64/NVME, which detects hardware corruption in a tenth of the time of BLAKE3. Lookups verify this instead of the block's
+/// hash, which would take most of the time of an uncached lookup.
 pub fn block_checksum(block: &[u8]) -> u64 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, block)
 }
@@ -275,7 +275,7 @@ impl BlockIndex {
         &entry[2..2 + usize::from(u16::from_be_bytes([entry[0], entry[1]]))]
     }
 
-    /// The only one of the first `count` blocks that can contain `key`.
+    /// Searches the first `count` blocks, and returns the position of the one whose key range includes `key`.
     pub fn find(&self, key: &[u8], count: usize) -> usize {
         let (mut low, mut high) = (0, count);
         while low < high {

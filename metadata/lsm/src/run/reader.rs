@@ -19,7 +19,7 @@ use crate::bloom::{FilterProbe, KeyHash};
 use crate::error::{BadCopy, LsmError};
 use crate::run_set::RunRef;
 
-/// The footer's number in the index cache.
+/// The pseudo block number under which the footer is stored in the index cache.
 const FOOTER: usize = u32::MAX as usize;
 
 /// A run that is in use. Its files are not removed while it exists.
@@ -33,7 +33,7 @@ cairn_core::opaque_debug!(Run, name);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CacheMode {
-    /// For views.
+    /// Uses and fills the caches. For the reads of views.
     Cached(ReadClass),
     /// For a single pass over the whole run, on a thread that may block.
     Uncached,
@@ -84,7 +84,7 @@ pub(super) fn read_footer(
     Ok(footer)
 }
 
-/// Decodes a run's index block with this position among the index blocks.
+/// Decodes the run's index block number `position`, counting from the first index block.
 pub(super) fn decode_index(name: &RunRef, position: usize, bytes: Bytes) -> Result<BlockIndex, RunFileError> {
     let index = BlockIndex::decode(bytes)?;
     if index.blocks() != (name.first_index_block() - position * INDEX_BLOCK_ENTRIES).min(INDEX_BLOCK_ENTRIES) {
@@ -172,8 +172,8 @@ impl Run {
         self.copies.replace(&self.context, self.name.id, copies);
     }
 
-    /// Whether the filter allows the key. A filter block that no copy can supply is reported and allows every key, because
-    /// the rows can be read without it.
+    /// Whether the Bloom filter says that the run may contain the key. If the filter block is unreadable in every copy, reports
+    /// that and returns true, because the rows can be read without the filter.
     pub fn may_contain(&self, hash: KeyHash, class: ReadClass) -> Result<bool, LsmError> {
         let probe = FilterProbe::new(hash, self.name.entries);
         let number = self.name.first_filter_block() + probe.block();
@@ -248,7 +248,7 @@ impl Run {
     ) -> Result<T, LsmError> {
         let from_device = || self.read_intact_copy(block, |file| read(file, read_waiting));
         let CacheMode::Cached(class) = mode else { return from_device() };
-        // Damage is not reported here, because the read from the device finds it again.
+        // Try the page cache first. Ignore any error here: the read from the device below finds the damage again, and reports it.
         if let Some(Ok(found)) = self.copies.first_if_open().map(|file| read(file.as_ref(), read_page_cache)) {
             return Ok(found);
         }
@@ -316,7 +316,8 @@ impl Drop for Run {
             context.index_cache.remove(id, number);
         }
         let mut in_use = context.in_use.lock();
-        // Remove the entry only if it is dead: a snapshot may have opened the same run again meanwhile.
+        // Remove the entry only if it still refers to this dropped run. Receiving a snapshot may have opened the same run again
+        // meanwhile.
         if in_use.get(&id).is_some_and(|run| run.strong_count() == 0) {
             in_use.remove(&id);
         }

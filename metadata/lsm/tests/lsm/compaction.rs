@@ -45,7 +45,7 @@ fn tombstones(rows: &LsmStore) -> u64 {
 fn reads_during(machine: &Machine, work: impl FnOnce()) -> u64 {
     let reads = Arc::new(AtomicU64::new(0));
     let counter = reads.clone();
-    // Make every cached read miss, because the hook does not see reads from the page cache.
+    // Make every read miss the page cache, because the counting hook below sees only reads from the device.
     machine.files.set_plan(FaultPlan { cache_miss: 1.0, ..FaultPlan::default() });
     machine.files.before_each(move |operation, _| {
         counter.fetch_add(u64::from(operation == FileOperation::Read), Ordering::Relaxed);

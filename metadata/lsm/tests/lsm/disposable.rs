@@ -1,4 +1,4 @@
-//! Disposable copies on a fast device: reads go there, and no fault there costs more than time.
+//! Tests of disposable copies on a fast device: reads use them, and a fault on that device only makes reads slower.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ fn open(machine: &Machine, set: &RunSet) -> LsmStore {
     rows
 }
 
-/// Two levels, of more than ten times both caches.
+/// Writes two levels, which together are more than ten times as large as both caches.
 fn fill_two_levels(machine: &mut Machine, rows: &LsmStore) {
     for count in [3000, 1000] {
         fill(machine, rows, "a", count);

@@ -74,7 +74,7 @@ fn every_bit_of_a_run_is_covered_by_a_check() {
     let path = path_of(&rows, 0);
     let expected = machine.map(set.index());
     let length = rows.runs()[0].file_bytes;
-    // Every 97th byte, and all of the first and last bytes.
+    // Flip a bit in each of the first and last 128 bytes, and in every 97th byte between them.
     for offset in (0..128).chain((128..length - 128).step_by(97)).chain(length - 128..length) {
         machine.files.flip_bit(&path, offset, (offset % 8) as u8).unwrap();
         let read = LsmStore::open(machine.options(), &set, &directories())
@@ -233,7 +233,7 @@ fn failure_at_any_sync_changes_nothing_even_if_it_is_the_manifests() {
 #[test]
 fn lookups_work_without_a_damaged_filter() {
     let (machine, rows, _) = with_a_run(14);
-    // The filter's 384 bytes are followed by a footer of 68 and the trailer.
+    // Damage the filter. It has 384 bytes, and only the footer (68 bytes) and the trailer (64) follow it.
     let offset = rows.runs()[0].file_bytes - 64 - 68 - 100;
     (0..3).for_each(|drive| machine.files.flip_bit(&path_of(&rows, drive), offset, 0).unwrap());
     assert_exact(&machine, &rows.view());
@@ -268,7 +268,7 @@ fn failed_flush_or_compaction_can_be_retried() {
             _ => FaultPlan::default(),
         });
         if matches!(operation, FileOperation::Name | FileOperation::SyncDir) {
-            // Any path in this directory, or the directory itself.
+            // Fail the next sync of one drive's directory, or the next name operation on any path.
             machine.files.fail_next(operation, if operation == FileOperation::SyncDir { "drive1/rows" } else { "" });
         }
         let error = rows.flush(&directories()).unwrap_err();
@@ -318,7 +318,7 @@ fn partly_applied_index_is_invisible_and_stops_store() {
     let mut machine = Machine::new(8);
     let rows = machine.open(&RunSet::empty()).unwrap();
     machine.apply(&rows, vec![put("a", "1"), put("b", "1")]);
-    // The repeated key panics after the first row has been written.
+    // A batch with a repeated key makes `apply` panic after it has written the first row.
     let apply = || rows.apply(LogIndex(2), &[put("a", "2"), put("a", "3")]);
     assert!(catch_unwind(AssertUnwindSafe(apply)).is_err());
     assert!(matches!(rows.apply(LogIndex(2), &[put("b", "2")]), Err(LsmError::Stopped)));
@@ -373,7 +373,7 @@ fn scrub_finds_corruption_in_unread_copy() {
     assert_eq!(rows.repair_run(run, &directories()).unwrap().written, [path_of(&rows, 2)]);
     read_back().unwrap();
 
-    // This copy is still open.
+    // Remove a copy that the store still has open. The check must notice that its name is gone.
     machine.files.remove(&path_of(&rows, 0)).unwrap();
     let error = read_back().unwrap_err();
     assert!(matches!(&error, LsmError::ReadBack(bad) if matches!(bad.reason, RunFileError::Missing)), "{error}");

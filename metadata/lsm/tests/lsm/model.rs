@@ -126,7 +126,7 @@ impl World {
                 }
             }
             Step::Reopen => {
-                // Views end with their process.
+                // No view survives a restart, so check the open views now and drop them.
                 self.check();
                 self.views.clear();
                 let decoded = RunSet::decode(&self.checkpointed.set().encode()).unwrap();

@@ -153,7 +153,7 @@ fn incoming_runs_are_protected_until_released() {
     let receiving = transfer_all(&from, &set, &to, 9_000);
     let left = || run_files(&other, &directories()[0]).iter().filter(|name| name.starts_with("run-")).count();
     assert_eq!((to.remove_obsolete_runs(&to.pin(), &directories()).removed, left()), (0, 2));
-    // Another snapshot includes only one of the runs.
+    // List an older snapshot, which needs only one of the two received runs. The other run is then no longer protected.
     receiving.list(&older, &directories()).unwrap();
     assert_eq!((to.remove_obsolete_runs(&to.pin(), &directories()).removed, left()), (3, 1));
     // Received runs stay protected from removal after a restart. An unfinished file does not count as received.

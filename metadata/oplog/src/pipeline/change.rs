@@ -1,5 +1,5 @@
-//! The pipeline's state during an epoch change. No groups are formed while the epoch record is written, and the first
-//! group afterwards is empty and proves the epoch. `reconfigure` performs the I/O and explains the order.
+//! The pipeline's state during an epoch change. No groups are formed while the epoch record is written. The first group
+//! afterwards is empty, and shows recovery that the epoch has begun. `reconfigure` performs the I/O and explains the order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use crate::lineage::{Dropped, Lineage};
 use crate::quorum::Quorum;
 use crate::segments::SegmentUsage;
 
-/// The most consecutive abandoned epochs. Each is listed in all later epoch records.
+/// The most attempts in a row to start an epoch that may fail. Each adds an ancestor to all later epoch records.
 const ABANDONED_EPOCHS_MAX: usize = 64;
 
 /// An epoch whose record is being written.
@@ -31,13 +31,13 @@ pub(super) struct Attempt {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EpochProgress {
-    /// Enough drives have synced it, and no write is outstanding.
+    /// Enough drives have synced the epoch record, and no write is outstanding.
     Written,
-    /// Enough drives have synced it, but some writes are outstanding.
+    /// Enough drives have synced the epoch record, but some writes are outstanding.
     QuorumReached,
     /// The outcome depends on outstanding writes.
     Pending,
-    /// Too few drives can sync it.
+    /// Too few drives can sync the epoch record.
     Failed,
 }
 
@@ -110,7 +110,8 @@ impl Pipeline {
         self.attempt.as_mut().expect("an epoch is being written").requested.insert(drive);
     }
 
-    /// Handles the completion of an epoch record write. A drive that completes after the switch becomes usable then.
+    /// Handles the completion of an epoch record write. If the log has already switched to that epoch, the drive becomes usable
+    /// now.
     pub fn on_epoch_written(
         &mut self,
         drive: usize,
@@ -143,7 +144,8 @@ impl Pipeline {
         }
     }
 
-    /// All `joining` drives must have the record. If `quorums` is set, so must each of the epoch's quorums.
+    /// How far the write of the epoch record has come. It must reach all `joining` drives and, if `quorums` is set, also the new
+    /// quorum and each prior one.
     pub fn progress(&self, joining: DriveMask, quorums: bool) -> EpochProgress {
         let pending = self.attempt.as_ref().expect("an epoch is being written");
         let failed = joining.iter().any(|drive| pending.failed.contains(&drive));
@@ -163,8 +165,8 @@ impl Pipeline {
         }
     }
 
-    /// Switches to the new epoch and returns the number of its first group. That group is empty and precedes all queued
-    /// records, so nothing is acknowledged in the epoch until recovery is certain to find it.
+    /// Switches to the new epoch and returns the number of its first group. That group is empty and precedes all queued records,
+    /// because recovery may drop an epoch without groups: no record is acknowledged in the epoch before it has one.
     pub fn switch(&mut self, now: MonotonicTime, effects: &mut Effects) -> GroupNumber {
         let Attempt { epoch, synced, .. } = self.attempt.take().expect("an epoch was written");
         assert!(self.paused && self.is_drained(), "no group of the previous epoch is in flight");
@@ -198,8 +200,8 @@ impl Pipeline {
         first
     }
 
-    /// Resumes in the current epoch. An epoch that was being written is abandoned: it has no groups, and the next epoch
-    /// lists it as void.
+    /// Resumes forming groups in the current epoch. If a new epoch was being written, it is abandoned, and a later epoch lists it
+    /// as an ancestor without valid groups.
     pub fn resume(&mut self, now: MonotonicTime, effects: &mut Effects) {
         if let Some(pending) = self.attempt.take() {
             self.abandoned.push(pending.epoch);

@@ -106,8 +106,8 @@ impl Pipeline {
         self.is_retained(number).then(|| (GroupName { epoch: stored.epoch, number }, healthy.collect()))
     }
 
-    /// Stops counting a copy that could not be read, so that the group is re-replicated. On one drive, a later copy supersedes an
-    /// earlier one. Returns whether the copy was counted until now; the group may have been purged or copied again since the read.
+    /// Stops counting a copy that could not be read, so that the group is re-replicated. Only the latest damaged copy on each
+    /// drive is remembered. Returns false if the copy no longer counted, as when the group has been purged since the read.
     pub fn mark_damaged(&mut self, number: GroupNumber, copy: (usize, RecordLocation), effects: &mut Effects) -> bool {
         let was_under_replicated = self.is_under_replicated(number);
         let is_retained = self.is_retained(number);
@@ -126,13 +126,15 @@ impl Pipeline {
         true
     }
 
-    /// The state of the drive's rewrite. `None` if there is no rewrite, or if the drive or the log cannot be written.
+    /// How far the replacement of this drive's damaged segments has come. `None` if none is needed, or if the drive or the log
+    /// cannot be written.
     pub fn rewrite_of(&self, drive: usize) -> Option<Rewrite> {
         let is_writable = !self.has_ended() && self.tracker.healthy().contains(&drive);
         self.segments[drive].rewrite.filter(|_| is_writable)
     }
 
-    /// Stops counting a drive's copies in the segments before `end`. Returns whether those segments may be removed now.
+    /// Stops counting a drive's copies in the segments before `end`, so that re-replication replaces them. Returns whether that
+    /// is done, and those segments may be removed.
     pub fn vacate(&mut self, drive: usize, end: u32, effects: &mut Effects) -> bool {
         let mut remaining = Vec::new();
         for (&number, stored) in self.stored.range(self.floor_acknowledged..) {
@@ -141,7 +143,7 @@ impl Pipeline {
             remaining.extend(copies.map(|copy| (number, *copy)));
         }
         for &(number, copy) in &remaining {
-            // `mark_damaged` skips a group that is not acknowledged yet.
+            // This does nothing for a group that is not acknowledged yet. A later call handles it.
             self.mark_damaged(number, copy, effects);
         }
         remaining.is_empty() && self.is_replicated_on(self.goal())
@@ -189,7 +191,8 @@ impl Pipeline {
 
     /// Restores a drive that was full or hung, and has now stored the record of `epoch`.
     pub fn restore_drive(&mut self, drive: usize, epoch: EpochId, location: RecordLocation, effects: &mut Effects) {
-        // If the epoch has changed in the meantime, the next check writes the new record.
+        // If the epoch has changed since the write, leave the drive excluded. Its next periodic check writes the new epoch's
+        // record.
         if epoch == self.epoch.id && self.stopped.is_none() && self.retried.remove(&drive) {
             self.segments[drive].record_epoch(location.segment);
             let name = self.drives[drive];

@@ -35,7 +35,8 @@ pub(super) fn select_groups(
     while is_intact(last.next()) {
         last = last.next();
     }
-    // The floors of kept groups may have taken effect. Those of later groups never did.
+    // A group's floor purges all groups below it once that group is acknowledged. Only groups up to `last` can have been
+    // acknowledged, so the floors of later ones are ignored.
     let floor = slots.range(..=last).map(|(_, slot)| slot.floor).fold(base.floor, GroupNumber::max);
     let mut hole = None;
     let mut number = floor;
@@ -118,7 +119,7 @@ impl LossCheck<'_> {
         damaged.iter().map(|position| self.found[position].drive).collect()
     }
 
-    /// Whether an available drive may have lost this group.
+    /// Whether the absence of this group may be due to damage on an available drive, and not only to missing drives.
     fn may_be_damage(&self, number: GroupNumber) -> bool {
         self.missing().len() <= self.base.missing_max()
             || !self.damaged(number).is_empty()

@@ -82,9 +82,9 @@ pub(super) fn plan_next_epoch(
     Ok(Decision::Start(Box::new(StartPlan { base: base.map(|base| base.id), kept, copies, joining, epoch })))
 }
 
-/// Returns the quorums that must sync the new epoch: those of the epoch that it continues, and of dropped attempts at an epoch
-/// that may have begun. Also returns whether the epoch is forced: a loss is accepted, or a quorum had to do without drives that
-/// were declared lost.
+/// Returns the older quorums that must also sync the new epoch: that of the epoch it continues, and that of each abandoned
+/// attempt in which groups may have been written. Also returns whether the epoch is forced, which means that a loss is accepted,
+/// or that drives declared lost were left out of one of these quorums.
 fn plan_prior_quorums(
     lineage: &Lineage,
     params: &RecoveryParams,
@@ -111,8 +111,8 @@ fn plan_prior_quorums(
     Ok((prior_quorums, forced))
 }
 
-/// Whether the old drive set's guarantee for acknowledged groups fails to carry over, so that each must be verified on
-/// r drives of the new set. This is the case if a drive leaves or has lost data, or if r grows.
+/// Whether every acknowledged group must be checked for r copies on the new drive set, because its copies on the old set may no
+/// longer be enough. This is the case if a drive leaves or has lost data, or if r grows.
 fn must_copy_everything(
     found: &[DriveScan],
     base: &EpochRecord,

@@ -154,7 +154,7 @@ fn inject_fault(fixture: &Fixture) {
 fn change(fixture: &mut Fixture, log: &OpLog, changed: &Arc<Mutex<u64>>) {
     let lost = &fixture.options.directives.replaced;
     let left = fixture.disks.iter().filter(|(id, _)| !lost.contains(id)).count();
-    // Lose no more drives than recovery tolerates. The count resets once they have left the drive set.
+    // Declare no more drives lost than recovery tolerates. A lost drive stops counting once it has left the drive set.
     let may_go = lost.len() + 1 < usize::from(fixture.options.copies_wanted)
         && left > 2 * usize::from(fixture.options.copies_wanted) - 2;
     if may_go && fixture.below(2) == 0 {

@@ -64,7 +64,7 @@ async fn wait_until(what: &str, ready: impl Fn() -> bool) {
     }
 }
 
-/// Appends an entry while the first drives hang, and lets the hedge delay pass once the others have synced it.
+/// Appends an entry while `hung` drives hang. When the other drives have synced it, advances the clock by the hedge delay.
 async fn append_past_hung_drives(fixture: &Fixture, log: &OpLog, index: u64, hung: usize) {
     let appended = log.append(vec![entries(index, &["hedged"])]).unwrap();
     wait_until("only the hung drives are awaited", || log.stats().awaited.len() == hung).await;

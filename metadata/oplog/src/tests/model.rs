@@ -42,7 +42,8 @@ struct LogModel {
 struct Budget {
     starts: u8,
     appends: u8,
-    /// Limits interrupted starts, torn or lost ends, and lost witnesses. Other crashes and absent drives do not count.
+    /// The remaining number of faults: interrupted starts, torn or lost last groups, and lost witnesses. Other crashes and absent
+    /// drives do not count.
     faults: u8,
 }
 
@@ -195,7 +196,8 @@ impl State {
         Some(())
     }
 
-    /// The last acknowledged group, if an idle mirror wrote it. Only a mirror promises to detect the loss of that group.
+    /// The last acknowledged group, if no write is pending and the log is a mirror: one that fewer drives than a write quorum can
+    /// hold completely. Only a mirror guarantees to detect the loss of its last group.
     fn end_of_mirror(&self) -> Option<GroupName> {
         let process = self.process.as_ref().filter(|process| process.pending.is_empty())?;
         self.witness.as_ref()?.limit?;
@@ -252,8 +254,8 @@ impl LogModel {
                 Decision::Start(plan) => {
                     if let Some(base) = state.epochs().find(|epoch| Some(epoch.id) == plan.base) {
                         confirms(base, plan.kept.last)?;
-                        // The caller must not drop the last survivor while it fails over. The vote would name no drive, and after a
-                        // crash all drives would be refused as stale.
+                        // Refuse a failover that would keep no drive of the previous epoch. The witness's vote would then name no
+                        // drive, and after a crash every drive would be refused as stale.
                         if plan.epoch.forced && WitnessRecord::vote_for(&plan.epoch, base, None).drives.is_empty() {
                             return None;
                         }
@@ -278,7 +280,8 @@ impl LogModel {
         state.left.starts -= 1;
         let plan = self.plan(state, start);
         if start.is_overridden {
-            // The operator overrides only a refusal, and only if the server has not continued on the other drives.
+            // The model's operator uses `--without` only if the server refuses to start otherwise, and has not already continued
+            // on the other drives.
             let plan = plan.as_ref()?;
             let has_rival = state.epochs().any(|epoch| epoch.forced && !plan.epoch.descends_from(epoch.id));
             if has_rival || self.plan(state, &Start { is_overridden: false, ..start.clone() }).is_some() {
@@ -286,7 +289,7 @@ impl LogModel {
             }
             state.acknowledged.retain(|name| keeps(&plan.kept, *name));
         }
-        // A refused start also truncates the torn ends. Otherwise it changes nothing.
+        // A refused start changes the state only by truncating torn writes, so skip it if there are none.
         if plan.is_none() && state.torn.is_empty() {
             return None;
         }
@@ -308,7 +311,8 @@ impl LogModel {
         }
         plan.copies.sort_by_key(|copy| copy.to);
         pending.extend(plan.copies.iter().map(|copy| vec![write_group(present[copy.to], copy.name)]));
-        // No drive is blank after the first start, so joining drives need no stage of their own.
+        // `start.rs` first writes the epoch to drives that join. The model omits that stage, because no drive is blank after the
+        // first start.
         let quorums = || epoch.prior_quorums.iter().chain([&epoch.quorum]);
         let targets = present.iter().copied().filter(|drive| quorums().any(|quorum| quorum.contains(*drive)));
         pending.push(targets.map(Step::Epoch).collect());

@@ -97,7 +97,7 @@ async fn failed_join_leaves_log_unchanged() {
     assert!(matches!(error, ReconfigureError::Drive(_)), "{error}");
     assert_eq!((log.stats().epoch.id, drive_set(&log)), (before, vec![1, 2, 3, 4]));
     fill(&log, 10..20).await;
-    // Other drives join instead. The abandoned attempt becomes a void ancestor.
+    // Other drives join instead. The new epoch lists the abandoned one as void, so that recovery ignores it.
     fixture.add();
     fixture.add();
     log.reconfigure(change(&fixture, &[])).await.unwrap().unwrap();
@@ -137,7 +137,7 @@ async fn reconfiguration_fails_with_foreign_drive_or_without_quorum() {
     assert!(matches!(error, ReconfigureError::Log(_)), "the write quorum is lost: {error}");
 }
 
-/// Appends wait during each pause, complete in order and survive a crash.
+/// Each reconfiguration pauses the appends. They must still complete in order, and survive a crash.
 #[tokio::test]
 async fn appends_continue_during_reconfiguration() {
     let mut fixture = Fixture::new(6, 6);

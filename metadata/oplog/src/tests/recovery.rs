@@ -229,7 +229,7 @@ async fn overwritten_tail_is_restored_from_another_drive() {
 #[tokio::test]
 async fn full_drives_are_not_reported_as_missing() {
     let fixture = filled(1).await;
-    // After a crash the log needs new segments.
+    // Crash first, because the next start then has to create new segments, which fails on full drives.
     let (log, _) = fixture.open().await.unwrap();
     fixture.crash();
     drop(log);
@@ -293,7 +293,7 @@ async fn read_has_a_corrupt_copy_replaced_without_waiting_for_the_scrub() {
 async fn group_is_under_replicated_until_a_transient_read_error_ends() {
     let fixture = mirror_with_marker().await;
     let (log, _) = fixture.open().await.unwrap();
-    // The copy that is tried last is the corrupt one.
+    // Corrupt the copy that is read last, and make reads of the other copy fail for a while.
     corrupt_marker(fixture.disk(2));
     fixture.disk(1).set_plan(FaultPlan { read_error: 1.0, ..FaultPlan::default() });
     sleep(Duration::from_secs(10)).await;

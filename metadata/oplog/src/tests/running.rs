@@ -100,7 +100,7 @@ async fn purge_reclaims_space_and_keeps_control_records() {
     tokio::task::yield_now().await;
     fixture.crash();
     fixture.options.initialized = true;
-    // Any two drives may be unavailable, because reclamation preserved the epoch record.
+    // Any two drives may be unavailable, because the epoch record kept all its copies when the old segments were removed.
     for unavailable in 1..=5_u64 {
         let is_available = |drive: DriveId| ![unavailable, unavailable + 1].contains(&drive.0);
         let (log, recovered) = fixture.open_with(is_available).await.unwrap();

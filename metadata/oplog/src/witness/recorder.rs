@@ -53,7 +53,8 @@ impl Recorder {
         Arc::new(Self { witness, recorded: Mutex::new(recorded), writing: Arc::default(), wake: Notify::new() })
     }
 
-    /// Runs until the log ends. An idle log with the smallest lease needs no timer and no write.
+    /// Renews the record until the log ends. While the log is idle and has the smallest lease, it sets no timer and writes
+    /// nothing.
     pub async fn run(self: Arc<Self>, log: Weak<Shared>) {
         loop {
             let WitnessRecord { epoch, acknowledged, limit, .. } = *self.recorded.lock();
@@ -74,7 +75,7 @@ impl Recorder {
         }
     }
 
-    /// Waits until this group is acknowledged, the lease is used up, a new epoch is recorded, or the log is dropped.
+    /// Waits until `group` is acknowledged, the lease is used up, an epoch other than `epoch` is recorded, or the log is dropped.
     async fn wait_for(&self, log: &Weak<Shared>, epoch: EpochId, group: Option<GroupNumber>) {
         let is_waiting = |shared: Arc<Shared>| {
             let mut pipeline = shared.pipeline();

@@ -14,8 +14,8 @@ use crate::leader::clock::Timestamps;
 use crate::leader::clock::confirm::Confirmation;
 use crate::raft::WriteError;
 
-/// After a batch of at least this size, yield to let its callers submit again. On a busy thread a yield costs about 60
-/// task polls.
+/// After a batch of at least this many proposals, the batcher yields so that their callers can submit again. A smaller batch does
+/// not justify a yield, which on a busy thread costs about 60 task polls.
 pub const LINGER_BATCH_MIN: usize = 16;
 
 /// Maximum number of yields per batch: enough for a session's 1,024 outstanding requests.
@@ -92,7 +92,8 @@ impl BatchBuilder {
         }
     }
 
-    /// Puts a small operation of the leader before all proposals.
+    /// Inserts an operation of the leader itself as the first proposal of the batch. It must be small, because no limit is
+    /// checked.
     pub(super) fn begin_with(&mut self, operation: Operation) {
         let operations = Arc::new(EncodedOperations::encode(&[operation]).expect("the operation is small"));
         self.add(QueuedProposal { origin: Origin::Leader, operations, reply: oneshot::channel().0 });
@@ -164,7 +165,7 @@ impl BatchBuilder {
 pub(super) struct Replies(Vec<oneshot::Sender<ProposalResult>>);
 
 impl Replies {
-    /// Delivers an entry's outcomes. Callers that have timed out were already given an unknown outcome.
+    /// Sends each caller its outcomes. A failed send is ignored: that caller has timed out, and has reported an unknown outcome.
     pub(super) fn send(self, result: Result<(LogIndex, Vec<Vec<Outcome>>), WriteError>) {
         match result {
             Ok((index, outcomes)) => {
@@ -177,14 +178,12 @@ impl Replies {
         }
     }
 
-    /// Delivers the same error to every caller.
     pub(super) fn fail(self, error: &WriteError) {
         for reply in self.0 {
             drop(reply.send(Err(error.clone())));
         }
     }
 
-    /// Delivers a separate result to each caller.
     pub(super) fn send_each(self, results: Vec<ProposalResult>) {
         assert_eq!(results.len(), self.0.len(), "one result per proposal");
         for (reply, result) in self.0.into_iter().zip(results) {

@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::LogIndex;
 use cairn_state_machine::rows::quarantine::first_counter_after_renewal;
 
-/// The counter bits that are preserved across a jump, so that the low bits stay evenly distributed.
+/// After a renewal, the write counter jumps ahead (see [`WriteTracker::renewed`]). The jump keeps these low bits, so that they
+/// stay evenly distributed.
 const PRESERVED_BITS: u64 = 0xFFFF;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,8 +27,8 @@ pub struct Watermarks {
 pub struct WriteTracker {
     registered: LogIndex,
     next_counter: u64,
-    /// The next write jumps to this counter. Jumping earlier would give an idle session a new watermark to publish
-    /// after every renewal.
+    /// The next write raises `next_counter` to at least this value. Raising it at the renewal itself would advance the write
+    /// watermark, so that an idle session would have to renew again and again.
     counter_min: u64,
     tickets: BTreeSet<u64>,
 }
@@ -43,8 +44,8 @@ impl WriteTracker {
         self.counter_min = first_counter_after_renewal(self.registered, index).unwrap_or(self.counter_min);
     }
 
-    /// Allocates a counter. Even with the jumps half of the range remains, which cannot be exhausted at a million per
-    /// second.
+    /// Allocates a counter. It cannot overflow: the jumps after renewals leave half of the range, too much to use up at a million
+    /// writes per second.
     pub fn next_counter(&mut self) -> u64 {
         if self.next_counter < self.counter_min {
             self.next_counter = self.counter_min | (self.next_counter & PRESERVED_BITS);
@@ -64,7 +65,7 @@ impl WriteTracker {
         assert!(self.tickets.remove(&counter), "a ticket must end exactly once");
     }
 
-    /// It never decreases.
+    /// The write watermark: the counter of the oldest ticket, or the next counter if there is none. It never decreases.
     pub fn watermark(&self) -> u64 {
         self.tickets.first().copied().unwrap_or(self.next_counter)
     }

@@ -86,8 +86,8 @@ impl Window {
         Ok(self.numbers.lock().begin())
     }
 
-    /// Releases a number because its request completed or was cancelled. A cancelled request may still be in flight. It
-    /// is then applied before a later request reports it complete, or not at all.
+    /// Releases a number because its request completed or was cancelled. A cancelled request may still be in flight, which is
+    /// safe: once a later request has reported the number as complete, the state machine no longer applies it.
     pub fn end(&self, number: u64) {
         let freed = self.numbers.lock().end(number);
         self.free.add_permits(freed);

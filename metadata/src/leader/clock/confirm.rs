@@ -17,7 +17,7 @@ pub enum Gap {
     WasBehind { since: WallTime },
 }
 
-/// What an operator permits.
+/// The corrections of the log's time that an operator permits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Confirmation {
     /// If the log's date is ahead of the clocks, set it back.
@@ -50,7 +50,8 @@ pub enum ClockError {
     Propose(#[from] ProposeError),
 }
 
-/// How the log's time is off, as any member can tell without a probe. Differences within the tolerance count as 0.
+/// How far the log's time differs from the wall clocks, computed from this member's own state without a probe. Differences within
+/// the tolerance count as 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ClockOffsets {
     /// How far the log's date is ahead of the wall clocks.

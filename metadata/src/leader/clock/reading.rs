@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// because the other clocks may be about to step too.
 const UNSETTLED_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long to wait for each further member when a majority has responded but disagrees. Proposals may be delayed.
+/// If a majority has responded but its clocks disagree, how long to wait for each further member. Proposals may wait meanwhile.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// This machine's wall clock and monotonic clock at one instant.
@@ -57,7 +57,7 @@ pub(super) enum Agreement {
     /// A sole voter has no other clock to compare with.
     Alone,
     Majority,
-    /// A majority has responded, but their clocks disagree, and the result depends on the members that have not.
+    /// A majority has responded, but the bounds on the time that it supports are more than `CLOCK_TOLERANCE_MS` apart.
     Disputed,
     /// No majority has responded.
     Unanswered,
@@ -87,14 +87,16 @@ impl Reading {
         matches!(self.agreement, Agreement::Disputed | Agreement::Unanswered)
     }
 
-    /// An election, another set of voters or a step of this machine's clock calls for a new reading.
+    /// Whether this reading can still be used: the term and the number of voters are the same, and this machine's clock has not
+    /// stepped.
     fn is_valid(&self, now: Now, leadership: Leadership) -> bool {
         (self.leadership.term, self.leadership.voters) == (leadership.term, leadership.voters)
             && self.own.at(now).0.abs_diff(now.wall.0) <= SLACK_MS
     }
 }
 
-/// The highest offset that a majority of `clocks` has reached, and the lowest that a majority has not passed.
+/// Returns `(low, high)`, where a majority of all `clocks` has an offset of at least `low`, and a majority has one of at most
+/// `high`. `None` if `offsets` has no majority.
 pub fn majority_bounds(offsets: &mut [i128], clocks: usize) -> Option<(i128, i128)> {
     offsets.sort_unstable();
     let high = *offsets.get(clocks / 2)?;

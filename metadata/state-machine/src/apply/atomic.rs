@@ -54,7 +54,8 @@ pub(crate) fn apply(
     for (number, member) in members.iter().enumerate() {
         context.position = start + 1 + number;
         outcomes.push(match member {
-            // `FinalizeStripe` is not allowed in a group. Apply it anyway, because a stripe must not stay open.
+            // A `FinalizeStripe` among the members makes the group invalid. Apply it on its own anyway, so that its stripe does
+            // not stay open.
             Operation::FinalizeStripe { .. } => apply_operation(rows, context, member)?,
             _ if culprit == Some(number) => Outcome::Rejected(rejection.clone()),
             _ => {
@@ -123,7 +124,8 @@ fn run(
     }
     context.position = start;
     rows.begin();
-    // Check quotas only if the group has a put. Deletes must work in a full bucket, although delete markers count.
+    // Check quotas only if the group has a put. A group of deletes must succeed in a full bucket, even if its delete markers add
+    // usage.
     if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Put { .. })) {
         quota::check(LimitScope::Bucket(bucket), row.quota, usage, quota::usage(rows, bucket)?)?;
         for (payer, before) in payers {

@@ -87,7 +87,8 @@ fn set_bucket(
     }
     let backup = row(rows, BackupTarget::External)?;
     if backup.enabled && (before.backup == Some(BucketBackup::Excluded)) != (state == BucketBackup::Excluded) {
-        // Count this as a change of the settings, so that the uploader's proposals based on the old exclusions are rejected.
+        // Advance `configured` as for a change of the backup's settings. Proposals that the uploader prepared before the bucket
+        // was excluded or included are then rejected.
         rows.put(&BackupTarget::External, BackupRow { configured: context.index, ..backup })?;
         pack::start_sweep(rows, context)?;
     }
@@ -161,7 +162,8 @@ fn take_over(
     rows.put(&BackupTarget::External, BackupRow { configured: context.index, progress, ..row })
 }
 
-/// Rejects any proposer but the repair leader, and one that does not know the current settings.
+/// Returns the backup's row. Rejects the operation unless it comes from the repair leader, and `configured` shows that the leader
+/// has seen the current settings.
 fn row_for_leader(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

@@ -48,7 +48,7 @@ pub(crate) fn create(
     Ok(Outcome::BucketCreated(id))
 }
 
-/// Creates the empty bucket of a fork. It has no Object Lock, and grants nothing.
+/// Creates the empty bucket of a fork. It inherits neither the source's Object Lock nor its policy or ACL.
 pub(crate) fn create_fork(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -126,7 +126,7 @@ pub(crate) fn usable(rows: &mut Transaction<'_>, id: BucketId) -> Result<Rc<Buck
     if row.round.is_some() { Err(Rejection::BucketInRound.into()) } else { Ok(row) }
 }
 
-/// The row of a bucket that exists and is no incomplete fork.
+/// The row of a bucket, unless it does not exist or is a fork that is still being filled.
 pub(crate) fn readable(rows: &mut Transaction<'_>, id: BucketId) -> Result<Rc<BucketRow>, Stop> {
     let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
     if row.filling.is_some() { Err(Rejection::BucketFilling.into()) } else { Ok(row) }

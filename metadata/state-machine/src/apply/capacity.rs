@@ -32,9 +32,9 @@ pub(crate) fn set_full(rows: &mut Transaction<'_>, node: NodeId, full: bool) -> 
 
 /// Rejects an operation that adds or enlarges rows. Called only while a node is full.
 ///
-/// Stripes are allowed: repair needs them, and one that receives no extent is dropped when it is finalized. So are
-/// retention, legal holds, and changes of existing users and their keys: they protect data, and their size is bounded.
-/// Where a change of a lock is recorded, and thus adds rows, the operation itself checks further.
+/// Stripes are allowed, because repair needs them, and a stripe that receives no extent is dropped when it is finalized.
+/// Retention, legal holds, and changes of existing users and their keys are allowed because they protect data and have a bounded
+/// size. If a lock change adds rows, as it does in a bucket with history, its own code checks the capacity.
 pub(crate) fn admit(operation: &Operation) -> Result<(), Stop> {
     let adds = match operation {
         Operation::Identity(changes) => changes.iter().any(|change| matches!(change, IdentityChange::Create(..))),

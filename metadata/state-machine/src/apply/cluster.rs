@@ -59,8 +59,8 @@ pub(crate) fn bootstrap(
     identity::put_root_key(rows, context, access_key, encrypted_secret)
 }
 
-/// Sets the version of all later entries. The proposer has checked that every member supports it. A member that does
-/// not stops at this entry, which already has the new version.
+/// Sets the state machine version of all later entries. The proposer has checked that every member supports it. If a member does
+/// not support it after all, that member stops at this entry, because the entry itself has the new version.
 pub(crate) fn upgrade(rows: &mut Transaction<'_>, context: &Context<'_>, to: u8) -> Result<Outcome, Stop> {
     if to > context.machine_version {
         return Err(malformed("the target version is newer than the entry's version"));

@@ -17,15 +17,15 @@ pub(crate) fn check_conditions(
     if conditions.is_empty() {
         return Ok(());
     }
-    // Reject a replicated write that is older than the local row, even in version 12. After a failover, a source on release 0.2.0
-    // may send its backlog without comparing dates, and must not overwrite what a client has written here.
+    // Reject a replicated write whose stamp is older than the local row's. Version 12 still needs this for sources on release
+    // 0.2.0: after a failover they may send their backlog unchecked, which must not overwrite what a client has written here.
     if let Some((stamp, row)) = conditions.replica.zip(row)
         && stamp < row.corrected_stamp(&*clock::read(rows)?)
     {
         return Err(Rejection::Superseded.into());
     }
-    // A source of release 0.2.0 mistakes a client's copy of a replica for its own replica, and retries with a current stamp.
-    // Reject that retry too.
+    // If a client here has copied a replica, the copy still names the source, and a source on release 0.2.0 takes it for its own.
+    // After the rejection above, it retries with a current stamp. Reject that retry too, so that the client's copy survives.
     if conditions.replica.is_some()
         && !context.has_stamps()
         && row.is_some_and(|row| row.names_source() && !row.is_replica())

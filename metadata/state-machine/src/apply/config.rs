@@ -72,7 +72,7 @@ pub(crate) fn remove(
     Ok(Outcome::Done)
 }
 
-/// Invalidates earlier authorization decisions if the configuration is one that they read.
+/// Makes writes that were authorized earlier fail their guard, if the guard covers this kind of configuration.
 fn record_change(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

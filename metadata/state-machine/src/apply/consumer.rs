@@ -57,7 +57,8 @@ fn rules_by_target(config: Option<&BucketConfig>) -> BTreeMap<String, Rules> {
     }
 }
 
-/// Adds, changes and removes consumers for a configuration of this kind. Those that stay keep their cursors.
+/// Updates the bucket's consumers to match a new notification or replication configuration. Consumers that remain keep their
+/// cursors.
 pub(crate) fn configure(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -179,8 +180,9 @@ pub(crate) fn change(
         ConsumerChange::RetryFailures => {
             row.retry = Some(context.version());
             if row.unlisted_failures > 0 {
-                // A `Verify` pass that repairs may discard what others wrote, so from version 12 only a confirmed plan starts
-                // such a pass. Use `Gap` here instead.
+                // Some failed keys are not listed, so only a comparison can find them. From version 12, start it as `Gap`: a
+                // repairing `Verify` comparison may overwrite what others wrote to the replica, and needs an operator's
+                // confirmation.
                 let is_gap = context.machine_version >= RELEASE_0_3_VERSION;
                 let cause = if is_gap { ComparisonCause::Gap } else { ComparisonCause::Verify };
                 require_repair(&mut row, context, cause, None);
@@ -356,9 +358,9 @@ struct Trust {
     baseline: LogIndex,
 }
 
-/// Decides whether a comparison may rely on listings, which show no metadata, tags or locks. It may only if a deep pass has left
-/// the replica equal, every later change up to `delivered_through` has arrived, and neither site is known to have been rolled
-/// back or replaced since (invariant 27).
+/// Decides whether a comparison may use only listings, which show no metadata, tags or locks. It may if an earlier full
+/// comparison left the replica equal, every later change up to `delivered_through` has arrived, and neither site is known to have
+/// been rolled back or replaced since (invariant 27).
 fn trust(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -389,13 +391,14 @@ fn start_comparison(
         pass.delivered_through = Some(trust.delivered_through);
         pass.baseline = Some(trust.baseline);
     }
-    // The pass meets these keys again.
+    // A repairing comparison visits every key, and so retries the failures that were too many to list.
     if repair {
         row.unlisted_failures = 0;
     }
 }
 
-/// Starts a repairing comparison, or queues one behind a running one. Restarted at each gap, it might never reach the last keys.
+/// Starts a repairing comparison. If one is running, schedules another after it instead of restarting it, because a comparison
+/// that is restarted at every gap might never reach the last keys.
 fn require_repair(row: &mut ConsumerRow, context: &Context<'_>, cause: ComparisonCause, trust: Option<Trust>) {
     match &mut row.comparison {
         Some(running) if running.finished.is_none() && running.repair => running.repeat = true,
@@ -427,11 +430,11 @@ fn record_step(
             DifferenceKind::Different => pass.different.accumulate(1),
         }
         pass.repaired.accumulate(u64::from(difference.repaired));
-        // Drop the baseline after an unrepaired difference, which a later listing may not show. An extra key is exempt, because
-        // every pass finds it again.
+        // After an unrepaired difference, later comparisons must not rely on listings, which may not show it, so drop the
+        // baseline. An extra key on the replica is an exception, because a listing always shows it.
         pass.baseline = pass.baseline.filter(|_| difference.repaired || difference.kind == DifferenceKind::Extra);
-        // The list is also the plan of a repair. When it is full, drop the missing keys to make room for the keys that the repair
-        // would overwrite or delete.
+        // An operator reads this list before confirming a repair. When it is full, drop the keys that the replica merely lacks,
+        // to make room for those that the repair would overwrite or delete.
         if context.machine_version >= RELEASE_0_3_VERSION
             && difference.kind != DifferenceKind::Missing
             && !has_room(&pass.differences, difference)
@@ -447,7 +450,8 @@ fn record_step(
     match step.after {
         Some(_) => {}
         None if pass.repeat => {
-            // This pass has repaired everything that changed before its start.
+            // The finished comparison has repaired every change before its start (`step.id`), so the next one may count those as
+            // delivered.
             pass.finished = Some(context.time);
             let trust = trust(rows, context, (id, row), step.id)?;
             start_comparison(row, context, ComparisonCause::Gap, true, trust);

@@ -71,7 +71,8 @@ pub(crate) fn acquire(
     }
 }
 
-/// Rejects a copy that would share remote data. The exception is a version in a remote storage class that is being renamed.
+/// Rejects a copy that would share data which is only in the external backup, unless the new version is in a remote storage class
+/// too, as when such a version is renamed.
 fn check_copy(rows: &mut Transaction<'_>, content: &Content, profile: ProfileId) -> Result<(), Stop> {
     if rows.get::<ProfileRow>(&profile)?.is_some_and(|row| row.is_remote()) {
         return Ok(());

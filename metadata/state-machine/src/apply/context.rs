@@ -70,7 +70,8 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Whether the entry writes and compares the stamps of two-way replication, which end with version 12 (ADR 0141).
+    /// Whether this entry still writes and compares the stamps of two-way replication. State machine version 12 dropped them (ADR
+    /// 0141).
     pub(crate) fn has_stamps(&self) -> bool {
         self.machine_version < RELEASE_0_3_VERSION
     }
@@ -108,7 +109,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// An open stripe is kept even while it has no live extent.
+    /// Whether this proposal created the stripe and has not finalized it. Such a stripe is kept even while it has no live extent.
     pub(crate) fn is_open(&self, stripe: StripeId) -> bool {
         matches!(self.stripes.get(&stripe), Some(StripeState::Open(_)))
     }
@@ -132,10 +133,12 @@ impl<'a> Context<'a> {
 
     pub(crate) fn record_rejection(&mut self, operation: &Operation) {
         match operation {
-            // A duplicate `CreateStripe` must not affect the open stripe.
+            // Do not overwrite an existing state: the rejection of a duplicate `CreateStripe` must leave the original stripe
+            // open.
             Operation::CreateStripe { id, .. } => {
                 self.stripes.entry(*id).or_insert(StripeState::Rejected);
-                // If the first stripe is rejected, none is created, so that the same proposal can be retried.
+                // If the proposal's first stripe is rejected, reject its later ones too, so that the proposal can be retried
+                // unchanged.
                 self.stripes_valid.get_or_insert(false);
             }
             Operation::AddManifestPage { manifest, .. }

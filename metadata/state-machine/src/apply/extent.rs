@@ -18,8 +18,8 @@ use crate::rows::extent::{CompressionLedgerRow, ExtentPlace, ExtentRow, INLINE_B
 use crate::rows::object::ExtentRange;
 use crate::rows::profile::ProfileId;
 
-/// The most rows that releasing one range can touch: the extent, the stripe and its live counters, and for each
-/// position a garbage row, a ledger, a spent write and its session. The last two cover the rows of inline and compressed extents.
+/// The most rows that releasing one range can touch: the extent, the stripe and its live counters; for each position a garbage
+/// row, a ledger, a spent write and its session; and two more for the rows that track inline and compressed extents.
 const RELEASE_ROWS_MAX: usize = 3 + 4 * POSITIONS_MAX + 2;
 
 /// The most bytes that releasing one range can touch. An inline extent is read, and rewritten if it is still
@@ -30,8 +30,8 @@ const RELEASE_BYTES_MAX: usize = 2 * INLINE_BYTES_MAX as usize + RELEASE_ROWS_MA
 const COPY_ROWS_MAX: usize = 2;
 const COPY_BYTES_MAX: usize = 1024;
 
-/// Rows reserved for the caller of an incremental release (the row that lists the ranges, and its progress), and for the ledger of
-/// the stripe's profile.
+/// The rows of the budget that a partial release leaves unused. They cover the caller's rows (the list of ranges and its
+/// progress) and the ledger of the stripe's profile.
 const SPARE_ROWS: usize = 8;
 
 /// Creates the extents of a write with one reference each, and returns their ranges and total size. Inline extents
@@ -103,8 +103,8 @@ pub(crate) fn create(
     Ok(row)
 }
 
-/// Adds a compressed extent to the compression ledger, or subtracts it. An uncompressed extent touches no row, so entries of
-/// earlier state machine versions use the same budget as before.
+/// Adds a compressed extent to the compression ledger, or subtracts it. An uncompressed extent touches no row, so entries from
+/// before compression existed use the same budget when they are replayed.
 fn account_compression(
     rows: &mut Transaction<'_>,
     extent: &ExtentRow,

@@ -50,7 +50,7 @@ pub(crate) fn mark_garbage(
     mark_spent(rows, chunk.write)
 }
 
-/// Prevents a write whose chunks are garbage from being committed again by its session.
+/// Records that a write's chunks are garbage, so that its session cannot commit it again.
 pub(crate) fn mark_spent(rows: &mut Transaction<'_>, write: WriteId) -> Result<(), Stop> {
     if can_commit(rows, write)? { rows.put(&write, SpentWriteRow {}) } else { Ok(()) }
 }
@@ -90,7 +90,7 @@ pub(crate) fn remove_collected(rows: &mut Transaction<'_>, garbage: &[GarbageKey
         if key.index >= until {
             return Err(Rejection::NotDue { until: key.index }.into());
         }
-        // Already collected, by a concurrent or interrupted collector.
+        // A missing row has already been removed, by a concurrent collector or by an earlier attempt of this one.
         let Some(row) = rows.get::<GarbageRow>(key)? else { continue };
         rows.remove::<GarbageRow>(key)?;
         change_ledger(rows, row.drive, |ledger: &mut DriveLedgerRow| {

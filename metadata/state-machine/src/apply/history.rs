@@ -90,7 +90,8 @@ pub(crate) fn change(
     }
 }
 
-/// If the bucket has history only for a standby, requires an administrator, because such history counts against no quota.
+/// Rejects a caller who is not an administrator if the bucket has history only because a standby needs it. Such history counts
+/// against no quota, so snapshots of it would be free.
 fn check_configured(rows: &mut Transaction<'_>, bucket: BucketId, administrator: bool) -> Result<(), Stop> {
     let is_implicit = standby::tracking(rows, bucket)?.is_some_and(|tracking| tracking.is_implicit);
     if is_implicit && !administrator { Err(Rejection::NoHistory.into()) } else { Ok(()) }
@@ -123,7 +124,8 @@ fn configure(
         }
         match (from, to, row) {
             (Some(from), to, _) => check_not_weakened(&from, to.as_ref())?,
-            // History does not count against a bucket's quota, so enabling it would let the owner bypass the quota.
+            // History does not count against a bucket's quota, so an owner who could enable it could store more than the quota
+            // allows.
             (None, Some(_), Some(row)) if has_quota(rows, &row)? => {
                 return Err(needs_administrator("enable history where a storage quota applies"));
             }
@@ -165,7 +167,7 @@ pub(crate) fn set_feed(
     update(rows, context, bucket, |history| history.feed = retention)
 }
 
-/// Applies `change` to a bucket's [`HistoryRow`]. History or a feed that it switches on starts at this operation.
+/// Applies `change` to a bucket's [`HistoryRow`]. If that enables history or the change feed, it starts at this operation.
 pub(crate) fn update(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -252,7 +254,8 @@ fn has_snapshot(
     Ok(first.map(|(key, _)| SnapshotRow::parse_key(&key)).transpose()?.is_some_and(|(_, index, _)| index < indexes.end))
 }
 
-/// Adds a snapshot or a pin. `privileged` callers can exceed the limit and the quota, so that the owner cannot block them.
+/// Adds a snapshot, or a pin (a hidden snapshot that a job holds). A `privileged` caller may exceed the limit and the quota, so
+/// that the bucket's owner cannot block it by using them up.
 pub(crate) fn add_snapshot(
     rows: &mut Transaction<'_>,
     (bucket, index, name): (BucketId, LogIndex, &str),
@@ -292,7 +295,8 @@ fn remove_snapshot(rows: &mut Transaction<'_>, (bucket, index, name): (BucketId,
     let payers = rows.require::<SnapshotRow>(&(bucket, index, name.into()))?.payers;
     usage::refund(rows, payers, SnapshotRow::BYTES)?;
     rows.remove::<SnapshotRow>(&(bucket, index, name.into()))?;
-    // A snapshot at or after the horizon needs no sweep, because the rows that it saw have not expired yet.
+    // If the snapshot was older than the horizon, start a sweep to release the past rows that only it kept. The rows of a newer
+    // snapshot are released when they expire.
     if index < history.horizon && !has_snapshot(rows, (bucket, &history), index..LogIndex(index.0.plus(1)?))? {
         match &mut history.sweep {
             Some(sweep) => sweep.repeat = !sweep.next.is_empty(),
@@ -339,7 +343,8 @@ fn past_at(rows: &mut Transaction<'_>, key: &[u8], index: LogIndex) -> Result<Op
     Ok(first.filter(|(_, past)| past.until.index > index).map(|(_, past)| past.row.clone()))
 }
 
-/// Rejects a row of a version that had an Object Lock and was removed (invariant 12).
+/// Rejects restoring `row` if its version had an Object Lock and has since been removed. Only an administrator may (invariant
+/// 12).
 fn check_not_disposed(
     rows: &mut Transaction<'_>,
     (bucket, key): (BucketId, &ObjectKey),

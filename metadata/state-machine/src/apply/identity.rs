@@ -1,7 +1,7 @@
 //! Entities and access keys. Keeps their names unique, their references valid and their links complete (invariant 18).
 //!
-//! Every change that can reduce a permission advances a `changed` index that the guards of affected requests check: that of the
-//! user's access keys for a change of a user, and that of the account for anything that users share.
+//! The guard of a request fails if a `changed` index that it checks has advanced. So every change that can reduce a permission
+//! advances one: that of the user's access keys if a user changes, and that of the account if a group, role or policy does.
 
 use std::rc::Rc;
 
@@ -74,7 +74,7 @@ pub(crate) fn revoke_sessions(
     put_changed(rows, context, id, row)
 }
 
-/// Also deletes more expired rows than it adds, so the table needs no other garbage collection.
+/// Records a revoked login. It also deletes several expired rows, so the table needs no other garbage collection.
 fn revoke_login(rows: &mut Transaction<'_>, context: &Context<'_>, id: LoginId) -> Result<(), Stop> {
     let is_obsolete = |id: LoginId| id.expires.0.saturating_add(REVOKED_LOGIN_RETENTION_MS) < context.lock_time.0;
     if is_obsolete(id) || rows.get::<RevokedLoginRow>(&id)?.is_some() {
@@ -221,7 +221,7 @@ fn update(rows: &mut Transaction<'_>, context: &Context<'_>, id: EntityId, entit
     put_changed(rows, context, id, EntityRow { entity: entity.clone(), ..(*row).clone() })
 }
 
-/// Stores a changed row and invalidates the decisions that depend on it.
+/// Stores a changed entity, and invalidates the authorization decisions that depend on it.
 fn put_changed(rows: &mut Transaction<'_>, context: &Context<'_>, id: EntityId, row: EntityRow) -> Result<(), Stop> {
     let (account, kind) = (row.entity.account, row.entity.kind());
     rows.put(&id, EntityRow { changed: context.index, ..row })?;
@@ -241,7 +241,7 @@ pub(crate) fn invalidate_principals(
     if row.entity.kind() != EntityKind::User {
         touch_account(rows, context, row.entity.account)?;
     }
-    // The cluster's root keys have no limits.
+    // Skip the cluster's root keys: no limit applies to them, so their principals need no reload.
     match row.entity.kind() {
         EntityKind::Account | EntityKind::User if id != ROOT => touch_keys(rows, context, row.entity.account, id),
         _ => Ok(()),
@@ -342,8 +342,8 @@ fn add_key(rows: &mut Transaction<'_>, id: &String, key: AccessKeyRow) -> Result
     if key.is_root() && key.expires.is_some() {
         return Err(malformed("a root key cannot expire"));
     }
-    // A standby keeps a root key that the primary has removed as a retired key. The primary may reuse the id, so a retired key
-    // does not block it here.
+    // When the primary removes a root key, a standby keeps it as retired. The primary may then reuse the id, so on a standby a
+    // retired key does not count as taken.
     let is_received = standby::site(rows)?.is_some_and(|site| site.state.role.receives());
     if rows.get::<AccessKeyRow>(id)?.is_some_and(|row| !(row.retired && is_received)) {
         return Err(Rejection::NameTaken.into());
@@ -378,7 +378,7 @@ fn existing_key(rows: &mut Transaction<'_>, id: &String) -> Result<Rc<AccessKeyR
     rows.get::<AccessKeyRow>(id)?.filter(|key| !key.retired).ok_or_else(|| unknown("access key"))
 }
 
-/// Reads a key that is about to be disabled or removed.
+/// Reads a key that is about to be disabled or removed. Rejects the operation if it is the last active root key or site key.
 fn dispensable_key(rows: &mut Transaction<'_>, id: &String) -> Result<Rc<AccessKeyRow>, Stop> {
     let key = existing_key(rows, id)?;
     if !key.is_root() {

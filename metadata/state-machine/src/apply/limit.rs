@@ -43,7 +43,8 @@ pub(crate) fn set(
     identity::invalidate_principals(rows, context, id).map(|()| Outcome::Done)
 }
 
-/// Rejects a part from a user with a quota unless it counts against that user.
+/// Rejects a part that a user with a quota adds to another user's upload. It would count against that other user, and so bypass
+/// the quota.
 pub(crate) fn check_part_writer(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

@@ -11,9 +11,9 @@
 //! A member id is never reused. A node that loses its log has forgotten the votes and acknowledgements given under its
 //! id, so it rejoins under a new one. Promoting the new id replaces the old one.
 //!
-//! Raft's own membership decides who votes. These rows decide whose checkpoints count for garbage collection. A member
-//! is promoted here before it votes and stops voting before it is removed here, so the counted set always includes the
-//! real voters.
+//! Raft's own membership decides who votes. These rows decide whose checkpoints count for garbage collection. A member is
+//! promoted in the rows before Raft promotes it, and is removed from them only after Raft has removed it. The voters in the rows
+//! therefore always include the real voters.
 
 use cairn_core::NodeId;
 
@@ -130,7 +130,7 @@ pub(crate) fn add_member(rows: &mut Transaction<'_>, context: &Context<'_>, node
 pub(crate) fn promote(rows: &mut Transaction<'_>, voter: u64) -> Result<Outcome, Stop> {
     let row = rows.get::<VoterRow>(&voter)?.ok_or_else(|| unknown("member"))?;
     let Some(node) = row.node else {
-        // The bootstrap voter is a voter from the start.
+        // Only the bootstrap voter's row names no node, and that member is already a voter.
         return Ok(Outcome::Done);
     };
     let node_row = rows.require::<NodeRow>(&node)?;

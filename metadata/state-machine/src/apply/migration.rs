@@ -26,7 +26,7 @@ const CLEANED_KEYS_MAX: usize = 400;
 /// How many [`RemovedImportRow`]s one operation removes. They fit in the other half of its budget.
 const CLEANED_IMPORTS_MAX: usize = 100;
 
-/// How many earlier migrations a bucket's history tells apart. Beyond that, the oldest two count as one.
+/// How many periods of earlier migrations a bucket's history row lists. Beyond that, the oldest two are merged.
 const PERIODS_MAX: usize = 16;
 
 pub(crate) fn change(
@@ -87,7 +87,8 @@ pub(crate) fn change(
     }
     let migration = row.state.is_open().then_some(row.id);
     if bucket.migration != migration {
-        // Invalidate the writes that were authorized before the migration began: they did not look for their key at the source.
+        // When a migration begins, invalidate the writes that were authorized earlier: they did not check whether their key
+        // exists at the source.
         let access_changed = if migration.is_some() { Some(context.index) } else { bucket.access_changed };
         let id_prefix = match migration.filter(|_| row.keeps_ids == Some(true)) {
             Some(migration) => Some(IdPrefix::new(rows.require::<ClusterRow>(&())?.id, migration)),
@@ -180,7 +181,8 @@ pub(crate) fn check_outside(rows: &mut Transaction<'_>, bucket: BucketId, index:
     if periods.iter().any(|period| period.contains(index)) { Err(Rejection::Migrating.into()) } else { Ok(()) }
 }
 
-/// Set `keeps_failures` if no new copy pass runs, because a verification alone cannot tell why a key was not copied.
+/// Starts the verification again. Set `keeps_failures` if no new copy pass precedes it: the report then keeps the reasons why
+/// keys were not copied, which a verification cannot find out.
 fn restart_verification(
     rows: &mut Transaction<'_>,
     id: BucketId,

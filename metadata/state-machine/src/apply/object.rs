@@ -115,8 +115,8 @@ pub(crate) fn check(
     Ok(Outcome::Done)
 }
 
-/// Makes the key's current object like `wanted` with an ordinary write, change or delete. It never changes a lock, and
-/// restores no public grant that the bucket now blocks.
+/// For a rewind: makes the key's current object equal to `wanted`, by an ordinary write, attribute change or delete. It never
+/// changes an Object Lock, and restores no public grant that the bucket now blocks.
 pub(crate) fn revert(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -189,7 +189,6 @@ pub(crate) fn append(
         content::share(rows, content)?;
     }
     object.add_beneath(rows, context, row)?;
-    // A fork has no history while it is filled, so this writes no change row.
     object.check_quotas(rows, context, None)?;
     object.close(rows, context, Event::Copy, VersionSummary::of(source))?;
     totals.check(rows)
@@ -243,8 +242,8 @@ pub(crate) fn delete(
             capacity::admit_row(rows)?;
             object.recorder.admit(rows, context)?;
             let marker = object.add(rows, context, VersionKind::DeleteMarker, context.writer)?;
-            // A marker that hides an object is exempt from the quota, because deletes must work in a full bucket. The quota
-            // admitted each hidden object, so such markers at most double the count. That also holds in an atomic group.
+            // Check the quota only if the marker hides no object, because deletes must work in a full bucket. Each hidden object
+            // passed the quota, so the exempt markers can at most double the number of versions.
             if object.ledger.objects == object.before.objects {
                 quota::check_version(rows, bucket, object.quota, (&object.before, &object.ledger), None)?;
                 object.charges.check(rows)?;
@@ -255,7 +254,8 @@ pub(crate) fn delete(
             let row = object.choose(choice).map_or(Ok(None), |version| object.version(rows, version))?;
             check_conditions(rows, context, conditions, row.as_deref())?;
             let Some(row) = row else {
-                // The null version may still be only at the source of a migration, so record the delete anyway.
+                // Nothing was found here, but during a migration the version may still be at the source. Record the delete, so
+                // that the version is not imported later.
                 if let Some(changes) = object.key_changes.filter(|_| !matches!(choice, VersionChoice::Exactly(_))) {
                     capacity::admit_row(rows)?;
                     changes.close(rows, context, (bucket, key), true)?;
@@ -315,8 +315,8 @@ fn update_attributes(
     validate_attributes(attributes)?;
     let protects = attributes.lock.is_some_and(|lock| lock.is_much_stronger_than(old_lock, context.lock_time));
     if row != *before {
-        // With history or a feed, every change adds rows. When space is short, accept only a much stronger lock: few such changes
-        // can follow each other.
+        // With history or a feed, every change adds rows, so check the limits. A change that makes the lock much stronger is
+        // exempt: it protects data, and only a few such changes can follow each other.
         if !protects {
             object.recorder.admit(rows, context)?;
             if object.recorder.is_recording() {
@@ -366,7 +366,8 @@ pub(crate) fn set_retention(
     update_attributes(rows, context, version_ref, Event::Retention, |attributes, bucket_lock, row| {
         bucket_lock.ok_or(Rejection::ObjectLockNotEnabled)?;
         let lock = attributes.lock.unwrap_or_default();
-        // A retention period whose start date is still provisional counts as running, so it can be extended but has not expired.
+        // Two dates are needed: `has_ended` treats a retention period whose start is still provisional as running, and `held` has
+        // the corrected retain-until date with which the new one is compared.
         let has_ended =
             lock.corrected(row.modified, row.period_start(&clock)).allows_change(None, context.lock_time, None);
         let held = lock.corrected(row.modified, clock.corrected(row.modified, row.version.index));
@@ -461,7 +462,8 @@ impl<'k> ObjectUpdate<'k> {
         Ok(Some(VersionLock { retention: requested.retention.or(default), ..requested }))
     }
 
-    /// Skipped in an atomic group, which checks once at its end. `upload` is the multipart upload that the new version completes.
+    /// Checks the quotas of the bucket, account and user, except in an atomic group, which checks once at its end. `upload` is
+    /// the multipart upload that the new version completes.
     fn check_quotas(
         &self,
         rows: &mut Transaction<'_>,
@@ -472,7 +474,7 @@ impl<'k> ObjectUpdate<'k> {
             return Ok(());
         }
         quota::check_version(rows, self.bucket, self.quota, (&self.before, &self.ledger), upload)?;
-        // Completing an upload releases at least as much as it adds.
+        // Completing an upload cannot raise the usage of an account or user, because the parts were already counted.
         if upload.is_none() { self.charges.check(rows) } else { Ok(()) }
     }
 

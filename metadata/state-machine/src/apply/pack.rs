@@ -100,14 +100,14 @@ pub(crate) fn configure(
         return Err(malformed("the external backup has the only copy of the data in a remote storage class"));
     }
     let is_enabled = destination.is_some_and(|to| to.options().copies_data);
-    // Clear `locked_until` if the lock gets shorter. New files would not be locked until that date, so the renewal must not wait
-    // for it.
+    // Clear `locked_until` if the lock period gets shorter or the location changes. New files would be unlocked before that date,
+    // so the next renewal of the locks must not wait until then.
     let lock_seconds = destination.and_then(|to| to.options().lock_seconds);
     let stays_locked = is_same_place && lock_seconds.is_some() && lock_seconds >= previous_lock_seconds;
     let mut ledger = CopyLedgerRow { is_enabled, locked_until: before.locked_until.filter(|_| stays_locked), ..before };
     if is_enabled != before.is_enabled || !is_same_place {
-        // Keep a finished cut if the packs stay the same, because its point file may still be uploading. During a recovery they
-        // stay the same even if the location has another name.
+        // Keep a cut whose data is all uploaded if the packs stay the same, because the file that makes it a restore point may
+        // still be uploading. During a recovery the packs are the same even if the location has another name.
         let has_same_packs = is_same_place || recovery::is_unfinished(rows)?;
         ledger.cut.take_if(|cut| cut.pending_bytes > 0 || !has_same_packs);
         ledger.sweep = is_enabled.then_some(context.index);
@@ -124,7 +124,8 @@ pub(crate) fn start_sweep(rows: &mut Transaction<'_>, context: &Context<'_>) -> 
     if ledger.is_enabled { put_ledger(rows, CopyLedgerRow { sweep: Some(context.index), ..ledger }) } else { Ok(()) }
 }
 
-/// Rejects the operation if data was offloaded after the location was checked, because the check missed those packs.
+/// Rejects a change of the backup's settings if data became remote after the index `checked`. The caller has verified that the
+/// new settings keep all remote data safe, but only as of that index.
 pub(crate) fn require_no_offload_after(rows: &mut Transaction<'_>, checked: LogIndex) -> Result<(), Stop> {
     require(ledger(rows)?.last_offload <= Some(checked))
 }
@@ -310,7 +311,7 @@ fn copy(
 }
 
 /// Whether the version still exists and does not share its manifest. While its pack was uploaded, the version may have been
-/// copied or moved to another bucket. Its extents can then still have only one reference, so their counts are no proof.
+/// copied or moved to another bucket. The extents' reference counts do not show that, because a copy shares the whole manifest.
 fn is_sole_user(
     rows: &mut Transaction<'_>,
     bucket: BucketId,
@@ -322,7 +323,7 @@ fn is_sole_user(
     Ok(rows.require::<ManifestRow>(id)?.state == ManifestState::Referenced(1))
 }
 
-/// Returns whether any extent became remote.
+/// Frees the local data of the unshared `extents` that have their copy in `pack`. Returns whether any extent became remote.
 fn offload(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

@@ -17,7 +17,7 @@ use crate::rows::profile::{INSTANT_ACCESS_CLASSES, ProfileId, ProfileLedgerRow, 
 use crate::rows::stripe::StripeRow;
 use crate::rows::topology::DriveRow;
 
-/// Writers and planners keep all profiles in memory.
+/// The number of profiles is limited because writers and planners keep all of them in memory.
 const PROFILES_MAX: usize = 64;
 
 const CLASS_BYTES_MAX: usize = 64;
@@ -186,7 +186,7 @@ fn set_for_extent(
     must_exist(rows, profile)?;
     let row = rows.get::<ExtentRow>(&extent)?.ok_or(Rejection::Conflict)?;
     match row.place {
-        // The preceding `MoveExtent` was rejected because of a concurrent change.
+        // If the extent is not in `stripe`, the preceding `MoveExtent` was rejected because of a concurrent change.
         ExtentPlace::Stripe { stripe: current, .. } if current != stripe => return Err(Rejection::Conflict.into()),
         ExtentPlace::Inline { .. } | ExtentPlace::Remote => return Err(Rejection::Conflict.into()),
         ExtentPlace::Stripe { .. } => {}

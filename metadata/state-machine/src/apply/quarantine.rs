@@ -40,7 +40,8 @@ pub(crate) fn check(rows: &mut Transaction<'_>, write: WriteId) -> Result<(), St
     }
 }
 
-/// The proposer's session began after the rollback, so every session that was alive at the rollback point is older.
+/// Records that the proposer has found signs of a metadata rollback. Its own session began after the rollback, so only the
+/// sessions registered before it can have lost commits.
 pub(crate) fn suspect_rollback(rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Outcome, Stop> {
     let proposer = context.session.ok_or(Rejection::SessionEnded)?;
     let registered = rows.get::<SessionRow>(&proposer)?.ok_or(Rejection::SessionEnded)?.registered;
@@ -58,14 +59,14 @@ pub(crate) fn purge(rows: &mut Transaction<'_>, last: WriteId) -> Result<Outcome
     if rows.get::<SessionRow>(&last.session)?.is_some() {
         return Err(Rejection::Conflict.into());
     }
-    // The default row keeps every later write of an unknown session in quarantine.
+    // An unknown session gets the default row, under which its writes after `last` stay in quarantine.
     let row = rows.get::<EndedSessionRow>(&last.session)?.map_or_else(EndedSessionRow::default, |row| *row);
     let settled_below = row.settled_below.max(last.counter.saturating_add(1));
     remember(rows, last.session, EndedSessionRow { settled_below, ..row })?;
     Ok(Outcome::Done)
 }
 
-/// Writes the record of a session. A new record displaces the oldest one when the ring is full.
+/// Writes the record of an ended session. At most `ENDED_SESSIONS_MAX` are kept, so a new record can evict the oldest.
 fn remember(rows: &mut Transaction<'_>, session: SessionId, row: EndedSessionRow) -> Result<(), Stop> {
     if rows.get::<EndedSessionRow>(&session)?.is_none() {
         let state = state(rows)?;

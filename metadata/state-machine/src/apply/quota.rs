@@ -6,8 +6,8 @@
 //! rejected = the new usage exceeds both the quota and the old usage
 //! ```
 //!
-//! A bucket that is over a lowered quota therefore still accepts deletes and smaller replacements. Completing an upload
-//! only moves its parts from one term to the other, so it is never rejected.
+//! A bucket that is over a lowered quota therefore still accepts deletes and smaller replacements. Completing an upload only
+//! turns parts that are already counted into a version, so it is never rejected.
 //!
 //! [`USAGE_BYTES_MAX`] applies by the same rule, with or without a quota.
 //!

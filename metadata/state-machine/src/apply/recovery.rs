@@ -21,7 +21,7 @@ use crate::rows::cluster::ClusterRow;
 use crate::rows::recovery::RecoveryRow;
 use crate::rows::topology::{NodeRow, VoterRow};
 
-/// The caller then ends all sessions.
+/// Begins a new generation whose only voter is `start.node`. The caller must then end all sessions.
 pub(crate) fn begin(rows: &mut Transaction<'_>, context: &Context<'_>, start: &RecoveryStart) -> Result<Outcome, Stop> {
     if context.session.is_some() || start.source.len() > BACKUP_TEXT_BYTES_MAX {
         return Err(malformed("a recovery begins offline, with a short description"));
@@ -45,7 +45,7 @@ pub(crate) fn begin(rows: &mut Transaction<'_>, context: &Context<'_>, start: &R
     let cluster = rows.require::<ClusterRow>(&())?;
     rows.put(&(), ClusterRow { full: None, ..(*cluster).clone() })?;
     quarantine::record_rollback(rows, generation)?;
-    // Keep a hold, so that the old generation's backup stays restorable until the new generation has its own.
+    // Keep holding back garbage, so that the old generation's backup stays restorable until the new generation has its own.
     for target in BackupTarget::ALL {
         let Some(row) = rows.get::<BackupRow>(&target)?.filter(|row| row.enabled) else { continue };
         let hold = row.progress.hold.or(Some(start.recovered.index));

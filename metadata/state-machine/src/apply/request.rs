@@ -45,8 +45,8 @@ pub(crate) fn apply_proposal(
         Ok(Some(stored)) => return Ok(stored),
         Err(Stop::Rows(error)) => {
             rows.defer_if_busy(error)?;
-            // Rows are busy, so run the operations only to request the rows that they need. The window has not moved, so the slot
-            // must not be written.
+            // The session's rows are not cached, so this attempt will be discarded. Run the operations only to find the rows that
+            // they need, and do not store their outcomes, because the request was not checked against the window.
             return apply_all(rows, context, proposal);
         }
         Err(Stop::Rejected(rejection)) => return Ok(reject_all(proposal, &rejection)),
@@ -118,8 +118,8 @@ pub fn store(rows: &mut Transaction<'_>, request: RequestId, outcomes: &mut [Out
         for outcome in outcomes.iter_mut() {
             match outcome {
                 Outcome::Rejected(rejection) => *rejection = Rejection::TooLarge,
-                // Drop the imported id, which may be long. No other outcome has one, and a gateway proposes such changes one at a
-                // time.
+                // Drop the foreign id, because an imported one can be long. In practice no client loses an id this way: a gateway
+                // proposes attribute changes one at a time, so their outcomes fit.
                 Outcome::AttributesUpdated { foreign_id, .. } => *foreign_id = None,
                 _ => {}
             }

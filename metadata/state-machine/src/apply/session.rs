@@ -47,7 +47,7 @@ pub(crate) fn register(
         registered: context.index,
         renewed: context.index,
         write_watermark: 0,
-        // The session cannot read before its registration has been applied.
+        // The session opens no view before its registration is applied, so it never reads at a lower index.
         read_watermark: context.index,
         completed_below: 0,
     };
@@ -92,8 +92,8 @@ pub(crate) fn end(
     for key in rows.keys::<SlotRow>(&prefix(Table::Slot, id), slots_max)? {
         rows.remove_at::<SlotRow>(&key)?;
     }
-    // An ended session cannot commit, so these rows are obsolete. Some remain only if the session dropped over a
-    // thousand stripes between two renewals, and they are harmless.
+    // Delete the session's spent-write rows, which are obsolete now that it cannot commit. Some are left over only if it dropped
+    // more than `SPENT_BATCH_MAX` stripes since its last renewal, and those are harmless.
     drop_spent(rows, id, u64::MAX, SPENT_BATCH_MAX)?;
     for lease in [Lease::Repair, Lease::Events] {
         if rows.get::<LeaseRow>(&lease)?.is_some_and(|row| row.holder == id) {
@@ -126,7 +126,6 @@ pub(crate) fn check_lease(rows: &mut Transaction<'_>, context: &Context<'_>, lea
     if is_held { Ok(()) } else { Err(Rejection::LeaseHeld.into()) }
 }
 
-/// Rejects the operation if the session has ended.
 pub(crate) fn check_alive(rows: &mut Transaction<'_>, id: SessionId) -> Result<(), Stop> {
     rows.get::<SessionRow>(&id)?.map(|_| ()).ok_or_else(|| Rejection::SessionEnded.into())
 }

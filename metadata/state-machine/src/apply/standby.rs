@@ -104,7 +104,8 @@ fn pair(rows: &mut Transaction<'_>, context: &Context<'_>, new: Site, peer: &Pee
     store(rows, Site { settings_changed: context.index, ..new })
 }
 
-/// Starts to track a bucket for the other site. Does nothing unless the site is paired and the bucket is complete.
+/// Starts to record a bucket's changes for the other site. Does nothing if the site is not paired, or if the bucket is a fork
+/// that is still being filled.
 pub(super) fn track(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
     let Some(site) = site(rows)?.filter(|site| site.pairing == Pairing::Paired) else { return Ok(()) };
     if rows.get::<BucketRow>(&bucket)?.is_none_or(|row| row.filling.is_some()) {
@@ -140,7 +141,8 @@ pub(super) fn update_tracking(
     rows.put(&bucket, HistoryRow { tracking: Some(tracking), ..(*history).clone() })
 }
 
-/// An unpaired site does not read the history row, so that entries of state machine version 11 use the same budget as before.
+/// What the bucket records for the other site. Without a pairing this skips the history row, so that entries of state machine
+/// version 11 use the same budget as before.
 pub(super) fn tracking(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<Option<Tracking>, Stop> {
     if site(rows)?.is_none() {
         return Ok(None);
@@ -148,8 +150,8 @@ pub(super) fn tracking(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<O
     Ok(rows.get::<HistoryRow>(&bucket)?.and_then(|history| history.tracking))
 }
 
-/// Rejects the removal of a snapshot of unsent writes while it keeps versions under a compliance lock, or while the current round
-/// may still need it for that.
+/// Rejects removing the writes that this site accepted as a primary but never sent, which a snapshot keeps. They must stay while
+/// any has a compliance lock, and while the current round may still find such a lock.
 pub(super) fn check_unsent_unlocked(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

@@ -9,8 +9,8 @@
 //!                    dropped: the chunks become garbage and the writes are marked as spent
 //! ```
 //!
-//! All stripes of a proposal are validated before the first one is created. If one must be placed again, the others are
-//! not created and dropped, so the proposal can be retried with only the affected positions changed.
+//! All stripes of a proposal are validated before the first one is created. If one is invalid, for example because a drive is no
+//! longer active, none is created. Otherwise the valid ones would be dropped as empty, and a retry could not reuse their chunks.
 
 use std::collections::BTreeSet;
 
@@ -122,7 +122,7 @@ fn validate(
     if inactive.is_empty() { Ok(()) } else { Err(Rejection::DriveNotActive { positions: inactive }.into()) }
 }
 
-/// Checks that the write's session may commit it and that it is not spent.
+/// Checks that the write's session may still commit it, and that it is not spent: its chunks have not become garbage.
 fn check_unspent(rows: &mut Transaction<'_>, write: WriteId) -> Result<(), Stop> {
     check_write(rows, write)?;
     match rows.get::<SpentWriteRow>(&write)? {

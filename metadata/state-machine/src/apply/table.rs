@@ -80,7 +80,8 @@ impl<R: Row> TableRows<R> {
             .take_while(move |(key, _)| key.starts_with(prefix))
     }
 
-    /// Most tables are unused in an entry. Skipping them keeps their monomorphized code out of the instruction cache.
+    /// Whether the entry has touched this table. Callers skip the many unused tables, which keeps their code out of the
+    /// instruction cache.
     pub(crate) fn is_used(&self) -> bool {
         !self.entries.is_empty()
     }
@@ -89,12 +90,10 @@ impl<R: Row> TableRows<R> {
         self.entries.contains_key(key)
     }
 
-    /// Commits the writes of the current operation.
     pub(crate) fn commit(&mut self) {
         self.undo.clear();
     }
 
-    /// Undoes the writes of the current operation.
     pub(crate) fn roll_back(&mut self) {
         while let Some((key, before)) = self.undo.pop() {
             match before {

@@ -31,7 +31,8 @@ pub(crate) fn prune(
     }
     let before = rows.get::<PruneRow>(&bucket)?.as_deref().cloned();
     let is_running = before.as_ref().is_some_and(|row| row.state == PruneState::Running);
-    // Do not prune during a copy pass that deletes: it would find the pruned keys missing, and delete their copies.
+    // Pruning must not start during a copy pass that deletes the keys which the source lacks. That pass would take the pruned
+    // keys for deleted ones, and delete their copies.
     let is_deleting = migration.deletes && migration.state == MigrationState::Copying;
     let is_cancelled = matches!(migration.state, MigrationState::Cancelling | MigrationState::Cancelled);
     let (state, progress) = match (change, before) {
@@ -59,7 +60,7 @@ pub(crate) fn prune(
     rows.put(&bucket, PruneRow { state, step: context.version(), progress }).map(|()| Outcome::Done)
 }
 
-/// Must be called before the row of a migration is replaced or removed.
+/// Removes the bucket's pruning progress. Call it before the migration's row is replaced or removed.
 pub(crate) fn forget_pruning(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<(), Stop> {
     let has_files = rows.get::<MigrationRow>(&bucket)?.is_some_and(|row| row.settings.files.is_some());
     if has_files { rows.remove::<PruneRow>(&bucket) } else { Ok(()) }

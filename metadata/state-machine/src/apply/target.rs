@@ -73,7 +73,8 @@ pub(crate) fn acquire(
     bucket: &BucketRow,
     kinds: &[TargetKind],
 ) -> Result<(), Stop> {
-    // A standby skips the bucket check: a received rule may predate the target's restriction to other buckets.
+    // On a standby, do not check that the target admits the bucket. The primary may have accepted the rule before the target was
+    // restricted to other buckets.
     let is_received = standby::site(rows)?.is_some_and(|site| site.state.role.receives());
     let is_usable = |row: &TargetRow| kinds.contains(&row.kind) && (is_received || row.admits_bucket(bucket));
     let Some(row) = rows.get::<TargetRow>(name)?.filter(|row| is_usable(row)) else {

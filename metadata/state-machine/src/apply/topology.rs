@@ -12,7 +12,8 @@
 //! chunks that were rebuilt elsewhere or collected in the meantime are orphans, and the reconciliation scan condemns
 //! them.
 //!
-//! `Removed` is final. It cannot be reached directly from `Active`, so no writer is still using the drive.
+//! `Removed` is final. It cannot be reached directly from `Active`, so a drive has stopped accepting new chunks before it is
+//! removed.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -174,7 +175,7 @@ pub(crate) fn move_drive(
     Ok(Outcome::Done)
 }
 
-/// Changes names only: nothing that placement or repair depends on.
+/// Updates a node's address and name, and the paths of its drives. Placement and repair depend on none of these.
 pub(crate) fn set_location(
     rows: &mut Transaction<'_>,
     Location { node, address, drives, name }: &Location,

@@ -64,7 +64,7 @@ use crate::source::{RowError, RowSource};
 pub enum Stop {
     /// The operation is rolled back and its proposer gets the rejection.
     Rejected(Rejection),
-    /// The entry fails.
+    /// Rows could not be read, so the whole entry fails.
     Rows(RowError),
 }
 
@@ -237,7 +237,7 @@ pub struct Transaction<'a> {
     bytes: usize,
     /// A reusable key buffer. Most lookups hit the cache and need no allocation.
     key: Vec<u8>,
-    /// The first [`RowError::Busy`]. Once it is set, the transaction has no result.
+    /// The first [`RowError::Busy`]. Once it is set, the entry runs on only to find further reads, and its effects are discarded.
     busy: Option<RowError>,
 }
 
@@ -359,8 +359,8 @@ impl<'a> Transaction<'a> {
         self.first_from(prefix, prefix, limit)
     }
 
-    /// Like [`Self::first`], starting at `from`. A scan steps over each deleted row after its start, so a caller that
-    /// deletes rows in order should pass its position.
+    /// Like [`Self::first`], starting at `from`. A scan must step over the tombstones of deleted rows, so a caller that deletes
+    /// rows in order should pass the position that it has reached.
     pub(crate) fn first_from<R: Tabled>(
         &mut self,
         prefix: &[u8],
@@ -372,7 +372,7 @@ impl<'a> Transaction<'a> {
             self.count(1, value.len())?;
             R::of_mut(&mut self.tables).cache(key, Some(row), self.operation);
         }
-        // Every base row that could be in the result is now cached.
+        // The rows read from the base are now cached together with the entry's own changes, so build the result from the cache.
         let page: Vec<(Bytes, Rc<R>)> = R::of(&self.tables)
             .cached(prefix, from)
             .filter_map(|(key, entry)| Some((key.clone(), entry.row.clone()?)))

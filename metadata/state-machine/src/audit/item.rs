@@ -8,7 +8,7 @@ use crate::row::Row;
 use crate::rows::foreign_id::{ForeignIdKey, ForeignIdRow};
 use crate::rows::manifest::ManifestId;
 
-/// A count that is stored in the row of the counted entity.
+/// Identifies one count that the audit verifies, such as the number of references to an extent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
     Extent(ExtentId),

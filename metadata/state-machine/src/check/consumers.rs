@@ -63,7 +63,8 @@ pub(super) fn consumers_match_configurations(rows: &Loaded, violations: &mut Vec
     }
 }
 
-/// Each bucket's history row has the lowest cursor of its consumers. The recording and trimming of changes depend on that.
+/// Each bucket's history row has the lowest cursor of its consumers, which decides whether changes are recorded and which are
+/// trimmed.
 pub(super) fn consumers_hold_their_changes(rows: &Loaded, violations: &mut Vec<String>) {
     let mut lowest = BTreeMap::new();
     for ((bucket, _), row) in &rows.consumers {

@@ -1,5 +1,6 @@
-//! Applies entries to a copy of the rows in which one kind of number has been raised to its limit, which a test cannot reach by
-//! operations. The ledgers then no longer balance, so only the properties that do not depend on that are asserted.
+//! Tests for overflows: applies entries to a copy of the rows in which one kind of number has been raised close to its limit,
+//! which operations alone would take too long to reach. The ledgers of that copy do not balance, so the usual checkers are not
+//! run.
 
 use cairn_core::{LogIndex, WallTime};
 
@@ -88,7 +89,7 @@ fn edit<R: Row>(rows: &mut MapRows, change: impl Fn(&mut R)) -> Result<(), RowEr
 }
 
 fn raise_uploads_and_history(rows: &mut MapRows, bytes: u64) -> Result<(), RowError> {
-    // Count one more upload, to account for the added bytes.
+    // Also count one more upload, which owns the added bytes. Otherwise they would remain after the last real upload has ended.
     edit(rows, |row: &mut BucketUploadsRow| *row = BucketUploadsRow { uploads: row.uploads + 1, bytes, ..*row })?;
     edit(rows, |row: &mut HistoryUsageRow| row.bytes = bytes)?;
     edit(rows, |row: &mut HistoryRow| [row.past_bytes, row.change_bytes] = [bytes; 2])

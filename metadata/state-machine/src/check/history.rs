@@ -41,7 +41,8 @@ pub(super) fn history_usage_balances(rows: &Loaded, violations: &mut Vec<String>
     compare(&counted, &rows.history_usage, violations);
 }
 
-/// History belongs to a bucket, to a deleted bucket, or is switched off and waits for its rows and consumers to be removed.
+/// Each history row belongs to an existing or a deleted bucket. The exception is history that is switched off, whose row remains
+/// until its past rows, change rows and consumers are removed.
 pub(super) fn history_has_a_bucket(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, history) in &rows.histories {
         let (bucket, is_deleted) = (rows.buckets.get(id), rows.deleted_buckets.contains_key(id));
@@ -61,7 +62,8 @@ pub(super) fn history_has_a_bucket(rows: &Loaded, violations: &mut Vec<String>) 
     }
 }
 
-/// A bucket tracked for a paired site has history. During a round, that history keeps the state that clients see readable.
+/// A bucket that is tracked for a paired site has history. During a round, clients see the bucket as it was when the round began,
+/// so that index must not have expired.
 pub(super) fn rounds_keep_their_index(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         let tracked = rows.histories.get(id).and_then(|history| Some((history, history.tracking?)));
@@ -82,7 +84,8 @@ pub(super) fn snapshots_have_one_name(rows: &Loaded, violations: &mut Vec<String
     violations.extend(snapshots.symmetric_difference(&names).map(|it| format!("{it:?} has only one of its two rows")));
 }
 
-/// Only running rewinds and forks pin indexes, and all of them do. A bucket is `filling` exactly while its fork job runs.
+/// The pinned indexes are exactly those that the running rewinds and forks need. A bucket is `filling` exactly while its fork
+/// runs.
 pub(super) fn jobs_hold_their_pins(rows: &Loaded, violations: &mut Vec<String>) {
     let (mut needed, mut forks) = (BTreeSet::new(), BTreeSet::new());
     for (id, job) in &rows.jobs {
@@ -102,7 +105,7 @@ pub(super) fn jobs_hold_their_pins(rows: &Loaded, violations: &mut Vec<String>) 
     }
 }
 
-/// At most one row with a given key of a version table is visible at any position.
+/// The past and live rows that share a key in a version table are valid during intervals that do not overlap.
 pub(super) fn past_rows_do_not_overlap(rows: &Loaded, violations: &mut Vec<String>) {
     let mut previous = None;
     // Past rows with the same key are adjacent and in time order, so each is compared only with the previous row.

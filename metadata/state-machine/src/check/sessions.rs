@@ -3,8 +3,8 @@
 use super::Loaded;
 use crate::rows::session::SESSION_SLOTS;
 
-/// Leases and slots belong to live sessions, slots hold numbers within the window, and no stripe consists entirely of a
-/// spent write.
+/// Checks that leases and deduplication slots belong to live sessions, that each slot's request number is within its session's
+/// window, and that no stripe has all its chunks from a spent write (one that became garbage).
 pub(super) fn session_state_is_consistent(rows: &Loaded, violations: &mut Vec<String>) {
     for lease in &rows.leases {
         if !rows.sessions.contains_key(&lease.holder) {
@@ -23,7 +23,7 @@ pub(super) fn session_state_is_consistent(rows: &Loaded, violations: &mut Vec<St
             violations.push(format!("slot {slot} of {session:?} holds request {}", row.number));
         }
     }
-    // Spent writes of ended sessions may remain, so only their stripes are checked.
+    // A spent write's row may outlive its session, so check only that the write's stripe no longer exists.
     for write in rows.spent.keys() {
         if rows.stripes.contains_key(&cairn_core::StripeId(*write))
             && rows.stripes[&cairn_core::StripeId(*write)].positions.iter().all(|placed| placed.write == *write)
@@ -33,7 +33,7 @@ pub(super) fn session_state_is_consistent(rows: &Loaded, violations: &mut Vec<St
     }
 }
 
-/// Each record of an ended session has exactly one slot in the ring, which bounds their number.
+/// Each ended session's record has exactly one slot in a fixed-size ring buffer, which bounds the number of records.
 pub(super) fn ended_sessions_are_bounded(rows: &Loaded, violations: &mut Vec<String>) {
     let mut in_slots: Vec<_> = rows.ended_session_slots.values().map(|slot| slot.session).collect();
     in_slots.sort_unstable();

@@ -42,7 +42,7 @@ pub(super) fn parts_have_an_upload(rows: &Loaded, violations: &mut Vec<String>) 
     }
 }
 
-/// Each upload counts its parts, each bucket its uploads.
+/// The ledger of each upload must match its parts, and the upload ledger of each bucket must match its uploads.
 pub(super) fn upload_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut uploads: BTreeMap<UploadId, UploadLedgerRow> =
         rows.uploads.keys().map(|(_, _, upload)| (*upload, UploadLedgerRow::default())).collect();
@@ -60,7 +60,7 @@ pub(super) fn upload_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>
         ledger.bytes += uploads.get(upload).map_or(0, |ledger| ledger.bytes);
         ledger.parts += uploads.get(upload).map_or(0, |ledger| u64::from(ledger.parts));
     }
-    // `replaced` is not a counter.
+    // `replaced` cannot be recomputed from the parts, so leave it out of the comparison.
     let counts =
         |(upload, ledger): (&UploadId, &UploadLedgerRow)| (*upload, UploadLedgerRow { replaced: None, ..*ledger });
     super::ledgers::compare(&uploads, &rows.upload_ledgers.iter().map(counts).collect(), violations);

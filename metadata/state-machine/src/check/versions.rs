@@ -52,7 +52,7 @@ pub(super) fn newest_is_newest(rows: &Loaded, violations: &mut Vec<String>) {
     }
 }
 
-/// A key has at most one null version, and the newest row points to it if it is an older one.
+/// A key has at most one null version. If that is an older version, `older_null` in the newest row names it.
 pub(super) fn one_null_version_per_key(rows: &Loaded, violations: &mut Vec<String>) {
     let mut older_nulls = BTreeMap::new();
     for ((bucket, key, version), older) in &rows.older {

@@ -39,11 +39,13 @@ pub enum BackupChange {
         configured: LogIndex,
         #[n(1)]
         token: u64,
-        /// The tokens of the newest claim files in the external backup. The row keeps them, however many later claims fail.
+        /// The tokens of the newest claim files in the external backup. These are not evicted when the row's list of tokens is
+        /// full, so a series of failed claims cannot push them out.
         #[n(2)]
         follows: Vec<u64>,
     },
-    /// Starts a timeline above all that exist at the external backup's location. Rejected if the settings have changed.
+    /// Takes the external backup over from another copy of the cluster. `timeline` must exceed every timeline that exists at the
+    /// backup's location. Rejected if the settings have changed since `configured`.
     #[n(6)]
     TakeOver {
         #[n(0)]
@@ -59,8 +61,8 @@ pub enum BackupChange {
         #[n(1)]
         change: PackChange,
     },
-    /// Like `SetExternal`, but rejected if data moved to a remote storage class after this index, at which the settings were
-    /// checked.
+    /// Like `SetExternal`. The index is the one at which the proposer validated the new settings; the operation is rejected if
+    /// data has moved to a remote storage class since then.
     #[n(8)]
     ReplaceExternal(#[n(0)] BackupDestination, #[n(1)] LogIndex),
     /// Sets a bucket's backup state. `HoldsBackup` is ignored if an operator has already chosen a state.
@@ -83,7 +85,7 @@ pub struct RecoveryStart {
     pub source: String,
     #[n(3)]
     pub began: WallTime,
-    /// `None` before version 12.
+    /// Whether this recovery is a drill. `None` before state machine version 12.
     #[n(4)]
     pub drill: Option<bool>,
 }

@@ -7,7 +7,8 @@ use crate::rows::consumer::{ConsumerRow, Difference, FailureRow, ReplicaUpload};
 use crate::rows::replica_marker::{MarkerToken, Witness};
 use crate::rows::target::TargetRow;
 
-/// The most entries of [`ConsumerProgress::failed`] and [`ConsumerProgress::succeeded`] together, and of [`ComparisonStep::differences`].
+/// Limit on the combined length of [`ConsumerProgress::failed`] and [`ConsumerProgress::succeeded`], and on the length of
+/// [`ComparisonStep::differences`].
 pub const PROGRESS_KEYS_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -32,7 +33,8 @@ pub enum ConsumerChange {
     /// Removes the failures, and acknowledges the gaps. Also removes the consumer of a deleted bucket, with its undelivered events.
     #[n(1)]
     Clear,
-    /// Asks a replication worker to resend the failed keys. If some failures have no row, it also starts a comparison.
+    /// Asks a replication worker to resend the failed keys. If more keys failed than could be recorded in rows, this also starts
+    /// a comparison with the replica to find the rest.
     #[n(2)]
     RetryFailures,
     /// Starts a deep comparison. Rejected with `ComparisonRunning` while a comparison that repairs is running.
@@ -49,7 +51,7 @@ pub enum ConsumerChange {
     FoundMarker {
         #[n(0)]
         token: Option<MarkerToken>,
-        /// Accepts any token, because the replica is compared anyway.
+        /// If set, an unexpected token does not count as a gap, because the replica will be compared anyway.
         #[n(1)]
         is_explained: bool,
     },
@@ -59,7 +61,7 @@ pub enum ConsumerChange {
     /// Accepted only from [`ConsumerRow::worker`].
     #[n(7)]
     SetWitnesses(#[n(0)] Vec<Witness>),
-    /// The worker has found that the target lacks a witness, an object that it had received. This counts as a gap.
+    /// The target has lost one of the sample objects (witnesses) that it had received. This counts as a gap.
     #[n(8)]
     LostWitness,
     /// Like `Compare`, but compares only the object listings where that is safe.
@@ -103,7 +105,7 @@ pub struct ConsumerProgress {
     /// `None` clears the error.
     #[n(8)]
     pub error: Option<String>,
-    /// The [`ConsumerRow::retry`] that is done.
+    /// The value of [`ConsumerRow::retry`] if the worker has completed that retry request.
     #[n(9)]
     pub retried: Option<VersionId>,
     #[n(10)]
@@ -129,7 +131,7 @@ impl ConsumerProgress {
     }
 }
 
-/// Ignored if another comparison has replaced this one.
+/// The progress of a comparison with the replica. Ignored unless `id` is still the current comparison.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct ComparisonStep {

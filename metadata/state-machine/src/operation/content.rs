@@ -62,7 +62,7 @@ pub enum NewContent {
         /// longer ones.
         #[n(3)]
         range: Option<ByteRange>,
-        /// A readable index at which the version is looked up, instead of now.
+        /// If set, the version is looked up in the bucket's history at this index, which must still be readable.
         #[n(4)]
         at: Option<LogIndex>,
     },

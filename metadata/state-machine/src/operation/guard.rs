@@ -58,7 +58,7 @@ impl ObjectGuard {
     }
 }
 
-/// A delete marker counts as an absent object.
+/// Hashes the ACL and, with `with_tags`, the tags. A delete marker hashes like an absent object.
 fn digest(row: Option<&ObjectRow>, with_tags: bool) -> [u8; 32] {
     let attributes = row.and_then(ObjectRow::object).map(|(attributes, _)| attributes);
     let relevant = attributes.map(|attributes| (&attributes.acl, attributes.tags.as_ref().filter(|_| with_tags)));

@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 use crate::rows::commit_token::CommitToken;
 use crate::rows::history::HistorySettings;
 
-/// The most members of an atomic group: 100 changes, and a check of the source of each.
+/// Limit on the operations in an atomic group: 100 changes, each with a check of its source object.
 pub const GROUP_MEMBERS_MAX: usize = 200;
 
 /// Makes the next operations of the proposal succeed or fail together (invariant 25).
@@ -29,7 +29,7 @@ pub struct Atomic {
     pub token: Option<CommitToken>,
 }
 
-/// An `administrator` field says that the caller may weaken the protection of history. The gateway checks that permission.
+/// In each variant, `administrator` is set if the gateway found that the caller may weaken the protection of history.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum HistoryChange {
     /// Replaces the settings by compare-and-set, also those of a deleted bucket. `None` switches history off, which is rejected
@@ -51,7 +51,7 @@ pub enum HistoryChange {
     CreateSnapshot {
         #[n(0)]
         name: String,
-        /// A readable index, or `None` for that of this entry.
+        /// A readable index of the bucket's history. `None` means the index of the entry that carries this operation.
         #[n(1)]
         index: Option<LogIndex>,
         #[n(2)]
@@ -69,7 +69,7 @@ pub enum HistoryChange {
         #[n(1)]
         administrator: bool,
     },
-    /// Takes the snapshot that undoes the rewind, and creates the job. The outcome is `JobStarted`.
+    /// Creates a rewind job, and a snapshot with which the rewind can be undone. The outcome is `JobStarted`.
     #[n(4)]
     StartRewind {
         #[n(0)]
@@ -84,7 +84,7 @@ pub enum HistoryChange {
     Fork {
         #[n(0)]
         name: BucketName,
-        /// A readable index, or `None` for that of this entry.
+        /// A readable index of the bucket's history. `None` means the index of the entry that carries this operation.
         #[n(1)]
         index: Option<LogIndex>,
         #[n(2)]
@@ -133,8 +133,8 @@ pub enum HistoryChange {
         #[n(2)]
         version: VersionId,
     },
-    /// Ends a step of a rewind or fork. Put it last in the proposal that has the step's other operations, so that all are
-    /// rejected alike: with `Conflict` if the step is over, and with `InsufficientCapacity` if the job must wait for space.
+    /// Ends a step of a rewind or fork. It must be the last operation of the step's proposal. All operations of a step get the
+    /// same rejection: `Conflict` if the step is over, or `InsufficientCapacity` if the job must wait for space.
     #[n(12)]
     AdvanceJob {
         #[n(0)]

@@ -48,10 +48,10 @@ pub enum IdentityChange {
     /// Sets the time at which a key was last used. Succeeds if the key no longer exists.
     #[n(7)]
     RecordKeyUse(#[n(0)] String),
-    /// Like [`Self::RemoveKey`], but leaves a tombstone.
+    /// Like [`Self::RemoveKey`], but leaves a tombstone, so that a server does not add the key again from its environment.
     #[n(8)]
     RetireKey(#[n(0)] String),
-    /// Ends a console login or uses up a login link. Rejected with `Conflict` if that may have happened before.
+    /// Logs out a console login or marks a login link as used. Rejected with `Conflict` if it may already be revoked.
     #[n(9)]
     RevokeLogin(#[n(0)] LoginId),
 }

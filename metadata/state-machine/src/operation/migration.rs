@@ -27,7 +27,7 @@ pub enum MigrationChange {
         #[n(3)]
         is_complete: bool,
     },
-    /// Verifies a verified migration again, after another copy pass if `copy` is set.
+    /// Repeats the verification of a migration that was already verified. With `copy`, another copy pass runs first.
     #[n(2)]
     Repeat {
         #[n(0)]
@@ -90,8 +90,8 @@ impl core::fmt::Display for MigrationChange {
 
 /// Turns a `PutObject`, `CompleteUpload` or `DeleteObject` into the import of a change from the source.
 ///
-/// The version gets no default retention. The operation is rejected with `Conflict` if its place is taken or a client's change
-/// takes precedence, so that any number of importers may race.
+/// The bucket's default retention is not applied to the version. The operation is rejected with `Conflict` if `place` is already
+/// filled or a client's change takes precedence, so concurrent importers are safe.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Import {
     /// The id of the bucket's migration.

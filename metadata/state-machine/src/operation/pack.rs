@@ -5,7 +5,7 @@ use minicbor::{Decode, Encode};
 
 use crate::rows::pack::PackFile;
 
-/// The most extents in one [`PackChange`]. The budget of an operation suffices to drop a stripe for each.
+/// Limit on the extents in one [`PackChange`], so that it stays within an operation's limits even if each drops a stripe.
 pub const PACK_CHANGE_EXTENTS_MAX: usize = 16;
 
 /// Extents that no longer exist, or to which a change no longer applies, are skipped.
@@ -21,12 +21,12 @@ pub enum PackChange {
     /// Gives up an unfinished cut.
     #[n(1)]
     Abandon,
-    /// Moves extents to the end of the queue, which makes their cut incomplete. Deleted extents that were kept for the cut are
-    /// freed instead. If the backup of data is disabled, the extents all leave the queue.
+    /// Moves extents to the end of the upload queue, so the current cut lacks them and is incomplete. Extents that were deleted
+    /// and kept only for the cut are freed. If the backup of data is disabled, all are removed from the queue.
     #[n(2)]
     Defer(#[n(0)] Vec<ExtentId>),
-    /// Adds a pack whose upload the location has acknowledged. If `timeline` is `None`, the pack was instead found at the
-    /// location, and its writer can no longer commit it.
+    /// Adds a pack that was uploaded to the external backup. If `timeline` is `None`, the pack was not uploaded by the proposer
+    /// but discovered in the backup, and the session that wrote it can no longer commit it.
     #[n(3)]
     Add {
         #[n(0)]
@@ -58,8 +58,8 @@ pub enum PackChange {
     EndSweep(#[n(0)] LogIndex),
     #[n(9)]
     SetLockedUntil(#[n(0)] WallTime),
-    /// Files are missing at the backup location. The shipper lists the location again and replaces them, and the uploader
-    /// compares the packs.
+    /// Records that files are missing from the external backup. Earlier restore points no longer count as complete, the files are
+    /// written again, and all packs are checked before the next cut.
     #[n(10)]
     MetadataLost,
     /// Takes extents of excluded buckets out of the backup's upload queue. The cut still counts as complete without them.
@@ -68,7 +68,7 @@ pub enum PackChange {
 }
 
 impl PackChange {
-    /// Whether it needs neither a backup nor a new restore point.
+    /// Whether the change can be committed without making the backup or its restore point out of date.
     pub(super) fn is_routine(&self) -> bool {
         matches!(self, Self::Remove(_) | Self::SetLockedUntil(_))
     }

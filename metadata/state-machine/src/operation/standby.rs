@@ -36,7 +36,7 @@ pub enum StandbyChange {
     Role(#[n(0)] Option<Fence>, #[n(1)] RoleEvent),
     #[n(3)]
     SetTokens(#[n(0)] Fence, #[n(1)] Tokens),
-    /// The hold never moves back.
+    /// Records that the standby has every change up to this index. The recorded index never decreases.
     #[n(4)]
     Hold(#[n(0)] Fence, #[n(1)] LogIndex),
     /// Gives a bucket history, if it has none, and a [`Tracking`](crate::rows::standby::Tracking).
@@ -82,7 +82,7 @@ pub struct RoundChange {
     pub attempt: u64,
     #[n(2)]
     pub step: RoundStep,
-    /// Those of the step's extents that this site may not have yet. They keep the primary's ids.
+    /// The extents that the step references and this site may not have yet. They keep the primary's ids.
     #[n(3)]
     pub extents: Vec<NewExtent>,
     #[n(4)]
@@ -91,8 +91,8 @@ pub struct RoundChange {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum RoundStep {
-    /// Begins the next attempt from this base. If the bucket may have unsent writes, a snapshot keeps them. The string is the
-    /// date for the snapshot's name.
+    /// Begins a new attempt at a round, from a state that both sites had in common. If the bucket may have writes that the other
+    /// site lacks, a snapshot keeps them. The string is the date for the snapshot's name.
     #[n(0)]
     Begin(#[n(0)] Option<Base>, #[n(1)] String),
     /// Adds a version as the key's newest. If a position is given, the version there has the same id and is replaced.
@@ -134,7 +134,7 @@ impl Piece {
     }
 }
 
-/// A version without its positions in the log.
+/// A version as it is sent to the other site: without log positions, which differ between the sites.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct SentVersion {
     /// `None` for the null version.

@@ -36,7 +36,7 @@ pub struct AccessKeyRow {
     /// Updated at most once an hour.
     #[n(9)]
     pub last_used: Option<WallTime>,
-    /// A tombstone of a removed root key: disabled, without a link, and not listed. Without the tombstone, a server that still
+    /// Marks the tombstone of a removed root key, which is disabled and not listed. Without the tombstone, a server that still
     /// has the key in its environment would add the key again.
     #[n(10)]
     pub retired: bool,

@@ -1,4 +1,5 @@
-//! Where alerts are sent, and when a protection counts as lapsed (ADR 0147). The state machine interprets neither.
+//! Alert destinations, and the thresholds after which a protection of the data counts as lapsed (ADR 0147). The state machine
+//! only stores them.
 
 use std::collections::BTreeMap;
 

@@ -14,7 +14,7 @@ use crate::rows::history::DeletedBucketRow;
 use crate::rows::object::ExtentRange;
 use crate::source::{RowError, RowSource};
 
-/// The bucket that a stripe's table of contents gives for a backup file. No bucket is created at log index 0.
+/// The bucket id under which a stripe's table of contents lists backup files. No real bucket has id 0.
 pub const BACKUP_BUCKET: BucketId = BucketId(0);
 
 /// The maximum length of a URL, a file name or a failure message.
@@ -129,10 +129,11 @@ pub struct KeptPoints {
     pub oldest: Option<LogIndex>,
     #[n(2)]
     pub newest_complete: Option<LogPoint>,
-    /// The newest cut whose restore point file was written, or never will be.
+    /// The newest cut that no longer awaits its restore point file: the file was written, or never will be.
     #[n(3)]
     pub published: LogIndex,
-    /// Whether the location also has another timeline, which may need any pack that the current timeline did not write.
+    /// Whether the backup's location also holds another timeline (a diverged history of the cluster). That timeline may need any
+    /// pack that the current one did not write.
     #[n(4)]
     pub has_other_timeline: bool,
 }
@@ -209,8 +210,8 @@ pub struct BackupProgress {
 }
 
 impl BackupProgress {
-    /// Whether another copy of the cluster has taken the location. This state lasts until `cairn backup take-over`, because the
-    /// evidence may be purged from the log.
+    /// Whether another copy of the cluster has taken over the backup's location. This lasts until `cairn backup take-over` and is
+    /// not checked again, because the log entries that prove it may have been purged.
     pub fn is_displaced(&self) -> bool {
         self.failure.as_ref().is_some_and(|failure| match failure.kind {
             Some(kind) => kind == BackupFailureKind::Displaced,
@@ -222,7 +223,7 @@ impl BackupProgress {
 /// Identifies this cluster as the writer of the external backup, as opposed to other copies of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct BackupOwner {
-    /// The timeline that the latest change of owner began, or 0.
+    /// The id of the timeline that began when the backup was last taken over, or 0 if it never was.
     #[n(0)]
     pub timeline: LogIndex,
     /// The tokens of the latest claims, oldest first.

@@ -68,7 +68,7 @@ impl Quota {
         self.objects.or(self.bytes.map(|bytes| (bytes / BYTES_PER_IMPLIED_OBJECT).max(IMPLIED_OBJECTS_MIN)))
     }
 
-    /// The limit that a change of usage violates: the new usage exceeds both the limit and the old usage.
+    /// Returns the limit that the usage `after` exceeds, if any. Usage that does not grow never violates a limit.
     pub(crate) fn exceeded(&self, before: Usage, after: Usage) -> Option<(u64, QuotaUnit)> {
         let over = |limit: Option<u64>, before, after, unit| {
             limit.filter(|limit| after > *limit && after > before).map(|limit| (limit, unit))
@@ -157,8 +157,8 @@ pub struct BucketRow {
     /// Set once a transition has moved data of the bucket to a remote storage class.
     #[n(12)]
     pub has_offloaded: Option<bool>,
-    /// The highest stamp of a delete that left no row and was ahead of the log's time. Later changes of that key get at least
-    /// this stamp, because the site with the faster clock would reject a lower stamp (invariant 27).
+    /// A delete that leaves no row cannot store its stamp. This is the highest such stamp that was ahead of the log's time. Later
+    /// changes get at least this stamp, or the site with the faster clock would reject them (invariant 27).
     #[n(13)]
     pub stamp_floor: Option<Stamp>,
     /// If it is not set, the external backup includes the bucket's data.

@@ -124,7 +124,7 @@ pub struct ChangeRow {
 }
 
 impl ChangeRow {
-    /// Whether a lifecycle rule made this delete, which is inferred: no client, rewind, migration or other site made it.
+    /// Whether a lifecycle rule made this delete. No flag records that, so it is inferred by excluding all other sources.
     pub fn by_lifecycle(&self) -> bool {
         let is_internal = self.author.is_none() && !self.by_rewind && self.imported.is_none() && self.round.is_none();
         is_internal && matches!(self.event, Event::Delete | Event::DeleteMarker)

@@ -9,7 +9,7 @@ use crate::row::{Row, Table, cbor_row};
 use crate::rows::replication::Stamp;
 use crate::source::{RowError, RowSource};
 
-/// Beyond this, the two oldest corrections are merged.
+/// The limit on stored corrections. Beyond it, the two oldest are merged.
 pub const CORRECTIONS_MAX: usize = 64;
 
 /// The most shifts in one [`TimeChange`].
@@ -44,7 +44,7 @@ pub struct Shift {
     /// The earliest date that it applies to.
     #[n(0)]
     pub since: WallTime,
-    /// The dates were early by at most this many milliseconds. `None` if they say nothing about the true time.
+    /// The dates were early by at most this many milliseconds. `None` if their error is unknown.
     #[n(1)]
     pub step: Option<u64>,
 }
@@ -89,19 +89,20 @@ pub struct Provisional {
     /// The earliest such date.
     #[n(0)]
     pub since: WallTime,
-    /// What the clocks showed when the date stopped advancing, if it did. The dates from there on may also be too late.
+    /// Set if the log's date stopped advancing: the time that the clocks showed then. Dates from that time on may be too late as
+    /// well as too early.
     #[n(1)]
     pub held_at: Option<WallTime>,
-    /// Whether the dates have advanced with the monotonic clock. If so, no earlier provisional date has a larger error than the
-    /// current date.
+    /// Whether the dates have advanced with the monotonic clock. If so, the error of the current date is an upper bound for the
+    /// errors of all earlier provisional dates.
     #[n(2)]
     pub is_steady: bool,
-    /// Whether no majority of the clocks agrees.
+    /// Set if no majority of the clocks agrees on the time.
     #[n(3)]
     pub is_disputed: bool,
 }
 
-/// A leader's findings about errors in the log's dates. This operation comes first in the entry whose date it explains.
+/// The errors that a leader has found in the log's dates. It is the first operation of the entry with the new date.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct TimeChange {
     /// The date of the preceding entry.
@@ -149,11 +150,11 @@ impl ClockRow {
         self.had_majority = change.had_majority;
     }
 
-    /// When the date is set back to `date`, undoes the forward steps that led beyond it. Those steps would otherwise make every
-    /// old period begin again.
+    /// Called when the log's date is set back to `date`. Reduces the earlier forward corrections that went beyond `date`; they
+    /// would otherwise move all old dates up to the present, and so restart every retention or expiry period.
     pub fn withdraw_steps(&mut self, date: WallTime) {
         let mut excess = self.corrections.last().map_or(0, |last| last.date.0.saturating_sub(date.0));
-        // Skip the oldest correction of a full row: earlier steps that were right may have been merged into it.
+        // If the list is full, skip its oldest correction: earlier corrections that were right may be merged into it.
         let unmerged = self.corrections.iter_mut().rev().take(CORRECTIONS_MAX - 1);
         for step in unmerged.take_while(|it| it.date > date).filter_map(|it| it.shift.step.as_mut()) {
             let withdrawn = excess.min(*step);
@@ -187,7 +188,7 @@ impl ClockRow {
         if self.provisional.is_some_and(|it| corrected >= it.since) { WallTime::LATEST } else { corrected }
     }
 
-    /// Whether the entry `index` was written by `time`. `None` if a wrong clock leaves that open.
+    /// Whether the entry `index` was written at or before `time`. `None` if clock errors make this unknown.
     pub fn was_written_by(&self, date: StoredDate, index: LogIndex, time: WallTime) -> Option<bool> {
         let (earliest, latest) = self.bounds(date, index);
         match self.provisional {

@@ -54,7 +54,7 @@ impl CommitTokenRow {
         time.as_millis() / HOUR_MS
     }
 
-    /// `confirmed` is the confirmed time.
+    /// Whether the token with this key may be removed at the confirmed time `confirmed`.
     pub fn is_expired((hour, _): &CommitTokenKey, clock: &ClockRow, confirmed: WallTime) -> bool {
         *hour < Self::hour(clock.stored_cutoff(WallTime(confirmed.0.saturating_sub(HOUR_MS))))
     }

@@ -125,7 +125,7 @@ impl ConfigKind {
         }
     }
 
-    /// Whether a standby site gets it.
+    /// Whether configurations of this kind are copied to a standby site.
     pub fn is_copied(self) -> bool {
         !matches!(self, Self::Profile | Self::Replication | Self::ReplicaMarkers)
     }
@@ -224,10 +224,11 @@ pub enum BucketConfig {
     ReplicaMarkers(#[n(0)] Vec<StoredMarker>),
     #[n(16)]
     Compression(#[n(0)] BucketCompression),
-    /// A client has turned off a feature that Cairn does not have, and expects to read that back. Requires version 12.
+    /// Cairn has no transfer acceleration, but a client that suspends it expects to read that setting back. Requires state
+    /// machine version 12.
     #[n(17)]
     AccelerationSuspended,
-    /// Like [`Self::AccelerationSuspended`].
+    /// Cairn has no MFA delete, but a client that disables it expects to read that setting back.
     #[n(18)]
     MfaDeleteDisabled,
 }
@@ -242,7 +243,7 @@ impl BucketConfig {
         }
     }
 
-    /// Why the state machine refuses this value, apart from [`CONFIG_BYTES_MAX`].
+    /// Returns the reason to reject this value, if any. The size limit, [`CONFIG_BYTES_MAX`], is checked separately.
     pub(crate) fn violation(&self) -> Option<&'static str> {
         match self {
             Self::Acl(acl) => (!acl.is_bounded()).then_some("the bucket ACL is too large"),

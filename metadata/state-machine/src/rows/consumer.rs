@@ -18,7 +18,7 @@ use crate::rows::object::ObjectRow;
 use crate::rows::replica_marker::{Mismatch, ReplicaMarker};
 use crate::rows::replication::ReplicationRule;
 
-/// The most targets of one bucket. One operation reads and writes all their rows.
+/// The limit on the targets of one bucket, because one operation must read and write all their consumer rows.
 pub const CONSUMERS_MAX: usize = 8;
 
 /// The most failure rows of a consumer.
@@ -30,7 +30,7 @@ pub const BUCKET_FAILURES_MAX: u32 = 3000;
 /// Longer error messages are truncated.
 pub const REASON_BYTES_MAX: usize = 512;
 
-/// A comparison lists this many differences, unless their keys are long.
+/// The limit on the differences that a comparison lists. `DIFFERENCES_BYTES_MAX` also limits their total size.
 pub const DIFFERENCES_MAX: usize = 100;
 pub(crate) const DIFFERENCES_BYTES_MAX: usize = 12 * 1024;
 
@@ -127,8 +127,8 @@ pub struct Comparison {
     /// The first differences found. Repaired ones are listed only if an administrator asked for the comparison.
     #[n(12)]
     pub differences: Vec<Difference>,
-    /// A key that has not changed after this position is equal if both listings agree. If this is `None`, the pass is **deep**:
-    /// it requests every key.
+    /// For a key that has not changed after this position, matching listing entries are taken as proof that the replica is equal.
+    /// If this is `None`, the pass is **deep**: it sends a request to the target for every key.
     #[n(13)]
     pub delivered_through: Option<VersionId>,
     /// The index at which the last deep pass started. `None` if a key has since failed or was left different.
@@ -176,7 +176,7 @@ pub struct ConsumerRow {
     /// The position at which the bucket was deleted. The row is removed when the cursor reaches it.
     #[n(6)]
     pub closed: Option<VersionId>,
-    /// Events, or objects and deletes.
+    /// The number of events sent or, for replication, of objects and deletes sent.
     #[n(7)]
     pub delivered: u64,
     #[n(8)]
@@ -202,7 +202,7 @@ pub struct ConsumerRow {
     /// The running or last comparison. A notification consumer has none.
     #[n(16)]
     pub comparison: Option<Comparison>,
-    /// Only workers of release 0.2.0 maintain it.
+    /// The expected state of the marker in the replica's bucket. Only workers of release 0.2.0 maintain it.
     #[n(17)]
     pub marker: Option<ReplicaMarker>,
     /// The only session that may report progress; it may have ended. `None` stands for the holder of the events lease.
@@ -231,8 +231,8 @@ impl ConsumerRow {
         rules.iter().find(|rule| rule.matches(change))
     }
 
-    /// The highest-priority replication rule that matches a key, given its newest version. `None` if the key is deleted or its
-    /// object predates the consumer, and that rule excludes such keys.
+    /// The highest-priority replication rule that matches a key, given its newest version. Also `None` if that rule excludes the
+    /// key, because the key is deleted or because its object is older than the consumer.
     pub fn replication_rule(&self, key: &str, newest: Option<&ObjectRow>) -> Option<&ReplicationRule> {
         let Rules::Replication(rules) = &self.rules else { return None };
         let object = newest.and_then(ObjectRow::object).map(|(attributes, _)| attributes);
@@ -276,7 +276,7 @@ pub struct FailureRow {
     pub time: WallTime,
     #[n(3)]
     pub reason: String,
-    /// The time that the worker reported, if it is later than `time`. Needed to retry a delete.
+    /// The time that the worker reported, if it is later than `time`. A retried delete needs it for its stamp.
     #[n(4)]
     pub stamp_time: Option<WallTime>,
 }
@@ -286,7 +286,8 @@ impl FailureRow {
         Self { key, position, time: WallTime(0), reason, stamp_time: None }
     }
 
-    /// The row key has a digest of the object key, so that removing all failures fits in one operation.
+    /// The key of a failure row. It holds a hash of the object key, which may be long, so that one operation can remove all
+    /// failures without exceeding its byte limit.
     pub fn id(bucket: BucketId, target: &str, key: &ObjectKey) -> <Self as Row>::Key {
         let hash = blake3::hash(key.as_str().as_bytes());
         (bucket, target.into(), *hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))

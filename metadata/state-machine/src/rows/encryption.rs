@@ -56,10 +56,11 @@ pub struct DefaultEncryption {
     /// The key id as the client sent it.
     #[n(1)]
     pub key: Option<String>,
-    /// `BucketKeyEnabled`. It is only echoed back: requests to a key service are always shared between objects.
+    /// `BucketKeyEnabled`. It has no effect and is only returned to clients: Cairn always shares key service requests between
+    /// objects.
     #[n(2)]
     pub bucket_key: bool,
-    /// Whether writes with SSE-C are refused, if a client has said so either way. Requires version 12.
+    /// Whether writes with SSE-C are refused. `None` if no client has set this. Requires state machine version 12.
     #[n(3)]
     pub blocks_customer_keys: Option<bool>,
 }

@@ -32,7 +32,7 @@ pub enum ExtentPlace {
         #[n(1)]
         offset: u64,
     },
-    /// Only in its pack.
+    /// The data is not on the drives, but only in a pack of the external backup.
     #[n(2)]
     Remote,
 }

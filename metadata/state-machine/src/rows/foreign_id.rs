@@ -52,8 +52,8 @@ impl ForeignId {
         &self.0
     }
 
-    /// The log position in the id, if the id has the form of [`IdPrefix::id_at`]. Every UUID has that form, so the version at
-    /// that position may have another id.
+    /// Parses the log position from an id that has the form of [`IdPrefix::id_at`]. Any UUID parses, so the caller must check
+    /// that the version at that position really has this id.
     pub fn position(&self) -> Option<VersionId> {
         self.0.get(14..).filter(|_| self.0.len() == UUID_BYTES)?.replace('-', "").parse().ok()
     }

@@ -117,7 +117,7 @@ pub struct HistoryRow {
     /// Every change after this position was recorded.
     #[n(4)]
     pub recorded_since: VersionId,
-    /// The last change whose past rows were released, or left to a snapshot. Never above the horizon.
+    /// The last change that has expired: its past rows were released, unless a snapshot keeps them. Never above the horizon.
     #[n(5)]
     pub expired: VersionId,
     /// The last change row that was removed. Never above `expired`.
@@ -131,7 +131,7 @@ pub struct HistoryRow {
     pub change_bytes: u64,
     #[n(9)]
     pub snapshots: u64,
-    /// The number of snapshot rows by which running rewinds and forks keep an index readable.
+    /// The number of pins: hidden snapshots that keep an index readable for a running rewind or fork.
     #[n(10)]
     pub pins: u64,
     #[n(11)]
@@ -213,7 +213,7 @@ impl HistoryRow {
         self.tracking.is_some_and(|tracking| tracking.received > self.horizon)
     }
 
-    /// Whether the bucket is tracked, and nothing but a pairing would need the tracking.
+    /// Whether [`Self::tracking`] is set, and can be removed once the site is no longer paired.
     pub fn may_untrack(&self) -> bool {
         self.tracking.is_some_and(|it| it.round.is_none())
             && !self.keeps_received()
@@ -225,7 +225,7 @@ impl HistoryRow {
         self.settings.is_some() || self.feed.is_some() || self.consumed.is_some() || self.listened.is_some()
     }
 
-    /// Includes the pins of jobs.
+    /// Whether the bucket has a snapshot, or a running rewind or fork has pinned one of its indexes.
     pub fn has_snapshots(&self) -> bool {
         self.snapshots > 0 || self.pins > 0
     }
@@ -252,8 +252,8 @@ impl HistoryRow {
         self.past_bytes.saturating_add(self.change_bytes)
     }
 
-    /// Always `false` while history keeps rows that another site's changes replaced. The limit cannot expire those rows early,
-    /// and they must not make a promoted site refuse writes.
+    /// Whether history has reached its size limit. Always `false` while it keeps rows that another site's changes replaced: those
+    /// rows cannot expire early, and must not make a promoted site refuse writes.
     pub fn is_at_limit(&self) -> bool {
         !self.keeps_received()
             && self.settings.and_then(|settings| settings.limit).is_some_and(|limit| self.bytes() >= limit)
@@ -266,7 +266,7 @@ impl HistoryRow {
             .is_some_and(|limit| self.bytes() >= limit.saturating_sub(limit / 10))
     }
 
-    /// Whether the horizon may pass a change (invariant 23). `now` is the confirmed time.
+    /// Whether a change is old enough for the horizon to advance past it (invariant 23). `now` is the confirmed time.
     pub fn may_expire(
         &self,
         (position, change): (VersionId, &ChangeRow),
@@ -299,7 +299,7 @@ impl HistoryRow {
                 || self.is_near_limit())
     }
 
-    /// Whether this row, and that of a deleted bucket, may be removed.
+    /// Whether this row is no longer needed. If the bucket was deleted, its [`DeletedBucketRow`] may be removed too.
     pub fn is_obsolete(&self) -> bool {
         let is_unused = self.bytes() == 0 && !self.has_snapshots() && self.consumed.is_none();
         is_unused && (self.deleted || !self.records_changes())
@@ -348,7 +348,7 @@ impl Key for PastId {
     }
 }
 
-/// In a row key, takes the place of the version for the newest row, which thus sorts first.
+/// Stands for the version in the key of a past row that was its key's newest, so that such rows sort first.
 pub const NEWEST: VersionId = VersionId { index: LogIndex(u64::MAX), ordinal: u16::MAX };
 
 /// A former row of a version table. It holds one reference to its content. The rows of a version sort newest first.
@@ -362,7 +362,7 @@ pub struct PastRow {
     pub payers: Option<HistoryPayers>,
 }
 
-/// The number of fields in an encoded [`PastRow`] that has payers. The payers precede the version's row, which is always last.
+/// The number of fields in an encoded [`PastRow`] whose `payers` is set. That field precedes `row`, which is always last.
 const PAID_FIELDS: u64 = 5;
 
 impl PastRow {
@@ -373,13 +373,14 @@ impl PastRow {
         prefix
     }
 
-    /// A snapshot in this range keeps the row. The last row of a removed version accounts for the size of the data, so it is kept
-    /// as long as any earlier row of that version.
+    /// The log indexes at which a snapshot keeps this row. The last row of a removed version is the one charged for the data, so
+    /// its range starts at the version's creation, and it outlives all earlier rows of that version.
     pub fn retained_for(&self) -> core::ops::Range<LogIndex> {
         if self.removed { self.row.version } else { self.row.revision() }.index..self.until.index
     }
 
-    /// What the row counts against the history limit and against quotas. A rewrap does not change it.
+    /// The bytes that the row counts against the history limit and quotas. The wrapped data key is left out, so that a master key
+    /// rotation does not change the result.
     pub fn bytes(&self, key: &ObjectKey) -> u64 {
         let encryption = self.row.object().and_then(|(attributes, _)| attributes.encryption.as_ref());
         let row = self.row.weight().saturating_sub(encryption.map_or(0, |encryption| encryption.weight()));
@@ -460,7 +461,7 @@ pub fn validate_snapshot_name(name: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// The name under which the job of this bucket pins an index. No snapshot can have it.
+/// The name of the hidden snapshot that pins an index for this bucket's job. It is not a valid name for a user's snapshot.
 pub fn pin_name(bucket: BucketId) -> String {
     format!("job--{bucket}")
 }

@@ -31,7 +31,7 @@ pub const KEYS_PER_USER_MAX: usize = 10;
 pub const DEFAULT_ACCOUNT_ENTITIES_MAX: u64 = 1_000_000;
 /// How many entities any other account may have. Every node stores them, and no quota covers them.
 pub const ACCOUNT_ENTITIES_MAX: u64 = 10_000;
-/// Their total size.
+/// The limit on the total size of the entities in an account other than the default account.
 pub const ACCOUNT_BYTES_MAX: usize = 16 << 20;
 
 /// The id of an entity. It is chosen at random, and does not change when the entity is renamed.
@@ -52,7 +52,7 @@ impl EntityId {
         (1..1000).contains(&self.0)
     }
 
-    /// Whether [`Self::from_random`] makes such ids for accounts.
+    /// Whether this id is in the range that [`Self::from_random`] uses for accounts, or is the default account.
     pub fn is_account(self) -> bool {
         self.0 >> 63 == 0 && !self.is_builtin()
     }
@@ -281,7 +281,7 @@ impl Row for EntityRow {
 /// The key of [`EntityNameRow`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntityName {
-    /// The account whose namespace this is. The names of all accounts are in that of the default account.
+    /// The account in which the name is unique. Account names are stored under the default account.
     pub account: EntityId,
     pub kind: EntityKind,
     /// In lower case.
@@ -337,7 +337,7 @@ impl Row for EntityNameRow {
 /// The key of [`LinkRow`]: `source` refers to `target`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Link {
-    /// The account of the source. It separates the attachments of a built-in policy by account.
+    /// The account of the source. Built-in policies are shared, so this groups the links to them by account.
     pub account: EntityId,
     pub target: EntityId,
     pub source: LinkSource,

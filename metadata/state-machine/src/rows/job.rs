@@ -81,7 +81,7 @@ pub struct JobRow {
     pub started: WallTime,
     #[n(6)]
     pub ended: Option<WallTime>,
-    /// The position of the operation that last set the cursor. Each step names it, so that no step is applied twice.
+    /// The position of the operation that last set `cursor`. The next step must carry this value, so no step is applied twice.
     #[n(7)]
     pub step: VersionId,
     /// Only the daemon interprets it. Empty at the start.
@@ -98,8 +98,8 @@ pub struct JobRow {
 }
 
 impl JobRow {
-    /// Whether the job began before an unfinished recovery, and so waits. The operator must be able to cancel it first: its next step
-    /// may be the entry that halted the cluster (ADR 0105), or its cancellation may have been lost.
+    /// Whether the job must wait because it began before a recovery that is not finished. The operator gets a chance to cancel
+    /// it: its next step may be what halted the cluster (ADR 0105), or the recovery may have lost its cancellation.
     pub fn awaits_recovery(&self, rows: &impl RowSource) -> Result<bool, RowError> {
         Ok(self.state == JobState::Running
             && RecoveryRow::unfinished(rows)?.is_some_and(|recovery| self.id.index < recovery.generation))

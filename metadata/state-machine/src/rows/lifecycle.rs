@@ -233,8 +233,8 @@ pub const TABLES_PREFIX: &str = ".iceberg/";
 /// The records of namespaces, tables and views. A bucket has a catalog if it has an object with this prefix.
 pub const CATALOG_PREFIX: &str = ".iceberg/catalog/";
 
-/// The earliest expiration of a key's current version and its rule; the first rule wins if several are equal. For a
-/// delete marker, the result applies only if the key has no other version.
+/// When a key's current version first expires, and by which rule; on a tie, the first rule wins. For a delete marker, the result
+/// applies only if the key has no other version.
 pub fn current_expiration<'r>(
     rules: &'r [LifecycleRule],
     day: Day,
@@ -259,8 +259,8 @@ pub fn noncurrent_expiration(
 /// The storage class to which a version of class `class` must move at `now`, if any. `newer` is the number of newer noncurrent
 /// versions of its key, or `None` if it is current.
 ///
-/// Of the transitions that are due, the latest applies. A version never moves backward: that is, to a class that the rules
-/// schedule before its present class, for either current or noncurrent versions.
+/// Of the transitions that are due, the latest applies. It is skipped if the rules, for current or for noncurrent versions,
+/// schedule its class earlier than the version's present class, so that a version never moves backward.
 pub fn due_transition<'r>(
     rules: &'r [LifecycleRule],
     (day, now): (Day, WallTime),
@@ -279,7 +279,7 @@ pub fn due_transition<'r>(
     (to != class && !goes_back(false) && !goes_back(true)).then_some(to)
 }
 
-/// The classes of all transitions that are due by `now`, however many newer versions there are.
+/// The target classes of all transitions that are due by `now`, ignoring exemptions for the newest noncurrent versions.
 pub fn due_classes<'r>(
     rules: &'r [LifecycleRule],
     day: Day,

@@ -63,8 +63,8 @@ impl Row for LimitRow {
 
 /// The ledger of an account or a user (invariant 11). The row is absent if the usage is zero.
 ///
-/// An account uses what its buckets hold. A user uses the versions and uploads whose `writer` it is, and its row outlives
-/// it until they are deleted. The default account has no ledger.
+/// An account is charged for what its buckets hold. A user is charged for the versions and uploads that name it as `writer`; a
+/// deleted user's row stays until those are deleted. The default account has no ledger.
 impl Row for Usage {
     const TABLE: Table = Table::Usage;
     type Key = EntityId;
@@ -92,7 +92,7 @@ impl HistoryPayers {
     }
 }
 
-/// The size of the rows that name an account or user among their [`HistoryPayers`] (invariant 11). Absent if it is zero.
+/// The total size of the history rows that are charged to one account or user (invariant 11). Absent if it is zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct HistoryUsageRow {
     #[n(0)]

@@ -48,8 +48,9 @@ pub struct VersionLock {
 }
 
 impl VersionLock {
-    /// The lock after the version's date was corrected from `modified` to `corrected`. A retention that ends whole days after
-    /// `modified` is taken to be a default retention, and is extended by the correction. No retention shrinks.
+    /// Adjusts the lock after the version's date was corrected from `modified` to `corrected`. If the retention ends a whole
+    /// number of days after `modified`, it is assumed to be the bucket's default, and is recomputed from `corrected`. It is never
+    /// shortened.
     #[must_use]
     pub fn corrected(mut self, modified: StoredDate, corrected: WallTime) -> Self {
         if let Some(Retention { until, .. }) = &mut self.retention
@@ -70,8 +71,8 @@ impl VersionLock {
         retained || self.legal_hold == Some(true)
     }
 
-    /// Whether this lock adds a legal hold, or its remaining retention exceeds twice that of `old` plus a day. Few such changes
-    /// can follow each other, so they are accepted even when there is no room for history.
+    /// Whether this lock adds a legal hold, or its remaining retention exceeds twice that of `old` plus a day. A version can
+    /// undergo only a few such changes in a row, so they are accepted even when the bucket's history is full.
     pub fn is_much_stronger_than(&self, old: Option<Self>, now: WallTime) -> bool {
         let remaining = |lock: &Self| lock.retention.map_or(0, |retention| retention.until.0.saturating_sub(now.0));
         (self.legal_hold == Some(true) && old.is_none_or(|old| old.legal_hold != Some(true)))

@@ -44,8 +44,8 @@ pub struct ManifestRow {
     /// Set if the pages list parts instead of extents.
     #[n(3)]
     pub parts: Option<PartsSummary>,
-    /// Set when an extent of the manifest is offloaded, and cleared by a transition to a local class. The flag is needed because
-    /// one operation cannot check all extents.
+    /// Set when one of the manifest's extents moves to a remote storage class, and cleared by a transition to a local class. The
+    /// flag is needed because a manifest may have more extents than one operation can read.
     #[n(4)]
     pub has_offloaded: Option<bool>,
 }

@@ -22,7 +22,7 @@ use crate::rows::object::{Etag, ObjectRow, POSITION_BYTES};
 use crate::rows::takeover::UsageDigests;
 use crate::source::{RowError, RowSource};
 
-/// The maximum number of versions of one key that can be imported beneath its other versions.
+/// The limit on ranked imports for one key: versions that are inserted as older than all that clients have written.
 pub const RANKS_MAX: u16 = 60_000;
 
 /// How many keys a report names.
@@ -37,7 +37,7 @@ pub fn ranked_version(migration: VersionId, rank: u16) -> VersionId {
     VersionId { index: LogIndex(migration.index.0.saturating_sub(1)), ordinal: RANKS_MAX.saturating_sub(rank) }
 }
 
-/// The inverse of [`ranked_version`]. `None` for a version that was added on top of its key.
+/// The inverse of [`ranked_version`]. `None` if the version has no rank, because it was added by an ordinary write.
 pub fn rank_of(migration: VersionId, version: VersionId) -> Option<u16> {
     RANKS_MAX.checked_sub(version.ordinal).filter(|_| version.index < migration.index)
 }
@@ -159,7 +159,7 @@ pub struct Verification {
     pub extra: u64,
     #[n(4)]
     pub different: u64,
-    /// How many of the `changed` keys are not [`Finding::AssumedOlder`].
+    /// The number of `changed` keys that were really compared, which excludes those reported as [`Finding::AssumedOlder`].
     #[n(5)]
     pub compared: Option<u64>,
 }
@@ -179,7 +179,7 @@ pub struct MigrationProgress {
     pub cursor: Option<ObjectKey>,
     #[n(1)]
     pub settled: Settled,
-    /// The part of the source that the latest copy pass has completed, whether or not it had to be copied.
+    /// How much of the source the latest copy pass has covered, including versions that were already here.
     #[n(2)]
     pub done: Volume,
     /// The keys that the latest copy pass could not copy.
@@ -276,18 +276,17 @@ impl Row for MigrationRow {
     cbor_row!();
 }
 
-/// A key that has lost an imported version, or that a client has changed, during a migration.
+/// Records that, during a migration, a client changed a key or one of the key's imported versions was removed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct MigrationKeyRow {
-    /// A client has changed the key. Versions can then be imported only beneath the existing ones.
+    /// A client has changed the key. Further imports can then only be inserted as older than the existing versions.
     #[n(0)]
     pub changed: bool,
-    /// A client has replaced or deleted the null version, so that of the source is not imported.
+    /// A client has replaced or deleted the null version, so the source's null version must not be imported.
     #[n(1)]
     pub null_replaced: bool,
-    /// The lowest rank that may still be imported: one more than the highest removed rank. It is [`RANKS_MAX`] after a client's
-    /// write or delete without versioning, and after a client has removed an unranked import, which is newer than all ranked
-    /// ones.
+    /// The lowest rank that may still be imported: one more than the highest rank that was removed. [`RANKS_MAX`] blocks all
+    /// imports. It is set when a client writes or deletes without versioning, or removes an import that has no rank.
     #[n(2)]
     pub next_rank: u16,
     /// The position of a client's first change. Versions from there on are not imports, even if they look like one.
@@ -332,10 +331,10 @@ impl ImportedVersion {
 /// Records that a client has removed an imported version, which would otherwise look as if it was never copied.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RemovedImportRow {
-    /// With the stored ETag.
+    /// Its ETag is the stored one, which is encrypted if the object was.
     #[n(0)]
     pub version: ImportedVersion,
-    /// Decrypts the ETag in `version`. This key is not rewrapped, and does not keep its master key in use.
+    /// The data key that decrypts the ETag in `version`. Key rotation ignores it, so its master key may no longer exist.
     #[n(1)]
     pub encryption: Option<Encryption>,
 }
@@ -379,11 +378,11 @@ pub enum Finding {
     /// The key could not be copied, for this reason.
     #[n(3)]
     Failed(#[n(0)] String),
-    /// Too few of MinIO's drives have some files of the key, so MinIO would not serve them. That is not a difference.
+    /// Some files of the key are on too few of MinIO's drives for MinIO to serve them. This does not count as a difference.
     #[n(4)]
     Leftover,
-    /// A client's change has replaced a version of the source that may never have been copied. Nothing but its date can show that
-    /// the source's version is older. This does not count as a difference.
+    /// A client has replaced a version of the source that may never have been copied. The source's version is assumed to be the
+    /// older one, based only on its date. This does not count as a difference.
     #[n(5)]
     AssumedOlder,
     /// A difference that no repair resolves, for this reason. From version 12.
@@ -426,7 +425,8 @@ impl Row for MigrationReportRow {
     cbor_row!();
 }
 
-/// The migration whose source answers reads of the bucket's pending keys, unless every key is settled.
+/// The migration whose source serves reads of keys that were not copied yet. `None` if read-through is off or all keys are
+/// copied.
 pub fn read_through(
     rows: &(impl RowSource + ?Sized),
     (bucket, row): (BucketId, &BucketRow),

@@ -306,7 +306,7 @@ impl ObjectRow {
         if is_own { clock.stamp(stamp) } else { stamp }
     }
 
-    /// The start of its age.
+    /// The time from which the version's age is counted, with clock corrections applied.
     pub fn period_start(&self, clock: &ClockRow) -> WallTime {
         clock.period_start(self.modified, self.version.index)
     }

@@ -13,7 +13,7 @@ pub const EVERY_OWNER: &str = "";
 /// The owner id of the default account, which has no bucket limit.
 pub const DEFAULT_OWNER: &str = "000000000000";
 
-/// An account as an owner of buckets, by its id. An absent row means the default.
+/// The bucket count and bucket limit of one account, keyed by its id. An absent row means no buckets and the default limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct OwnerRow {

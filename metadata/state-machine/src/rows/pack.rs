@@ -16,7 +16,7 @@ use crate::source::{RowError, RowSource};
 pub struct PackFile {
     #[n(0)]
     pub id: WriteId,
-    /// Identifies the backup key and the contents.
+    /// Derived from the backup key and the pack's contents, and so identifies both.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub salt: [u8; 16],
     /// The size of the file.
@@ -60,7 +60,7 @@ pub struct PackRow {
     /// The entry that added the row.
     #[n(1)]
     pub created: LogPoint,
-    /// The timeline of the backup that wrote the pack. `None` if the pack was discovered at the backup location.
+    /// The timeline (history of the cluster) that wrote the pack. `None` if the pack was discovered at the backup location.
     #[n(2)]
     pub timeline: Option<LogIndex>,
     /// The size of the extents that refer to it.
@@ -110,7 +110,7 @@ pub struct Cut {
     /// The size of the extents that are queued up to the cut's index. The cut is finished when this reaches zero.
     #[n(1)]
     pub pending_bytes: u64,
-    /// The most deleted data that is kept for the cut. Beyond this, the cut is abandoned.
+    /// The limit on deleted data that is kept only for this cut. If it is exceeded, the cut is abandoned.
     #[n(2)]
     pub kept_bytes_max: u64,
     /// Whether every extent that existed at the cut's index is inline, copied or still pending.
@@ -200,8 +200,8 @@ pub struct CopyLedgerRow {
     /// The newest cut, unless it was abandoned.
     #[n(4)]
     pub cut: Option<Cut>,
-    /// Set while a sweep of all extents is needed, because some may have no copy and not be queued. The value is the index of the
-    /// latest event that caused this.
+    /// Set while some extents may be neither copied nor queued, so that a sweep of all extents is needed. The value is the index
+    /// of the latest event that made a sweep necessary.
     #[n(5)]
     pub sweep: Option<LogIndex>,
     /// The index at which a pack file was last found lost. Earlier restore points may need that file, so they no longer count as

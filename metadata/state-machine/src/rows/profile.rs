@@ -45,7 +45,8 @@ impl ProfileRow {
         self.remote == Some(true)
     }
 
-    /// Whether it protects data as well as a bucket with Object Lock requires.
+    /// Whether a bucket with Object Lock may use this profile: it must tolerate as many losses as STANDARD or, if it is remote,
+    /// the external backup must be locked.
     pub fn suits_object_lock(&self, rows: &(impl RowSource + ?Sized)) -> Result<bool, RowError> {
         if self.is_remote() {
             return Ok(BackupRow::of(rows, BackupTarget::External)?.is_locked());

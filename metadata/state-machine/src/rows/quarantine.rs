@@ -17,15 +17,15 @@ use crate::row::{Row, Table, cbor_row};
 use crate::rows::session::SessionRow;
 use crate::source::{RowError, RowSource};
 
-/// How many ended sessions are remembered: some 15 MB of rows. A process start has two sessions. The orphans of a forgotten
-/// session are quarantined.
+/// How many ended sessions are remembered, which takes about 15 MB of rows. Each start of a process uses two sessions. Once a
+/// session is forgotten, its orphans are quarantined.
 pub const ENDED_SESSIONS_MAX: u32 = 1 << 18;
 
 /// The low bits of a write counter, which count the writes between two renewals.
 const COUNTER_SEQUENCE_BITS: u32 = 24;
 
-/// The first write counter that a session may use only once it has been renewed at `index` or later. The high bits of a
-/// counter thus prove how much of the log its writer had seen. `None` if the session is too old for the bits.
+/// The first write counter that a session may use after it was renewed at `index`. The high bits of a counter thus show the last
+/// renewal that its writer had seen. `None` if the distance from `registered` does not fit in those bits.
 pub fn first_counter_after_renewal(registered: LogIndex, index: LogIndex) -> Option<u64> {
     let distance = index.0.saturating_sub(registered.0);
     (distance < 1 << (63 - COUNTER_SEQUENCE_BITS)).then_some(distance << COUNTER_SEQUENCE_BITS)
@@ -46,8 +46,8 @@ pub struct EndedSessionRow {
     /// The index at which it was registered.
     #[n(0)]
     pub registered: LogIndex,
-    /// Unreferenced chunks below this counter are always orphans, by the session's write watermark or by an operator's
-    /// purge.
+    /// Unreferenced chunks below this counter are never quarantined. It is the session's last write watermark, unless an
+    /// operator's purge has raised it.
     #[n(1)]
     pub settled_below: u64,
     /// The session cannot have reached this counter without a renewal that the metadata does not have.
@@ -106,8 +106,8 @@ impl QuarantineRow {
     }
 }
 
-/// Why an unreferenced chunk of this write is quarantined; `None` if it is not. A session that was registered after `rows`
-/// were read looks unknown, so the result is reliable only for a chunk that was seen before that.
+/// Why an unreferenced chunk of this write is quarantined; `None` if it is not. Take the view `rows` after listing the chunk: in
+/// an older view, a newly registered session would look unknown.
 pub fn quarantine_reason(
     rows: &(impl RowSource + ?Sized),
     write: WriteId,

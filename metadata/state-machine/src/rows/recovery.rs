@@ -7,7 +7,7 @@ use crate::row::{Row, Table, cbor_row};
 use crate::rows::backup::LogPoint;
 use crate::source::{RowError, RowSource};
 
-/// Why a drill refuses a request.
+/// The error message for requests that are refused because the cluster is a drill.
 pub const DRILL_REFUSAL: &str = "this cluster is a restore drill, which cannot be finished and must not write to the external \
     backup or the targets of production. To put it into service, stop it and repeat the recovery without --drill, \
     on empty directories if the drill began with those";
@@ -40,7 +40,7 @@ impl RecoveryRow {
         Ok(Self::unfinished(rows)?.is_some_and(|row| row.drill.unwrap_or_else(|| legacy_text::is_drill(&row.source))))
     }
 
-    /// If the last recovery has undone `index`, returns the index that the recovery restored.
+    /// If the entry at `index` was lost in the last recovery, returns the last index that was recovered.
     pub fn undone(rows: &(impl RowSource + ?Sized), index: LogIndex) -> Result<Option<LogIndex>, RowError> {
         let row = Self::get(rows, &())?.filter(|row| row.recovered.index < index && index < row.generation);
         Ok(row.map(|row| row.recovered.index))

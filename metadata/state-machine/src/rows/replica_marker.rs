@@ -1,5 +1,5 @@
-//! Replica markers: tokens that a source of release 0.2.0 and its Cairn target both store (ADR 0102). This release proposes none
-//! (ADR 0141). It applies the entries that have them, and respects a [`Mismatch`] that was found before the upgrade.
+//! Replica markers: tokens that a replication source of release 0.2.0 and its Cairn target both store, to detect a rollback of
+//! either (ADR 0102). This release writes none (ADR 0141), but applies old entries and respects an existing [`Mismatch`].
 
 use std::fmt;
 
@@ -9,10 +9,10 @@ use minicbor::{Decode, Encode};
 /// The most markers of a bucket. Beyond that the oldest is dropped, which makes its source site run a comparison.
 pub const MARKERS_MAX: usize = 1024;
 
-/// A witness is an object that the target has received. Only the newest is checked; the others replace it if it is deleted.
+/// The limit on [`Witness`]es for each consumer. Only the newest is checked; the others are spares in case it is deleted.
 pub const WITNESSES_MAX: usize = 4;
 
-/// Each interrupted worker can leave one pending token. Forgetting one costs at most a needless comparison.
+/// Each interrupted worker can leave one token in [`ReplicaMarker::pending`]. Dropping one at worst causes a needless comparison.
 pub const PENDING_TOKENS_MAX: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -50,11 +50,11 @@ pub struct Witness {
     pub revision: VersionId,
 }
 
-/// The target had an unexpected marker token or lacked an object that it had received, and no later comparison has ended without
-/// differences.
+/// Evidence that the replica has diverged: the target had an unexpected marker token, or lacked an object that it had received.
+/// It is kept until a comparison finds no differences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Mismatch {
-    /// When the last one was found.
+    /// The index at which a mismatch was last found.
     #[n(0)]
     pub index: LogIndex,
     /// Whether a clone or a lost history of this cluster wrote the token. Otherwise the replica was rolled back.
@@ -62,7 +62,7 @@ pub struct Mismatch {
     pub is_foreign: bool,
 }
 
-/// What the source knows.
+/// The source's record of the marker at its target.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ReplicaMarker {
     /// The token that was last seen at the target.

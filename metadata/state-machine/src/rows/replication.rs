@@ -132,7 +132,8 @@ pub enum Origin {
     /// Another site sent the version.
     #[n(0)]
     Replica(#[n(0)] Stamp),
-    /// The version was changed or became current again at this time, or it replaced one whose stamp was ahead of the clock.
+    /// The stamp has this time: when the version was changed or became current again, or a later time if the version replaced one
+    /// whose stamp was ahead of the clock.
     #[n(1)]
     Changed(#[n(0)] WallTime),
     /// The row was changed at this site, but has kept the stamp of its content.

@@ -80,7 +80,7 @@ impl RoleState {
             }
             (_, RoleEvent::Peer(peer)) if peer.term == self.term => match (self.role, peer.role) {
                 (Stopped, Primary) => (Standby, self.term),
-                // Only a rollback leads here.
+                // Two primaries can share a term only after a rollback. The site that did not create the term yields.
                 (Primary, Primary) if !is_own_term => (Fenced, self.term),
                 _ => return None,
             },

@@ -44,7 +44,8 @@ pub struct SessionRow {
     pub node: NodeId,
     #[n(2)]
     pub registered: LogIndex,
-    /// The index of the latest renewal. Ending the session from outside must name it.
+    /// The index of the latest renewal. An `EndSession` from another node must carry it, so that a newer renewal prevents the
+    /// end.
     #[n(3)]
     pub renewed: LogIndex,
     /// The session will commit no write with a lower counter.

@@ -38,7 +38,7 @@ pub enum Pairing {
     Removed,
 }
 
-/// Identifies how much of the primary's log the standby has seen. A site that was rolled back or cloned has other tokens.
+/// Tokens that both sites store to detect divergence. After a site is rolled back or cloned, its tokens no longer match.
 #[derive(Debug, Clone, Copy, Hash, PartialEq, Eq, Encode, Decode)]
 pub struct Tokens {
     /// Changes when the sites are found to have diverged, which invalidates every bucket's [`Base`].
@@ -56,7 +56,7 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    /// Whether each site's log includes everything that the other one has seen of it.
+    /// Whether the sites' tokens match, which shows that neither site has lost log entries that the other has seen.
     pub fn agree_with(&self, other: &Self) -> bool {
         self.epoch == other.epoch
             && (self.current == other.current
@@ -102,7 +102,7 @@ impl Site {
         Ok(ClusterRow::get(rows, &())?.and_then(|cluster| cluster.site))
     }
 
-    /// Why the site accepts no writes, unless it is the primary or was never paired.
+    /// The rejection that a write gets at this site. `None` if the site is the primary or was never paired.
     pub fn write_refusal(rows: &(impl RowSource + ?Sized)) -> Result<Option<Rejection>, RowError> {
         let Some(site) = Self::read(rows)?.filter(|site| !site.is_primary()) else { return Ok(None) };
         Ok(Some(site.refusal(&PeerRow::require(rows, &())?)))
@@ -123,7 +123,7 @@ impl Site {
         Fence { state: self.state, token: self.tokens.current }
     }
 
-    /// Whether a change must not expire yet, although the bucket's own settings allow that.
+    /// Whether the pairing requires history to keep a change that the bucket's own settings would let expire.
     pub fn holds(
         &self,
         rows: &(impl RowSource + ?Sized),
@@ -138,8 +138,8 @@ impl Site {
         if tracking.round.is_some_and(|round| position.index > round) {
             return Ok(true);
         }
-        // Keep what a received change replaced, whatever the limits and free space. It may be the only copy, and an intruder at
-        // the other site controls the limits and can fill the drives.
+        // Keep the state that a received change replaced, regardless of limits and free space. It may be the only copy, and an
+        // attacker at the other site could otherwise destroy it by lowering the limits or filling the drives.
         if change.round.is_some() && is_younger(self.keep) {
             return Ok(true);
         }
@@ -243,7 +243,7 @@ pub struct Tracking {
     /// The last rewrap of a data key, which changes a version without writing a change row.
     #[n(2)]
     pub rewrapped: LogIndex,
-    /// Earlier indexes may lack versions.
+    /// The value of `changed` at the last purge from history. At earlier indexes, the bucket may lack versions that it once had.
     #[n(3)]
     pub purged: LogIndex,
     /// The index of the last change that was received from the other site.

@@ -14,8 +14,8 @@ pub const PRUNE_BATCH_KEYS_MAX: usize = 256;
 /// The most keys that a row lists as kept at the source instead of pruned.
 pub const KEPT_KEYS_MAX: usize = 20;
 
-/// A value for each of MinIO's drives, which changes whenever MinIO runs there. Unlike a timestamp, it does not need a correct
-/// clock. Empty if the source is not MinIO's drives.
+/// A value for each of MinIO's drives, which changes whenever MinIO runs on that drive. Comparing them needs no correct clock.
+/// Empty if the source is not MinIO's drives.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub struct UsageDigests(#[n(0)] pub Vec<u64>);
@@ -26,7 +26,8 @@ impl UsageDigests {
         !self.0.is_empty() && self == earlier
     }
 
-    /// Whether MinIO has certainly run since `earlier`. If only some digests differ, a drive may have failed or returned.
+    /// Whether MinIO has certainly run since `earlier`. All digests must differ: if only some do, the cause may be a drive that
+    /// has failed or returned.
     pub fn is_used_since(&self, earlier: &Self) -> bool {
         !self.0.is_empty() && self.0.iter().all(|digest| !earlier.0.contains(digest))
     }
@@ -73,7 +74,7 @@ pub struct PruneProgress {
     /// The state of the source when the `pending` keys were compared.
     #[n(2)]
     pub digests: UsageDigests,
-    /// This and `freed_bytes` include earlier runs.
+    /// The total over all runs of pruning, as is `freed_bytes`.
     #[n(3)]
     pub pruned_keys: u64,
     #[n(4)]
@@ -88,7 +89,7 @@ pub struct PruneProgress {
     pub error: Option<String>,
 }
 
-/// Exists once the source of a bucket's latest migration may lack keys because they were pruned.
+/// The pruning of the source of a bucket's latest migration. If this row exists, the source may no longer have all keys.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct PruneRow {
     #[n(0)]

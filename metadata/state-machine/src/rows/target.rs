@@ -84,7 +84,7 @@ pub struct TargetRow {
     /// In bytes per second.
     #[n(5)]
     pub bandwidth: Option<u64>,
-    /// The index at which the fields above were set. The state machine maintains this field and the following.
+    /// The index at which the fields above were set. This field and those below are set by the state machine, not the proposer.
     #[n(6)]
     pub changed: LogIndex,
     /// How many consumers and migrations use the target.

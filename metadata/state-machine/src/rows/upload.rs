@@ -159,8 +159,8 @@ pub struct UploadLedgerRow {
     pub parts: u16,
     #[n(1)]
     pub bytes: u64,
-    /// The latest replacement of a part. A completion that selected its parts earlier must retry, so that it never
-    /// ignores an acknowledged part.
+    /// The last time that a part was uploaded again. A completion that selected its parts before then must retry, or it would use
+    /// the old part although the new one was acknowledged.
     #[n(2)]
     pub replaced: Option<ReplacingPart>,
 }

@@ -68,7 +68,7 @@ pub(super) struct Harness {
     pub(super) index: LogIndex,
     pub(super) numbers: BTreeMap<SessionId, u64>,
     pub(super) counter: u64,
-    /// The version of the entries.
+    /// The state machine version with which entries are applied.
     pub(super) machine_version: u8,
 }
 
@@ -123,7 +123,7 @@ impl Harness {
         WallTime(1_700_000_000_000 + self.index.0 * 1000)
     }
 
-    /// Applies one operation without checking invariants. Also returns the rows and bytes that it touched.
+    /// Applies one operation without checking invariants. Returns its outcome, and the numbers of rows and bytes that it touched.
     pub(super) fn measured(&mut self, session: SessionId, operation: Operation) -> (Outcome, (usize, usize)) {
         let proposal = Proposal { request: Some(self.request(session)), operations: vec![operation], authors: None };
         self.index.0 += 1;

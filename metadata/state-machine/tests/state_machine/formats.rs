@@ -634,7 +634,7 @@ fn batch_of(operations: Vec<Operation>) -> Batch {
         Proposal { request, operations, authors: None },
         Proposal { request: None, operations: vec![], authors: None },
     ];
-    // The golden encoding is that of release 0.1.0.
+    // Use version 10, with which release 0.1.0 wrote the golden files.
     Batch { machine_version: 10, time: WallTime(1_700_000_000_123), proposals, confirmed_time: None }
 }
 

@@ -1,4 +1,5 @@
-//! Enumerates all states of two paired sites. The roles, the tokens and the rule for snapshots are the production code.
+//! Explores all states of a primary and its standby. Role changes, tokens and the decision to take a snapshot use the production
+//! code.
 
 use std::collections::HashSet;
 
@@ -15,7 +16,7 @@ struct Site {
     writes: u8,
     saved: u8,
     changed: u64,
-    /// The epoch, this site's index and the other's.
+    /// The last point at which both sites had the same versions: the epoch, this site's log index and the other site's.
     base: Option<(u64, u64, u64)>,
     /// The state of the other site in the last update that this one has applied.
     equal_to: Option<RoleState>,
@@ -67,7 +68,7 @@ impl Model {
         }
     }
 
-    /// Site `at` polls, and unless the response is lost, runs a round.
+    /// Site `at` polls the other site. Unless the response is lost, it then runs a round, which copies the other site's writes.
     fn poll(&self, pair: &mut Pair, at: usize, is_lost: bool) {
         self.event(pair, 1 - at, RoleEvent::Peer(pair.sites[at].state));
         let (own, peer) = (pair.sites[at], pair.sites[1 - at]);

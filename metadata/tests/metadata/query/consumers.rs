@@ -41,7 +41,7 @@ impl Bucket {
         self.commit(vec![Operation::Consumer(self.id, TARGET.into(), ConsumerChange::Advance(Box::new(progress)))]);
     }
 
-    /// Works as a consumer does until nothing is left. Returns the keys, with `!` for a gap.
+    /// Processes changes as a consumer does, until none is left. Returns the changed keys, with `!` for each gap.
     fn drain(&mut self) -> String {
         let mut seen = String::new();
         while let Some((_, row)) = consumers(&self.rows, None).unwrap().pop() {

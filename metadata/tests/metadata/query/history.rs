@@ -73,7 +73,7 @@ impl Bucket {
         applied.outcomes.remove(0)
     }
 
-    /// Objects with the same digit are equal.
+    /// A PUT of an empty object whose ETag is made of `digit`, so that objects with the same digit compare as equal.
     pub(super) fn put(&self, name: &str, digit: u8) -> Operation {
         let (attributes, content) =
             (Attributes::new(0, Etag { md5: [digit; 16], parts: None }), NewContent::Extents(vec![]));
@@ -135,7 +135,7 @@ impl Bucket {
     }
 }
 
-/// The entries of all pages of both listings, and the number of pages of each.
+/// Lists the keys and the versions of a bucket page by page. Returns all entries of each listing, and its number of pages.
 pub(super) fn listings(
     rows: &dyn RowSource,
     bucket: BucketId,

@@ -33,7 +33,7 @@ const CANDIDATES_MAX: usize = 10;
 
 type Deleted = (BucketId, DeletedBucketRow, HistoryRow);
 
-/// The first `limit` deleted buckets that `wanted` accepts, among those whose history has not been given up.
+/// The first `limit` deleted buckets that `wanted` accepts and whose history is still switched on.
 fn scan(scope: &Scope, limit: usize, wanted: impl Fn(BucketId, &BucketRow) -> bool) -> Result<Vec<Deleted>> {
     let (mut found, mut failure) = (Vec::new(), Ok(()));
     DeletedBucketRow::scan(&scope.view, &[Table::DeletedBucket as u8], |id, deleted| {

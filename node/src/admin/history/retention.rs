@@ -9,7 +9,7 @@ use cairn_state_machine::{Operation, Rejection, Row, RowError};
 
 use super::scope::Scope;
 
-/// Why the caller may not propose the operation, if it may not.
+/// Returns the rejection if the operation would keep history for longer and the caller is not allowed to do that.
 pub fn refusal(scope: &Scope, operation: &Operation) -> Result<Option<Rejection>, RowError> {
     let Operation::History(bucket, change) = operation else { return Ok(None) };
     let action = match change {

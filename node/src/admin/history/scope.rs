@@ -22,7 +22,7 @@ use cairn_state_machine::{Cursor, Operation, Outcome, Rejection, Row, Table};
 use super::retention;
 use crate::api_error::{AdminError, Result, conflict, invalid, not_found, unavailable};
 
-/// How often a change is derived again because the caller's permissions or the settings changed concurrently.
+/// The limit on attempts to commit a change while the caller's permissions or the settings keep changing concurrently.
 const ATTEMPTS_MAX: usize = 8;
 
 #[derive(Clone)]
@@ -45,8 +45,8 @@ impl Deps {
         Ok(Scope { view, caller: Caller { principal, context: caller.context.clone() }, now: self.clock.wall() })
     }
 
-    /// Commits the operations that `decide` returns, and fails if one is rejected. `decide` must authorize them, and also returns
-    /// the bucket on which it did so, if any. `name` is the bucket's name in errors.
+    /// Commits the operations that `decide` returns, and fails if one is rejected. `decide` must authorize them, and also return
+    /// the bucket whose permissions it checked, if any. `name` is the bucket's name for error messages.
     pub async fn commit(
         &self,
         caller: &Caller,
@@ -160,7 +160,7 @@ impl Scope {
         self.authorize(action, &row).map(|()| (id, row))
     }
 
-    /// The bucket of this name, if the caller may list its past below a prefix. The bucket policy takes part, as in a listing.
+    /// The bucket of this name, if the caller may list its history below `prefix`. The bucket policy applies, as in a listing.
     pub fn listable_bucket(&self, name: &str, prefix: &str) -> Result<(BucketId, BucketRow)> {
         let (id, row) = self.bucket(action::READ_HISTORY, name)?;
         self.authorize_listing(&row, prefix).map(|()| (id, row))
@@ -184,7 +184,7 @@ impl Scope {
         Ok(())
     }
 
-    /// Refuses a fork or a rewind that could do what a policy denies to the caller.
+    /// Refuses a fork or a rewind if it would read or write objects in a way that a policy denies to the caller.
     pub fn authorize_bulk(&self, access: BulkAccess<'_>, id: BucketId, row: &BucketRow) -> Result<()> {
         access.check(&self.view, &self.caller, id, row).map_err(|error| match error {
             GatewayError::Denied(denial) => denied(denial),
@@ -208,8 +208,8 @@ impl Scope {
         if let Moment::Time(time) = moment {
             return Ok(ResolvedMoment { index: index.0, time_ms: time.as_millis() });
         }
-        // Date the index just before the next change, or at its snapshot's creation if that is earlier. If the next change is no
-        // longer recorded, the index has such a snapshot.
+        // Find a time at which the bucket was in the state at `index`: just before the next change, or the creation of a snapshot
+        // at `index` if that is earlier. If the next change has expired, such a snapshot must exist.
         let mut time = self.now;
         let pinned = SnapshotRow::lookup_key(&(id, index, String::new()));
         if let Some((key, value)) = Cursor::new(&self.view, Table::Snapshot, &pinned).advance()? {

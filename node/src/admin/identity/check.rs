@@ -51,7 +51,7 @@ fn decide(access: &mut Access<'_>, request: &CheckRequest) -> Result<Decision> {
 /// Adds the service prefix, such as `s3:`. A misspelled action is an error, because "denied" would mislead.
 fn full_action(access: &Access<'_>, text: &str) -> Result<String> {
     let action = if text.contains(':') { text.to_owned() } else { format!("s3:{text}") };
-    // Traces show the names of operations.
+    // Also accept the name of an S3 operation, as traces show it, and convert it to its action.
     let action = cairn_gateway::action_of(text).map_or(action, str::to_owned);
     let policy =
         json!({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": action, "Resource": "*"}]});
@@ -61,8 +61,8 @@ fn full_action(access: &Access<'_>, text: &str) -> Result<String> {
     Ok(action)
 }
 
-/// Checking another account's bucket needs a permission. Even without the reasons, the decisions for chosen condition values
-/// would reveal that bucket's policy.
+/// Requires `cairn:GetAccount` if the bucket belongs to another account. Otherwise a caller could work out that bucket's policy
+/// from repeated checks with different condition values.
 fn authorize_bucket(access: &Access<'_>, resource: &str) -> Result<()> {
     let name = resource.strip_prefix(S3_ARN_PREFIX).and_then(|path| BucketName::new(path.split('/').next()?).ok());
     let Some(name) = name else { return Ok(()) };

@@ -83,8 +83,8 @@ fn list_all(access: &mut Access<'_>, after: Option<&str>) -> Attempt<KeyPage> {
     Ok(KeyPage { keys, next: users.next })
 }
 
-/// Comparing lets the caller guess a secret, so it requires the right to create keys for the key's owner. Such a caller gains no
-/// access from a correct guess.
+/// Tests whether a key has a given secret. That allows guessing, so the caller must be allowed to create keys for the key's
+/// owner, in which case a correct guess gains it nothing.
 pub async fn compare(directory: Arc<Directory>, caller: Caller, request: ImportedKey) -> Result<KeyComparison> {
     let compared = directory.run(&caller, |access| {
         let id = &request.access_key;

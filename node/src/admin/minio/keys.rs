@@ -18,14 +18,14 @@ use super::call::Call;
 use crate::admin::identity::{self, Attempt};
 use crate::api_error::{Result, invalid};
 
-/// Ignoring the policy would give the key more permissions than were requested.
+/// The error for a key with its own policy. Ignoring that policy would give the key more permissions than were requested.
 const NO_KEY_POLICIES: &str = "a policy for one access key is not supported: a key has all permissions of its user. Add a \
                                separate user with this policy instead";
 
 /// MinIO writes "never" as the Unix epoch.
 const NEVER: WallTime = WallTime(0);
 
-/// Cairn does not store the `name` and the `description` of a key.
+/// The request body. MinIO's `name` and `description` fields are ignored, because Cairn does not store them.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct NewKey {
@@ -43,8 +43,8 @@ fn parse_expiry(text: &str) -> Result<WallTime> {
         .map_err(|_| invalid("the expiry time is in the past"))
 }
 
-/// Without `--access-key`, `mc` generates an id of this form. `mc` prints the id from the response, so the server may choose a
-/// different id.
+/// Whether this looks like an id that `mc` generates when `--access-key` is not given. The server may change such an id, because
+/// `mc` prints the one from the response.
 fn is_generated_by_mc(id: &str) -> bool {
     id.len() == 20 && id.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit())
 }
@@ -76,7 +76,7 @@ pub(super) async fn add(call: Call) -> Result<Value> {
                 access_key.push_str(&access.key_id_suffix());
             }
             access.import_key(user, &access_key, &secret_key, expires)?;
-            // Refuse an existing key, whose secret `import_key` would replace.
+            // `import_key` would replace the secret of an existing key, so fail in that case. Nothing has been committed yet.
             if AccessKeyRow::get(access.view(), &access_key)?.is_some() {
                 return Err(IdentityError::AlreadyExists(format!("access key {access_key}")));
             }
@@ -158,7 +158,7 @@ pub(super) async fn get(call: Call) -> Result<Value> {
         .await
 }
 
-/// The owner's name and keys, except the key whose id equals that name.
+/// The owner's name and its service accounts: all its keys but the one named after the owner, which is the user's login.
 fn of_owner(access: &mut Access<'_>, owner: KeyOwner<'_>) -> Attempt<(String, Value)> {
     let (owner, keys) = access.list_keys(owner)?;
     let keys = keys.iter().filter(|(id, _)| *id != owner.name).map(|(id, key)| describe(&owner, id, key)).collect();

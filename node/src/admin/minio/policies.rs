@@ -116,8 +116,8 @@ pub(super) async fn entities(call: Call) -> Result<Value> {
     let user_names = call.repeated("user")?;
     let group_names = call.repeated("group")?;
     let policy_names = call.repeated("policy")?;
-    // A read is attempted only once, so the closure can append to the lists. Everything is read in one scan, so that waiting
-    // requests hold no partial results.
+    // `scan` retries only calls that change something, so the closure runs once and can append to the lists. A single scan reads
+    // everything, so that requests do not hold partial results while they wait for their turn.
     call.scan(|access| {
         let mut bytes = 0;
         let mut count = |mapping: Value| -> Attempt<Value> {

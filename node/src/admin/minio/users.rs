@@ -62,7 +62,8 @@ pub(super) async fn list(call: Call) -> Result<Value> {
     call.list(EntityKind::User, |access, user| describe(access, &user.name)).await.map(Value::Object)
 }
 
-/// Disables all keys of a user, but enables only the key named after the user: another may have been disabled because it leaked.
+/// Disabling a user disables all its keys. Enabling it enables only the key named after the user, because the others may have
+/// been disabled after a leak.
 pub(super) async fn set_status(call: Call) -> Result<Value> {
     let name = call.required("accessKey")?;
     let enable = match call.required("status")? {

@@ -28,7 +28,8 @@ pub(super) struct Handover {
 }
 
 impl Handover {
-    /// The leader calls this periodically, with the voters in the preferred zone that could take over.
+    /// Returns the voter to hand over to now, if any. The leader calls this periodically with the candidates in the preferred
+    /// zone.
     pub(super) fn successor(
         &mut self,
         zone: &str,

@@ -83,7 +83,7 @@ impl<'a> Snapshot<'a> {
         Self { zones, ..self }
     }
 
-    /// Counts these nodes as dead, unless their state is known.
+    /// Counts these nodes as dead, unless gossip reports a state for them.
     pub(super) fn with_dead(mut self, unseen: impl IntoIterator<Item = NodeId>) -> Self {
         for node in unseen {
             self.nodes.entry(node).or_insert(Node { liveness: Liveness::Dead, member: None, may_vote: false });
@@ -138,7 +138,7 @@ impl<'a> Snapshot<'a> {
     }
 
     pub(super) fn target(&self) -> usize {
-        // An excluded voter keeps its vote while its replacement is down.
+        // Also count eligible learners that are down, so that an excluded voter keeps its vote until its replacement returns.
         let may_vote = |it: &&MemberStatus| it.is_voter || self.nodes.get(&it.node).is_none_or(|node| node.may_vote);
         let expected: BTreeSet<NodeId> = self.members.iter().filter(may_vote).map(|it| it.node).collect();
         let expected = expected.difference(&self.excluded).count();
@@ -154,8 +154,8 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-/// Finds a voter that has left Raft but is still `recorded` in the rows, because its removal was interrupted. The row holds
-/// back garbage collection.
+/// Finds a voter that has left Raft but is still `recorded` in the rows, because its removal was interrupted. Garbage collection
+/// would wait forever for that voter's checkpoints.
 pub(super) fn unfinished_removal(recorded: impl IntoIterator<Item = u64>, members: &[MemberStatus]) -> Option<Step> {
     recorded.into_iter().find(|id| members.iter().all(|status| status.member != *id)).map(Step::Remove)
 }
@@ -169,8 +169,8 @@ pub(super) fn next_step(snapshot: &Snapshot<'_>) -> Option<Step> {
         let state = snapshot.nodes.get(&status.node).filter(|node| node.liveness == Liveness::Alive);
         !status.is_voter && state.is_some_and(|node| node.member.is_some_and(|member| member > status.member))
     });
-    // A member id is the index of the entry that assigned it. If a node has replicated that entry under an earlier id which it
-    // still announces, the later id is abandoned.
+    // A member id is the index of the entry that assigned it. If a node has replicated that entry but still runs under an earlier
+    // id, it never adopted the later id, which can be removed.
     let abandoned = snapshot.members.iter().filter(|status| !status.is_voter).find(|later| {
         let mut earlier = snapshot.members.iter().filter(|it| it.node == later.node && it.member < later.member);
         earlier.any(|it| announced(&it) && it.matched >= Some(LogIndex(later.member)))
@@ -191,8 +191,8 @@ pub(super) fn next_step(snapshot: &Snapshot<'_>) -> Option<Step> {
         if staying > target || is_excluded(dead) {
             return Some(Step::Remove(dead.member));
         }
-        // Removing the dead voter would lower the next target, so a failure would have reduced the number of voters.
-        // Keep it, and demote the excluded voter instead, provided that a majority of the remaining voters is alive.
+        // Removing the dead voter would leave too few eligible voters, and so lower the target; a failure must not do that. Keep
+        // it, and demote the excluded voter instead, provided that a majority of the remaining voters is alive.
         let alive_count = voters.iter().filter(|voter| is_alive(voter)).count();
         let leaving = voters.iter().find(|voter| voter.node != snapshot.local && is_excluded(voter) && is_alive(voter));
         if let Some(leaving) = leaving.filter(|_| 2 * (alive_count - 1) > voters.len() - 1) {
@@ -222,14 +222,14 @@ pub(super) fn next_step(snapshot: &Snapshot<'_>) -> Option<Step> {
         .iter()
         .filter(|status| !status.is_voter && snapshot.is_promotable(&status.node))
         .find(|status| announced(status) && is_voter(&status.node));
-    // This promotion leaves one voter too many, so the next step demotes one in the zone with the most voters.
+    // To even out the zones, promote a learner in a zone with few voters. The next step then demotes one in the largest zone.
     let zone_max = voters.iter().map(|voter| snapshot.voters_in_zone(&voter.node)).max().unwrap_or(0);
     let in_other_zone = learner.filter(|status| all_alive && snapshot.voters_in_zone(&status.node) + 1 < zone_max);
     rejoined.or(in_other_zone).map(|status| Step::Promote(status.member))
 }
 
-/// Whether the step demotes a voter that the quorum needs. Gossip cannot tell: it lists a voter as alive even if that voter's log
-/// hangs or the leader cannot reach it.
+/// Whether the voters that remain after a demotion would lack a responsive majority. Gossip cannot answer that: it lists a voter
+/// as alive even if that voter's log hangs or the leader cannot reach it.
 pub(super) fn ends_quorum(step: Step, members: &[MemberStatus], is_silent: impl Fn(u64) -> bool) -> bool {
     let Step::Demote(demoted) = step else { return false };
     let remaining: Vec<&MemberStatus> = members.iter().filter(|it| it.is_voter && it.member != demoted).collect();

@@ -22,8 +22,8 @@ pub(crate) fn mark(env: &Environment, locked: &LockedDrives, generation: u64) {
     create(env, &[abandoned_name(locked, generation)]);
 }
 
-/// Records the drives on which an offline command begins this generation. The drives may be copies for a rehearsal, so the
-/// markers must not stop the server that has the originals.
+/// Records the drives on which an offline command begins this generation. The markers name each drive, because the drives may be
+/// copies made for a rehearsal, and the server that has the originals must still be able to start.
 pub fn mark_recovered(env: &Environment, locked: &LockedDrives, generation: u64) {
     let prefix = recovered_prefix(locked);
     let names = locked.dirs().iter().map(|dir| format!("{prefix}{generation}-{}", dir.identity().drive));
@@ -50,8 +50,8 @@ pub(crate) fn find(env: &Environment, locked: &LockedDrives, generation: u64) ->
     Ok(abandoned.or_else(|| missed_recovery(&names, locked, generation)).map(|marker| dir.join(marker)))
 }
 
-/// The file name pattern for the markers of a later generation that has none of these drives. A later generation that has one of
-/// these drives is ignored, because it was made on a copy or never committed.
+/// Looks for a later generation that was begun without any of these drives, and returns the name pattern of its markers. A later
+/// generation that includes one of these drives is ignored: it was made on a copy, or never committed.
 fn missed_recovery(names: &[String], locked: &LockedDrives, generation: u64) -> Option<String> {
     let prefix = recovered_prefix(locked);
     let mut shares_a_drive = BTreeMap::<u64, bool>::new();

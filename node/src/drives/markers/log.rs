@@ -15,7 +15,8 @@ use crate::drives::locked::LockedDrives;
 pub enum LogMarker {
     /// The log was closed cleanly. The value is the last log group at that time, so the marker stays true after a restart.
     Closed,
-    /// The value is an upper bound on the applied index when [`Self::Closed`] was written. Invalid once the log has grown.
+    /// The value is an upper bound on the applied index at the time when [`Self::Closed`] was written. The bound no longer holds
+    /// once more has been appended to the log.
     Applied,
     /// The member has diverged. The value is a log index at which it differs.
     Diverged,

@@ -1,7 +1,7 @@
 //! Keeps a server from starting on the drives of an interrupted restore, where it would create an empty store with the production
 //! cluster's id.
 //!
-//! The drives are marked before they are formatted. Removing the first marker commits the restore.
+//! The drives are marked before they are formatted. The restore is committed as soon as one of the markers is removed.
 
 use std::path::{Path, PathBuf};
 
@@ -38,7 +38,7 @@ fn is_marked(files: &dyn FileSystem, dir: &Path) -> bool {
     super::is_present(files, dir, RESTORE_MARKER)
 }
 
-/// Whether there are directories, and no server has run on any of them.
+/// Whether `dirs` is not empty, and no server has ever run on any of them.
 pub fn are_unused(files: &dyn FileSystem, dirs: &[PathBuf]) -> bool {
     let is_unused = |dir: &PathBuf| match DriveDir::inspect(files, dir) {
         Ok(DirState::Missing | DirState::Empty) => true,

@@ -7,7 +7,7 @@ use cairn_journal::files::real::RealFs;
 
 use super::*;
 
-/// Node 1 was started on `first`, and `second` was added.
+/// A machine on which node 1 was started with the drive directory `first`, and later got the directory `second`.
 struct Machine {
     home: tempfile::TempDir,
     config: NodeConfig,

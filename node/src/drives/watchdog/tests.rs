@@ -92,7 +92,7 @@ fn call_keeps_waiting_if_a_failover_is_impossible_or_unnecessary() {
         let file = dirs[0].files().create(&dirs[0].path().join("file")).unwrap();
         let hung = gate.write();
         let call = thread::spawn(move || file.sync_data());
-        // The length of the simulated stall.
+        // Keep the sync blocked for three times the period after which the watchdog reports a hang.
         thread::sleep(3 * CHECKS * INTERVAL);
         drop(hung);
         call.join().unwrap().unwrap();

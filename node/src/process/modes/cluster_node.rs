@@ -96,7 +96,7 @@ pub async fn run(config: NodeConfig, options: NodeOptions) -> anyhow::Result<()>
 struct Cluster {
     file: ClusterFile,
     is_saved: Cell<bool>,
-    /// See [`FoundCluster`]. Only the first start waits for these nodes.
+    /// See [`FoundCluster::expected_nodes`]. Only the first start waits for these nodes.
     expected_nodes: usize,
     seeds: Seeds,
     own_address: Advertised,
@@ -294,7 +294,7 @@ fn save_cluster_file(config: &NodeConfig, cluster: &ClusterFile) -> anyhow::Resu
     }
 }
 
-/// A session is renewed at least six times per term, so that one lost renewal does not end it.
+/// Renews a session at least six times within its timeout, so that one lost renewal does not end it.
 fn session_policy(timeouts: &Timeouts) -> SessionPolicy {
     let term = Duration::from_secs(timeouts.session_seconds);
     let default = SessionPolicy::default();

@@ -32,7 +32,7 @@ const SPACE_PER_DRIVE_MIN: u64 = 128 << 20;
 /// Below this much free space per drive, warn that writes will soon be refused.
 const SPACE_PER_DRIVE_WARNING: u64 = 1 << 30;
 
-/// The filesystem is not suitable.
+/// The filesystem of the state directory is not suitable for `cairn dev`.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
     /// Its free space cannot be queried.
@@ -138,8 +138,8 @@ impl Dev {
 }
 
 impl Mode for Dev {
-    /// A restart helps only if the log can lose its write quorum while all data remains, which takes two or four drives. Added
-    /// drives change the count, so they allow a restart too.
+    /// Restarts only if the log can have lost its write quorum while all data is still readable, which is possible with two or
+    /// four drives. If drives were added, `plan.total` is not the real number, so a restart is tried too.
     fn restarts_after(&self, cause: &NodeFailure, added: &[PathBuf]) -> bool {
         let has_added = !self.plan.added.is_empty() || !added.is_empty();
         matches!(cause, NodeFailure::Log(_)) && (matches!(self.plan.total, 2 | 4) || has_added)
@@ -194,7 +194,7 @@ fn check_space(files: &dyn FileSystem, dir: &Path, plan: &dev_layout::Plan) -> R
     let drives = plan.total;
     let space = files.space(dir).map_err(|source| DevError::Directory { path: dir.to_owned(), source })?;
     let needed = |each: u64| each * u64::from(drives);
-    // Existing drives start however full they are.
+    // Refuse only a new server. One that already has drives starts however little space is left.
     if !plan.bootstrapped && space.available_bytes < needed(SPACE_PER_DRIVE_MIN) {
         return Err(DevError::NoSpace {
             path: dir.to_owned(),

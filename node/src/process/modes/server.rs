@@ -39,7 +39,7 @@ pub struct ServerOptions {
     pub without: Vec<DriveId>,
     /// Starts even if log entries are lost, in a new generation.
     pub accept_loss: bool,
-    /// Extends `accept_loss` to the intact entries after a damaged one.
+    /// With `accept_loss`, also discards the intact entries that follow a damaged one.
     pub truncate_log: bool,
     /// The highest supported state machine version. Only upgrade tests lower it.
     pub state_machine_version: u8,
@@ -100,7 +100,7 @@ pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<(
 
 struct Server {
     cluster: ClusterFile,
-    /// For the first start. A restart inspects the directories again, and never formats one.
+    /// The drives for the first start, already locked. A restart inspects the directories again, and never formats one.
     first_drives: Option<(Discovery, LockedDrives)>,
     /// These directives apply only to the first start.
     directives: RecoveryDirectives,
@@ -162,8 +162,8 @@ impl Mode for Server {
 
 fn discover(process: &Process, form: bool) -> anyhow::Result<Discovery> {
     let Process { config, env, .. } = process;
-    // Keys on a drive show that the drive is mounted. Without saved credentials, they are from an interrupted first start, so
-    // formatting is safe.
+    // Empty directories may be unmounted disks, and are then not formatted. But if the keys are on a drive, that drive is
+    // mounted; and if no credentials are saved with them, the first start was interrupted, so formatting is safe.
     let may_format = || env.imports.has_keys_on_drive && !Credentials::path_in(&config.state).exists();
     let discovery = match discovery::discover(&*env.files, &config.drives, form) {
         Err(DiscoveryError::NoDrives(_)) if may_format() => discovery::discover(&*env.files, &config.drives, true),
@@ -207,12 +207,12 @@ fn describe(skipped: &SkippedDir) -> String {
     format!("{} {}", skipped.path.display(), skipped.reason)
 }
 
-/// Advice on how to keep the log history that is on `drives`, and give up the history on the other drives.
+/// Advice for drives whose logs have diverged: how to keep the log on `drives`, and discard the one on the other drives.
 fn keep_history(drives: &[DriveId], discovery: &Discovery, process: &Process) -> String {
     let latest = WitnessFile::new(process.env.files.clone(), &process.config.state).drives();
     let (own, others): (Vec<_>, Vec<_>) =
         discovery.present.iter().partition(|(_, identity)| drives.contains(&identity.drive));
-    // The witness shows where the server last ran only if it names some of these drives and none of the others.
+    // Claim that the server last ran on these drives only if the witness names some of them, and none of the others.
     let has_continued = drives.iter().any(|drive| latest.contains(drive))
         && !others.iter().any(|(_, identity)| latest.contains(&identity.drive));
     format!(
@@ -257,7 +257,7 @@ const UNWRITABLE_ADVICE: &str = "Check the disk, its cable and the kernel's log,
 const REBUILD_ADVICE: &str = "first reattach any drive that is absent, and make room if a disk or a quota is full; if the metadata is permanently lost, rebuild it with \
      `cairn recover --scan`, or with `cairn restore --from URL --key-file FILE` (URL is an external backup, and FILE is its key)";
 
-/// Extends the description of the skipped directories in `advice` by the remedies for a log that did not open.
+/// `advice` describes the skipped directories. Appends the remedies for a log that did not open.
 fn log_advice(error: &StoreError, mut advice: Vec<String>, discovery: &Discovery, process: &Process) -> Vec<String> {
     let is_attached = |drive: &DriveId| discovery.present.iter().any(|(_, identity)| identity.drive == *drive);
     match error.rejection() {

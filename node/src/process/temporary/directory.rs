@@ -15,7 +15,7 @@ use rustix::fs::{Mode, OFlags};
 use crate::config::key_files;
 use crate::terminal;
 
-/// Followed by 32 hexadecimal digits.
+/// The name of a temporary directory is this prefix and 32 hexadecimal digits.
 const PREFIX: &str = "cairn-temp-";
 
 /// An attempt fails only if another start removes the new directory before it is locked.
@@ -74,7 +74,7 @@ impl TemporaryDir {
 
 impl Drop for TemporaryDir {
     fn drop(&mut self) {
-        // This follows no symbolic link, even one that appears meanwhile.
+        // `remove_dir_all` follows no symbolic link, even one that is created during the removal.
         if let Err(error) = fs::remove_dir_all(&self.path) {
             terminal::notice(format_args!("cannot remove {}: {error}", self.path.display()));
         }
@@ -100,7 +100,8 @@ fn has_temporary_name(path: &Path) -> bool {
     suffix.is_some_and(|suffix| suffix.len() == 32 && suffix.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// Refuses a directory of an ordinary server that the next temporary server would remove.
+/// Refuses to run an ordinary server inside a directory that is named like a temporary one, because the next temporary server
+/// would remove it as abandoned.
 pub fn require_permanent(dir: &Path) -> anyhow::Result<()> {
     match key_files::resolve(dir).ancestors().find(|dir| has_temporary_name(dir)) {
         Some(dir) => anyhow::bail!("{} belongs to a temporary server, and will be removed: rename it", dir.display()),

@@ -20,12 +20,12 @@ impl Parent {
     /// Watches the process with this id, or else the current parent. Fails if it has exited.
     pub fn watch(pid: Option<u32>) -> anyhow::Result<Self> {
         let current = || getppid().map(|pid| pid.as_raw_nonzero().get().cast_unsigned());
-        // Process 1 adopts orphans.
+        // A parent id of 1 usually means that the real parent has exited, because process 1 adopts orphans.
         let pid = pid.or(current().filter(|pid| *pid != 1)).context(
             "the parent process has already exited, or is outside this container. If it is process 1, use --exit-with-parent=1",
         )?;
-        // For the direct parent, watch the parent id, which is safe against reuse of ids. With a subshell or a wrapper in
-        // between, check the process itself.
+        // If `pid` is the direct parent, check that `getppid` still returns it, which works even if the id is reused. If a
+        // subshell or a wrapper is in between, check whether a process with that id still runs.
         let is_direct = current() == Some(pid);
         let is_alive = move || if is_direct { current() == Some(pid) } else { !has_exited(pid) };
         anyhow::ensure!(is_alive(), "the parent process {pid} has already exited");

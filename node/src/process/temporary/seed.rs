@@ -18,10 +18,10 @@ const PART_BYTES: u64 = 8 * MIB;
 /// S3 allows 10,000 parts.
 const FILE_BYTES_MAX: u64 = 10_000 * PART_BYTES;
 
-/// Bounds the memory of the list.
+/// Bounds the files and directories of a seed, because all names are held in memory.
 const ENTRIES_MAX: usize = 1_000_000;
 
-/// Each holds one part in memory.
+/// The number of files that are uploaded at once. Each upload holds one part in memory.
 const CONCURRENT_FILES: usize = 16;
 
 #[derive(Debug, Default)]

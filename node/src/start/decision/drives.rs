@@ -44,7 +44,8 @@ pub(super) fn plan(evidence: &Evidence, log: &OpenLog, registry: &Registry, is_w
         } else if policy.missing_drives == MissingDrivePolicy::Skip || registry.is_recovering {
             if is_given_up(drive.drive) || is_dispensable { &mut plan.lost } else { &mut plan.absent }.push(drive);
         } else if is_dispensable || !dirs.unusable.contains(&None) {
-            // If a directory's identity is unreadable, it may be any missing drive, so only dispensable drives are lost.
+            // A directory with an unreadable identity may be any of the missing drives. If there is one, declare a drive lost
+            // only if the log has dropped it and no stripe needs it.
             plan.lost.push(drive);
         }
     }
@@ -52,7 +53,7 @@ pub(super) fn plan(evidence: &Evidence, log: &OpenLog, registry: &Registry, is_w
     // The drives record only the server's initial number of drives, so use the present number if it is higher.
     let total = dirs.total.max(dirs.present.len() + dirs.unusable.len() + plan.absent.len());
     let by_count = if policy.directives.accept_loss { total } else { Geometry::standard_for(total).tolerance() };
-    // It does not matter if an attached drive that is no longer needed fails to open.
+    // Raise the limit by the attached drives that are no longer needed, because it does not matter if those fail to open.
     let is_attached = |drive: DriveId| dirs.present.contains(&drive) || dirs.is_unusable(drive);
     let retired = registry.empty.iter().filter(|drive| is_gone(&registry.drives[drive]) && is_attached(**drive));
     let unneeded = retired.count() + dispensable.iter().filter(|drive| dirs.is_unusable(**drive)).count();
@@ -66,7 +67,8 @@ fn is_gone(row: &DriveRow) -> bool {
 
 /// The failed drives that a writable log has dropped, if no stripe needs them.
 ///
-/// They are derived from the log's drive set, so that they are also found after an earlier start dropped them and then crashed.
+/// They are found by comparing the registered drives with the log's drive set. This also finds drives that an earlier start
+/// dropped from the log, if it crashed before declaring them lost.
 fn dropped_and_unneeded(evidence: &Evidence, log: &OpenLog, registry: &Registry) -> Rule<BTreeSet<DriveId>> {
     let present = &evidence.dirs.present;
     let is_reduced = log.drive_set.len() <= registry.parity || log.was_forced;

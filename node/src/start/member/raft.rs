@@ -163,7 +163,8 @@ impl RaftStart<'_> {
         Ok(())
     }
 
-    /// Returns `None` if the member turns out to be removed, and the node has a new id.
+    /// Serves Raft until the member has caught up. Returns `None` if it turns out to have been removed; the node then has a new
+    /// member id.
     async fn catch_up(&mut self, store: MetadataStore) -> Result<Option<MetadataStore>, StartFailure> {
         let membership = self.membership();
         self.peers.raft_server.serve(store.node.clone());
@@ -181,7 +182,7 @@ impl RaftStart<'_> {
             newer = self.peers.recovery.superseded() => Err(StartFailure::Superseded(newer)),
             ready = store.node.ready() => match ready {
                 Ok(()) => return Ok(Some(store)),
-                // The first node bootstraps the cluster next. For any other node this is an error.
+                // The founding node bootstraps the cluster in the next step. For any other node, `NotBootstrapped` is an error.
                 Err(StartError::NotBootstrapped) if membership.stage == MemberStage::Founding => return Ok(Some(store)),
                 Err(StartError::Stopped(cause @ (NodeFailure::Diverged { .. } | NodeFailure::Panicked(_)))) => {
                     Err(StartFailure::Stopped(cause))
@@ -208,7 +209,8 @@ impl RaftStart<'_> {
         Ok(())
     }
 
-    /// Stops the store. If that fails to record a divergence, the start is repeated and detects the divergence again.
+    /// Stops the store. If the member has diverged and the stop fails, the divergence may not be on the drives. It is then
+    /// returned as the failure, so that the start is repeated and detects it again.
     async fn stop(&self, store: MetadataStore) -> Result<(), StartFailure> {
         let failure = store.node.status().failure;
         stop_raft(self.options, self.peers, store).await.map_err(|error| match failure {

@@ -40,7 +40,8 @@ struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// The loop ends, because each attempt to open the log either excludes or drops another drive, or is the last.
+    /// Carries out decisions until the log is usable. The loop ends, because the log is opened again only after another drive was
+    /// excluded or dropped, or for one final attempt.
     async fn run(&mut self) -> Result<MetadataStore, StartFailure> {
         loop {
             match (decide(self.evidence), self.store.clone()) {
@@ -139,14 +140,14 @@ impl Opening<'_> {
         MetadataStore::start_standalone(self.env, self.locked, member, directives).await
     }
 
-    /// Opens what is left of a rejected log for reading, unless it is open.
+    /// Opens what is left of a rejected log for reading, or returns it if it is already open.
     async fn remainder(&mut self) -> Result<MetadataStore, StartFailure> {
         if let Some(store) = &self.store {
             return Ok(store.clone());
         }
         match self.start_store(self.evidence.policy.directives.clone()).await {
             Ok(store) => Ok(self.store.insert(store).clone()),
-            // Return this rejection unchanged, because it has its own remedy, such as naming more drives.
+            // Return a rejection of the log unchanged, because it has its own remedy, such as adding drives to `--without`.
             Err(error) if error.has_remainder() => Err(error.into()),
             Err(error) => Err(accept_loss::copy_failed(&error.into()).into()),
         }

@@ -10,7 +10,7 @@ const YEAR_SECONDS: f64 = 365.25 * 86_400.0;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Chain {
     pub drives: usize,
-    /// The size of a group of drives that holds at most one chunk of a stripe.
+    /// The number of drives in a group, such as a node, that holds at most one chunk of each stripe.
     pub drives_per_domain: f64,
     /// The number of chunks in a stripe.
     pub width: usize,
@@ -36,7 +36,8 @@ impl Chain {
                 return (partners * self.failure_rate, 0.0);
             }
             let repair_rate = YEAR_SECONDS / (self.delay_seconds + rebuild_seconds);
-            // The next failure hits only this share of the weakest stripes, and those are rebuilt first.
+            // A further failure hits only this share of the stripes that are already weakest. Those are rebuilt first, so the
+            // next state is left sooner.
             rebuild_seconds *= chunks_left / partners;
             (partners * self.failure_rate, repair_rate)
         };
@@ -50,7 +51,8 @@ impl Chain {
         for (state, (up, down)) in self.rates().into_iter().enumerate() {
             years_to_next = (1.0 + down * years_to_next) / up;
             years_to_loss += years_to_next;
-            // The gambler's ruin problem.
+            // The chance of a loss before the current damage is repaired is that of the gambler's ruin problem: a ratio of sums
+            // of these odds.
             odds *= if state == 0 { 1.0 } else { down / up };
             odds_total += odds;
             odds_below += if state < self.missing { odds } else { 0.0 };

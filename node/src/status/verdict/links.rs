@@ -22,13 +22,14 @@ pub(super) fn is_affected(seen: &Observations<'_>, id: &str) -> bool {
     broken(seen).flatten().any(|node| node.id == id)
 }
 
-/// Whether the node receives no log entries.
+/// Whether the link between the node and the Raft leader is broken, so that the node receives no log entries.
 pub(super) fn is_cut_from_leader(seen: &Observations<'_>, node: &Node) -> bool {
     !node.is_leader
         && broken(seen).any(|ends| ends.iter().any(|end| end.id == node.id) && ends.iter().any(|end| end.is_leader))
 }
 
-/// The ids of the voters to leave out so that all others reach each other, and any majority of those is a quorum.
+/// Chooses one voter of each broken link between voters. The voters that remain all reach each other, so enough of them can
+/// always form a quorum.
 pub(super) fn unreliable_voters<'a>(seen: &'a Observations<'_>) -> BTreeSet<&'a str> {
     let mut voters = BTreeSet::new();
     for [one, other] in broken(seen).filter(|ends| ends.iter().all(|end| end.is_voter && end.is_alive())) {

@@ -1,4 +1,4 @@
-//! The metadata's part of the verdict. It survives while a majority of the voters each have a complete log.
+//! The part of the verdict about the metadata, which survives as long as a majority of the voters have a complete log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +22,11 @@ fn copies_left(seen: &Observations<'_>, node: &Node, also_failed: &BTreeSet<Driv
     // A voter that is alive, but has sent no report, has at least one copy.
     let Some(report) = seen.reports.get(&node.id) else { return 1 };
     let Some(log) = &report.log else { return 0 };
-    // A node starts with at most `copies - 1` drives missing. So a failed drive counts as a lost copy, even after its entries
-    // have been copied to other drives.
+    // A node cannot start with `copies` or more of its log's drives missing. So a failed drive counts as a lost copy, even after
+    // its entries have been copied to other drives.
     let lacks_a_copy = log.copies > 1 && log.under_replicated_parts + log.runs_with_deleted_files > 0;
     let further = log.drives.difference(&log.failed).filter(|drive| also_failed.contains(drive)).count();
-    // Count at least one copy: the node can read its runs, even if only from a drive that is leaving.
+    // Count at least one copy of each run: the node can read its runs, even if only from a drive that the log no longer uses.
     let uncopied = log.run_copies.map_or(0, |copies| log.copies.saturating_sub(copies.max(1)));
     usize::from(log.copies).saturating_sub(log.failed.len().max(lacks_a_copy.into()).max(uncopied.into()) + further)
 }
@@ -44,7 +44,7 @@ pub(super) fn drives_survived(seen: &Observations<'_>, also_failed: &BTreeSet<Dr
         copies.sort_unstable();
         copies.iter().rev().skip(majority(seen) - 1).sum::<usize>() as i32 - 1
     };
-    // Broken links between followers matter only after another failure.
+    // A broken link between two followers does no harm until something else fails, so it can lower the result only to zero.
     survived_without(BTreeSet::new()).min(survived_without(links::unreliable_voters(seen)).max(0))
 }
 

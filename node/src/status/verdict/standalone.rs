@@ -46,7 +46,8 @@ fn check_new_data(seen: &Observations<'_>, findings: &mut Findings) {
     findings.add_with_remedy(FindingKind::ReducedWrites, shortfall(copies.tolerance() as i32), message, remedy);
 }
 
-/// The log waits for a drive that it cannot do without. Nothing can be committed then, not even a replacement.
+/// Reports a log that waits for a hung drive which its write quorum needs. Nothing can be committed then, not even the
+/// replacement of that drive.
 fn check_hung_log(seen: &Observations<'_>, findings: &mut Findings) {
     let Some(report) = seen.reports.values().next().filter(|_| seen.status.nodes.len() == 1) else { return };
     let Some(log) = report.log.as_ref().filter(|log| log.drives.len() - log.failed.len() < usize::from(log.copies))
@@ -68,7 +69,8 @@ fn check_witness(seen: &Observations<'_>, findings: &mut Findings) {
     let Some(problem) = &seen.witness_problem else { return };
     let Some(log) = seen.reports.values().find_map(|report| report.log.as_ref()) else { return };
     let failures = (log.drives.len() + 1).saturating_sub(usize::from(log.copies));
-    // A witness helps only if a copy of each entry survives the `failures` that cost the log its write quorum.
+    // `failures` is the number of failed drives that cost the log its write quorum. A witness helps only if a copy of each entry
+    // survives that many, so otherwise there is nothing to report.
     if failures >= usize::from(log.copies) {
         return;
     }

@@ -9,7 +9,8 @@ use cairn_core::NodeId;
 use super::*;
 use crate::drives::report::LogReport;
 
-/// The verdict for three voters with two drives each and 4+2, after the closures edit the status and the observations.
+/// The verdict for a cluster of three voters with two drives each and the geometry 4+2. The closures first edit its healthy
+/// status and observations.
 fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&mut Observations<'_>)) -> Verdict {
     let (mut status, mut reports) = (ClusterStatus::default(), BTreeMap::new());
     (status.data.as_of_index, status.metadata.voters) = (Some(1), 3);

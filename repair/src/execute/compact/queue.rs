@@ -32,7 +32,7 @@ pub(super) enum List {
 #[derive(Debug, Default)]
 pub(super) struct Lists {
     stripes: [BTreeSet<StripeId>; 4],
-    /// Whether no stripe has been left out of a full list, or evicted, since the last scan began.
+    /// `false` if the lists may be missing candidates, because a list has overflowed or was cleared since the last scan began.
     pub is_complete: bool,
     /// Whether a small stripe has been added since the last merge.
     pub has_new_small: bool,
@@ -51,7 +51,8 @@ impl Lists {
     }
 
     pub fn add(&mut self, list: List, stripe: StripeId) {
-        // The lists of candidates are shorter, because a pass loads all their rows. The others take only 30 bytes per stripe.
+        // `Sparse` and `Small` have a lower limit, because a pass loads the rows of all their stripes. The other lists cost only
+        // 30 bytes per stripe.
         let capacity = PLAN_RESHAPES_MAX * if matches!(list, List::Sparse | List::Small) { 2 } else { 8 };
         if self.get(list).len() < capacity {
             self.get(list).insert(stripe);
@@ -89,7 +90,7 @@ impl StripeObserver for CompactionQueue {
             // A single large extent is either entirely live or entirely dead.
             (Ok(_), Ok(Some(live))) if live.extents == 1 && is_large(live.bytes, None) => {}
             (Ok(stripe), Ok(Some(_))) => lists.add(List::Changed, stripe),
-            // The scan returns the error.
+            // The row cannot be decoded. Force a scan of all stripes, which reads it again and reports the error.
             _ => lists.is_complete = false,
         }
     }

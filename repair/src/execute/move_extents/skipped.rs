@@ -1,4 +1,5 @@
-//! The buckets whose walk has skipped extents in degraded stripes. Another walk is useless while the same chunks are unavailable.
+//! Tracks the buckets in which a walk has skipped extents because their stripes are degraded. Such a bucket is not walked again
+//! until the set of unavailable chunks changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

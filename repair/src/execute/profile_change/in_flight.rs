@@ -1,8 +1,8 @@
 //! Tracks writes that may still add data with a bucket's old profile.
 //!
-//! A multipart upload keeps the profile that applied when it started, and may be completed weeks later. So does a
-//! single write, which is invisible until it commits. A walk that finds nothing is final only if neither was in flight
-//! when it started.
+//! A multipart upload keeps the profile that applied when it started, and may be completed weeks later. A single write also keeps
+//! its profile, and is invisible until it commits. A walk that finds no outdated data therefore completes the change only if no
+//! such upload or write was in flight when the walk started.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -16,7 +16,7 @@ use cairn_state_machine::{Row, RowError, RowSource};
 /// A profile change, from the time that this daemon noticed it.
 #[derive(Debug, Clone, Copy)]
 pub struct PendingChange {
-    /// The log index at that time. Later uploads already have their intended profile.
+    /// The log index when the daemon noticed the change. Uploads that began later already have their intended profile.
     index: LogIndex,
     at: MonotonicTime,
 }

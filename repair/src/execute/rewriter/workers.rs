@@ -15,7 +15,7 @@ const SLOTS_PER_NODE: usize = 8;
 /// Bounds the leader's memory.
 const SLOTS_MAX: usize = 512;
 
-/// Each task occupies one of the 32 bulk connections to its node.
+/// The limit for one node. It is low because each task occupies one of the 32 bulk connections to that node.
 const NODE_TASKS_MAX: usize = 12;
 
 /// How long a worker that failed gets no task.

@@ -22,7 +22,7 @@ use crate::scan::damage::Position;
 
 const READS_IN_FLIGHT_MAX: usize = 8;
 
-/// The unwanted bytes between extents that a task may read in order to save seeks.
+/// A task may read this many unneeded bytes in total, from the gaps between its extents, in order to save seeks.
 const GAP_BYTES_MAX: u64 = 8 * MIB;
 
 /// One stripe to produce. Its chunks use the stripe's id as their write id.
@@ -137,7 +137,7 @@ impl RewriteTask {
             && self.bytes() <= EXTENT_BYTES_MAX
     }
 
-    /// Groups the extents into those that are read together.
+    /// Groups extents that are close together in the same source, so that each group takes one read.
     fn reads(&self) -> Vec<(&Source, &[TocEntry])> {
         let gap_max = GAP_BYTES_MAX / self.entries().count() as u64;
         let is_near = |first: &TocEntry, second: &TocEntry| second.offset - (first.offset + first.length) <= gap_max;

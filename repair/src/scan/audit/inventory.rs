@@ -191,7 +191,7 @@ async fn with_timeout<T>(
     tokio::time::timeout(DRIVE_TIMEOUT, response).await.unwrap_or_else(timed_out)
 }
 
-/// The set fits in memory: it is bounded by the deletions of one garbage collection interval.
+/// Reads all garbage rows into memory. Unlike the scan's `GarbageSet`, this set has no size limit.
 fn garbage(rows: &impl RowSource) -> Result<BTreeSet<(DriveId, ChunkName)>, RowError> {
     let mut names = BTreeSet::new();
     GarbageRow::scan(rows, &[Table::Garbage as u8], |key, row| {

@@ -1,7 +1,7 @@
 //! Forwards locally confirmed damage to the repair leader, which is the only daemon that rebuilds.
 //!
-//! Each node stores only the damage that it knows of, so reports are repeated periodically and sent to a new leader immediately.
-//! An entry stays here until the log replaces its chunk.
+//! A node stores only the damage that it knows of, so the leader may lack a report or have lost it. Reports are therefore
+//! repeated periodically, and sent to a new leader immediately. An entry is kept until the log replaces its chunk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const BATCH_MAX: usize = 4096;
 pub(super) struct DamageForwarder {
     deps: ReportingDeps,
     peers: Arc<dyn RepairPeers>,
-    /// The leader's session, and when reporting to it last started over.
+    /// The session of the leader that receives the reports, and when `sent` was last cleared to send them all again.
     recipient: Option<(SessionId, MonotonicTime)>,
     sent: BTreeSet<(Position, LogIndex)>,
 }

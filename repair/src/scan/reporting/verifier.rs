@@ -25,7 +25,7 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(1800);
 /// No more reports are taken from the queue while this many are pending.
 const WAITING_MAX: usize = 8 * 1024;
 
-/// Time limit per drive and round. The rest waits for the next round.
+/// Time limit per drive and round. The drive's remaining chunks wait for the next round.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval at which some known damage is checked again, in case the disk has recovered.

@@ -31,8 +31,8 @@ const STEP_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The pause between counts, as a multiple of the last count's duration.
 const BACKOFF_FACTOR: u32 = 4;
 
-/// While the same drives are unresponsive, client writes cause a recount only after this delay per stored version. That is three
-/// hours for a million versions.
+/// If the same drives stay unresponsive and all data is readable, client writes cause a recount only after this many milliseconds
+/// for each stored version: three hours for a million versions.
 const REFRESH_MS_PER_VERSION: u64 = 10;
 
 /// Totals for a set of object versions.
@@ -59,7 +59,8 @@ pub struct Tally {
 impl Tally {
     pub fn add(&mut self, version: &VisitedVersion<'_>) {
         let count = match version.health {
-            // Skip intact history, to match the ledgers, which supply this total while nothing is unavailable.
+            // Do not count intact versions that exist only in history. The ledgers omit them too, and this total must match the
+            // ledgers, which are shown instead of it while nothing is unavailable.
             Health::Intact if matches!(version.stored_as, StoredAs::Removed(_)) => return,
             Health::Intact => &mut self.intact,
             Health::Degraded(margin) => self.by_margin.entry(margin).or_default(),

@@ -34,7 +34,7 @@ pub struct VisitedVersion<'a> {
     /// Its row. A delete marker has no data and is always intact.
     pub version: &'a ObjectRow,
     pub bytes: u64,
-    /// Never `Superseded`, so that each version is visited once.
+    /// Never `Superseded`: such a row is an earlier state of a version that has another row, so the walk skips it.
     pub stored_as: StoredAs,
     pub health: Health,
 }
@@ -77,7 +77,7 @@ impl VersionWalk {
             let (mut failure, mut stopped) = (None, None);
             rows.scan(&from, end.as_deref(), &mut |key, value| {
                 if key != &from[..] {
-                    // The partly visited object has been deleted.
+                    // If the previous step stopped inside an object, that object has been deleted, so drop its partial result.
                     self.partial = None;
                 }
                 if left == 0 {
@@ -217,7 +217,7 @@ impl VersionWalk {
                 };
                 health = health.worse(extent_health(rows, local, place.copy)?);
             }
-            // Check after the lookup, so that even the smallest step makes progress.
+            // Check the budget only after the lookup, so that even the smallest step makes progress.
             if *left == 0 && at < bytes && health != Health::Lost {
                 self.partial = Some(PartialObject { at, health });
                 return Ok(None);
@@ -245,7 +245,7 @@ impl VersionWalk {
     }
 }
 
-/// The health of an extent in a stripe that has the given health.
+/// The health of one extent, given that of its stripe. An extent can be readable although its stripe as a whole is not.
 fn local_health(
     rows: &impl RowSource,
     unavailable: &Unavailable,

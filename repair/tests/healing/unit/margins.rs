@@ -28,7 +28,7 @@ fn least(stripes: &[(StripeId, StripeRow)], before: &Conditions, now: &Condition
     summary.margins(now).into_values().reduce(Margin::least).unwrap()
 }
 
-/// Tries every set of failure domains.
+/// The number of failure domains that can be lost without losing a stripe, found by trying every set of domains.
 fn survived(stripes: &[(StripeId, StripeRow)], conditions: &Conditions, domain: impl Fn(DriveId) -> u64) -> usize {
     let is_fatal = |set: &u32| {
         stripes.iter().any(|(id, row)| {

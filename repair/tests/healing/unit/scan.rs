@@ -112,7 +112,7 @@ fn write(counter: u64) -> WriteId {
     WriteId { session: SessionId(counter % 3), counter }
 }
 
-/// Enough drives that one request covers all stripes.
+/// With this many drives, each of the scan's requests to a drive covers three pages of stripes, which is all of them.
 const MANY_DRIVES: u64 = 2 * DRIVES_PER_PAGE as u64 + 1;
 
 fn fixture() -> (MapRows, Vec<NamesOnlyDrive>) {
@@ -171,7 +171,7 @@ fn run_scan(rows: &MapRows, drives: &Drives) -> ScanResult {
     scan_views(vec![rows.clone(); 3], drives)
 }
 
-/// The views are used last to first.
+/// Runs a scan in which each read of the metadata gets the next of `views`, starting with the last.
 fn scan_views(mut views: Vec<MapRows>, drives: &Drives) -> ScanResult {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let (damaged, timers, config) = (Default::default(), DriveStateTimers::default(), RepairConfig::default());
@@ -215,7 +215,7 @@ fn missing_and_orphaned_chunks_are_found_at_any_position() {
     for round in 0..20 {
         let (rows, mut drives) = fixture_with(if round % 2 == 0 { DRIVES } else { MANY_DRIVES });
         let (mut missing, mut orphans) = (BTreeSet::new(), BTreeSet::new());
-        // The first and last names are where an off-by-one error would show.
+        // Remove a few chunks from each drive. Prefer its first and last, where an off-by-one error would show.
         for drive in &mut drives {
             for _ in 0..random.next_u64() % 4 {
                 let at = match random.next_u64() % 4 {

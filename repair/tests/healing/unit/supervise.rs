@@ -104,7 +104,7 @@ fn too_many_simultaneous_failures_hold_all_losses() {
     let nodes = vec![NodeId(1), NodeId(2), NodeId(3)];
     let held = HoldReason::TooManyFailures { nodes: nodes.clone(), domains: 3, tolerated: 2 };
     assert_eq!(cluster.decide(), Decision { changes: Vec::new(), hold_reason: Some(held.clone()) });
-    // The hold also applies if one of the three is only suspect so far.
+    // Declaring drives lost is held back even if one of the three nodes is only suspect so far.
     cluster.set_liveness(&[3], NodeLiveness::Suspect);
     assert_eq!(cluster.decide().hold_reason, Some(held));
     // One node returns, so the failures are within tolerance.

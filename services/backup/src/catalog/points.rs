@@ -28,12 +28,14 @@ impl Catalog {
             .filter_map(|(name, _)| if let FileName::Point(point) = name { Some(*point) } else { None })
     }
 
-    /// The last point at or before the target. If its metadata is gone, there is no automatic fallback to an earlier point.
+    /// The last restore point at or before the target. If that point's metadata is missing, fails instead of choosing an earlier
+    /// one.
     pub fn select_point(&self, target: RestoreTarget, accepts_incomplete: bool) -> Result<DataPoint, BackupError> {
         let newest = self.newest_timeline().ok_or(BackupError::Empty)?;
         self.require_one_history(target)?;
         let points = self.points();
-        // Called only for its error, so that an abandoned timeline or a log cut short by a gap is not taken for the latest state.
+        // Call `select` only for its error. Without this check, an older timeline, or a log that ends at a gap, could be restored
+        // as if it were the latest state.
         if self.newest_base(newest).is_none() && !matches!(target, RestoreTarget::Index(_))
             || (target == RestoreTarget::Latest && accepts_incomplete && points.is_empty())
         {
@@ -90,8 +92,9 @@ impl Catalog {
         self.bases.keys().rfind(covers).copied()
     }
 
-    /// The points that a newer point superseded before `start`, oldest first, each paired with that newer point. Only a complete
-    /// point supersedes a complete one. Unless `is_continued`, each point expires by its own time.
+    /// The restore points that a newer point superseded before `start`, oldest first, each paired with that newer point. Only a
+    /// complete point supersedes a complete one. If `is_continued` is false, no newer point is required: a point expires once it
+    /// is older than `start`, and is paired with itself.
     pub(crate) fn expired_points(
         &self,
         timeline: Timeline,
@@ -105,8 +108,8 @@ impl Catalog {
             let later = if point.is_complete { next_complete } else { next };
             let replacement = if is_continued { later } else { Some(point) };
             expired.extend(replacement.filter(|it| it.time <= start).map(|replacement| (point, replacement)));
-            // A point dated after `start` is no replacement, so that a wrong future date cannot keep the previous point from
-            // expiring.
+            // Only a point that is dated at or before `start` can supersede earlier ones. Skipping the others ensures that a
+            // point with a wrong date in the future does not keep its predecessor from expiring.
             if point.time <= start && offered.binary_search(&point).is_ok() {
                 next = Some(point);
                 next_complete = next.filter(|_| point.is_complete).or(next_complete);

@@ -18,7 +18,7 @@ use crate::store::{ExternalStore, ListedPack, StoreError};
 /// A slower transfer times out.
 const BYTES_PER_SECOND_MIN: u64 = 32 * KIB;
 
-/// How much of a pack a verification has in memory.
+/// A verification reads a pack in steps of this size, which bounds its memory.
 const VERIFY_BYTES: u64 = 4 * MIB;
 
 fn transfer_timeout(bytes: u64) -> Duration {
@@ -37,7 +37,7 @@ impl Repository {
     }
 
     pub async fn write_pack(&self, file: &PackFile, bytes: Bytes) -> Result<(), BackupError> {
-        // In a task of its own, so that the digests of several packs are computed in parallel.
+        // Upload in a separate task, so that the request checksums of several packs are computed in parallel.
         let (store, name, timeout) = (self.store.clone(), pack_name(file), transfer_timeout(file.bytes.into()));
         let upload =
             AbortOnDropHandle::new(tokio::spawn(async move { within(timeout, store.put(&name, bytes)).await }));
@@ -92,7 +92,8 @@ impl Repository {
         let mut listed: Vec<ListedPack> = Vec::new();
         for file in files {
             if listed.binary_search_by_key(file, |pack| pack.file).is_err() {
-                // The listings of some servers lag, so confirm with a read that the pack is missing.
+                // The pack is not in the listing so far. Try to read it before reporting it as missing, because the listings of
+                // some servers lag.
                 match self.read_toc(file).await {
                     Err(error) if error.is_damage() => return Ok(false),
                     read => drop(read?),

@@ -25,7 +25,7 @@ use crate::repository::Repository;
 /// How often the store is listed again, which finds files that have disappeared.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(600);
 
-/// Replaces `LISTING_AGE_MAX` on a dormant server. A listing reads the drives, so it should wait for the next log entry.
+/// Replaces `LISTING_AGE_MAX` on a dormant server, because a listing reads from the drives and would wake them.
 const DORMANT_LISTING_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The minimum time for which an external backup keeps the history that a finished recovery has replaced.
@@ -33,28 +33,29 @@ const RECOVERY_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 const DELETE_BATCH: usize = 64;
 
-/// Limits the wait for a base from another member: it ends when this many times `base_after_segments` segments follow the newest
-/// base. By default, that is four hours of delay on a cluster that changes in every round. The log is shipped meanwhile.
+/// A new base is awaited from another member only until `PEER_WAIT_FACTOR * base_after_segments` segments follow the newest base;
+/// then this node ships its own. By default, that is four hours on a cluster that changes in every round. The log is shipped
+/// meanwhile.
 const PEER_WAIT_FACTOR: usize = 4;
 
-/// The rounds of shipping between two requests for the other members' checkpoints. Each response lists all runs.
+/// The other members are asked for their checkpoints only once in this many rounds, because each response lists all runs.
 const ROUNDS_PER_SURVEY: u32 = 3;
 
-/// Short, because a survey delays the shipping of the log.
+/// Timeout for requesting a member's checkpoint. It is short because the request delays the shipping of the log.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The files in the store, as this node knows them.
 pub(super) struct Listing {
     catalog: Catalog,
     listed: Instant,
-    /// The settings under which the store was listed.
+    /// The log index of the backup's settings when the store was listed. The listing is not reused after they change.
     configured: LogIndex,
     last_loss: Option<LogIndex>,
 }
 
 impl Listing {
-    /// Whether the store still has the newest listed files, which a rollback would remove first. False after any error, so that
-    /// the store is listed again.
+    /// Whether the store still has the newest files of this listing, which a rollback of the store would remove first. Returns
+    /// `false` after any error too, so that the store is listed again.
     async fn is_confirmed(&self, repository: &Repository, timeline: Timeline) -> bool {
         let base = self.catalog.newest_base(timeline).map(FileName::Base);
         let segment = self.catalog.segments(timeline).last().map(FileName::Segment);
@@ -72,7 +73,7 @@ pub(super) struct Round<'a> {
     repository: Repository,
     catalog: Catalog,
     listed: Instant,
-    /// As of the latest check.
+    /// The claim and rival files, as of the last `check_owner`.
     ownership: Ownership,
     /// Whether the next base comes from another member. A part of it may have been uploaded.
     waits_for_peer: bool,
@@ -141,13 +142,14 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Writes a claim, which permits shipping what this node has applied so far and nothing later. The claim also records the
-    /// hold, for a restore.
+    /// Writes a new claim file. It permits shipping the log entries that this node has applied so far, and no later ones. The
+    /// claim also records `hold`, which tells a restore what deleted data may be gone.
     async fn claim(&mut self, hold: Option<LogIndex>) -> Result<(), BackupError> {
         if !self.is_external() {
             return Ok(());
         }
-        // Check again first. If another copy of the cluster has claimed meanwhile, a claim of equal rank would stop both.
+        // Check the owner again first. If another copy of the cluster has written a claim meanwhile, ours would get the same
+        // sequence number, and both copies would stop.
         self.check_owner().await?;
         let (entropy, configured) = (self.shipper.deps.entropy.clone(), self.assignment.row.configured);
         let claim = self.ownership.next_claim(self.assignment.timeline, entropy.next_u64(), hold.unwrap_or_default());
@@ -160,7 +162,8 @@ impl<'a> Round<'a> {
         self.repository.delete(&self.ownership.replaced_by(claim)).await
     }
 
-    /// Commits the progress. A higher hold is first written to the location, before any data can be freed.
+    /// Commits the progress. If the hold advances, it is first written to the location in a claim file, because the commit lets
+    /// garbage collection free data.
     async fn report(&mut self, progress: BackupProgress) -> Result<(), BackupError> {
         if progress.hold > self.ownership.hold(self.assignment.timeline) {
             self.claim(progress.hold).await?;
@@ -185,7 +188,8 @@ impl<'a> Round<'a> {
                 false => BackupError::RolledBack,
             });
         }
-        // Confirm the damage, because an unreadable base becomes obsolete, with the log and points that depend on it.
+        // Make sure that a base that could not be read is really damaged. It will be deleted as obsolete, along with the log and
+        // the restore points that depend on it.
         for name in &catalog.unread_bases {
             self.confirm_damage(&catalog, *name).await?;
         }
@@ -207,8 +211,8 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    /// Records that backup files were lost, and fails the round. No earlier restore point counts as complete any more, and the
-    /// uploader checks all packs before the next cut.
+    /// Records that backup files were lost, and fails the round. No earlier restore point then counts as complete, and the job
+    /// that uploads object data checks that all packs still exist before it makes the next cut.
     async fn record_loss(&mut self) -> Result<(), BackupError> {
         let configured = self.assignment.row.configured;
         self.shipper
@@ -246,7 +250,8 @@ impl<'a> Round<'a> {
                 Err(error) => return Err(error),
             }
         }
-        // A read barrier. Every entry in the listed files was committed, so afterwards this node must have applied them all.
+        // Wait until the local rows are current. Every entry in the listed files was committed, so if the backup is this
+        // cluster's own, this node has then applied them all.
         self.shipper.current_assignment().await?;
         let applied = node.applied_point();
         let is_continued = match end {
@@ -276,7 +281,8 @@ impl<'a> Round<'a> {
         }
         let expired = self.expire_points().await;
         let mut obsolete = self.catalog.obsolete(start, window, self.spared_timelines(), &self.pinned_bases());
-        // Files are deleted after a failure too, because the store may be full. An interrupted upload keeps its pieces.
+        // Delete obsolete files even after a failure, because the store may be full. But keep the pieces of runs that no base
+        // lists yet, so that an interrupted upload can resume.
         if shipped.is_err() || self.waits_for_peer {
             let known: BTreeSet<&RunName> = self.catalog.bases.values().flatten().collect();
             obsolete.retain(|name| !matches!(name, FileName::Piece(piece) if !known.contains(&piece.run)));
@@ -293,8 +299,8 @@ impl<'a> Round<'a> {
         })
     }
 
-    /// The timelines below the returned one are kept, because each may be the only copy of another history. Only a finished
-    /// recovery releases them.
+    /// The timelines below the returned one must not be deleted, because each may be the only copy of another history. They are
+    /// released only after a finished recovery, once `RECOVERY_RETENTION` has passed.
     fn spared_timelines(&self) -> Timeline {
         let Assignment { timeline, generation, recovered, .. } = *self.assignment;
         let expired = self.older_than(RECOVERY_RETENTION);
@@ -316,8 +322,8 @@ impl<'a> Round<'a> {
                 is_unusable.then_some(after_settings).or(self.base_due_beyond(base))
             }
             None if newest.is_some_and(|base| self.may_be_outdated(&base)) => Some(LogIndex(0)),
-            // The backup has every change, so write no new base yet. Replacing a base creates garbage, whose flush may purge the
-            // log again, so an idle cluster would never stop writing bases.
+            // The log has been purged, but the backup already has every change, so write no new base yet. Replacing a base
+            // creates garbage, which may cause another flush and purge, so an idle cluster would never stop writing bases.
             None if newest.is_some_and(|base| self.catalog.next_index(&base) > node.applied_point().last_change) => {
                 None
             }
@@ -373,7 +379,8 @@ impl<'a> Round<'a> {
             open_export(&*peers, *node, self.shipper.target, beyond).await.map(drop).map_err(BackupError::Export)
         };
         match result {
-            // Only warn, so that the backup keeps its hold on garbage collection. It is complete without a new base.
+            // Only warn: the backup is complete without a new base, and a reported failure could release its hold on garbage
+            // collection.
             Err(BackupError::Export(error)) => {
                 tracing::warn!(%node, %error, "cannot fetch the next base of the metadata backup from this node; it will be retried");
             }
@@ -393,8 +400,8 @@ impl<'a> Round<'a> {
             status.members.iter().filter(|it| it.member != status.voter && !status.diverged.contains(&it.member));
         let nodes: Vec<NodeId> = others.map(|member| member.node).collect();
         let responses = join_all(nodes.iter().map(|node| open_export(peers, *node, target, LogIndex(0)))).await;
-        // Accept only checkpoints that this node has applied, because its claim covers no more. After this read barrier, every
-        // checkpoint of the same history qualifies.
+        // Accept only checkpoints that this node has applied, because its claim file permits shipping nothing later. This
+        // linearizable read brings the node up to date, so that every checkpoint of the same history qualifies.
         let applied = self.shipper.client().read().await.map_err(BackupError::metadata)?.index();
         let mut exports = Vec::new();
         for (node, response) in nodes.iter().zip(responses) {
@@ -419,14 +426,15 @@ impl<'a> Round<'a> {
 
     /// Whether a restore from this base may need entries of release 0.1.0, and would be refused (ADR 0140).
     ///
-    /// A base without rows needs the log from its first entry. If this node has never purged its log, that log has no such
-    /// entries.
+    /// For a base without rows, a restore replays the log from its first entry. A log that this node has never purged has no
+    /// entries of that release.
     fn may_be_outdated(&self, base: &BaseName) -> bool {
         let is_log_purged = || self.shipper.deps.node.first_log_index() > LogIndex(1);
         self.catalog.outdated.get(base).copied().unwrap_or_else(is_log_purged)
     }
 
-    /// If a new base is due, the index that it must reach to replace half of the segments.
+    /// If a new base is due, the log index that its checkpoint must reach: far enough to replace half of the segments after
+    /// `base`.
     fn base_due_beyond(&self, base: &BaseName) -> Option<LogIndex> {
         let (segments, config) = (self.catalog.log_after(base), &self.shipper.config);
         let bytes = self.bytes_of(&segments);
@@ -434,7 +442,8 @@ impl<'a> Round<'a> {
         segments.get(segments.len() / 2).filter(|_| is_due).map(|middle| LogIndex(middle.last.0 + 1))
     }
 
-    /// Ships the entries that follow a base and its segments, if one of them is a change or precedes `until`.
+    /// Ships the log entries that follow `base` and its segments. Does nothing if none of them changes the metadata and the
+    /// backup already reaches `until`.
     async fn ship_log(&mut self, base: &BaseName, until: LogIndex) -> Result<(), BackupError> {
         let node = self.shipper.deps.node.clone();
         let (applied, mut first) = (node.applied_point(), self.catalog.next_index(base));
@@ -487,7 +496,8 @@ impl<'a> Round<'a> {
         }
         let contents = self.repository.encode_base(base, &self.shipper.deps.cluster_secret);
         self.write(FileName::Base(name), &contents).await?;
-        // List again to check that the base is complete: a former leader may have deleted a piece that it reuses.
+        // List the store again to check that the base is complete. It reuses pieces of earlier runs, and a former leader may have
+        // deleted one of those.
         self.list().await?;
         if !self.catalog.bases.contains_key(&name) {
             return Err(BackupError::damaged(FileName::Base(name), "some of its runs have disappeared"));
@@ -513,7 +523,8 @@ impl<'a> Round<'a> {
     }
 
     async fn write(&mut self, name: FileName, contents: &[u8]) -> Result<(), BackupError> {
-        // Delete the unverified file of an earlier failure, because a later write might never replace it.
+        // If an earlier write failed before its file was read back, delete that file. It may be damaged, and no later write may
+        // use its name.
         if let Some(unverified) = self.shipper.unverified.filter(|unverified| *unverified != name) {
             self.repository.delete(&[unverified]).await?;
         }
@@ -564,11 +575,13 @@ impl<'a> Round<'a> {
         }
         for batch in obsolete.chunks(DELETE_BATCH) {
             self.check_owner().await?;
-            // Delete nothing while there is a rival, because the beginning of this timeline is its only backup.
+            // Delete nothing while another copy of the cluster has been refused here: the start of this timeline is that copy's
+            // only backup.
             if self.ownership.rival(self.assignment.timeline).is_some() {
                 break;
             }
-            // Check the repair lease after the store was listed, so that the batch has no file that a later leader wrote.
+            // Check that this node is still the repair leader. It then also was when it listed the store, so the batch cannot
+            // contain a file that a later leader wrote.
             if self.shipper.current_assignment().await?.is_none() {
                 break;
             }

@@ -25,7 +25,7 @@ use crate::name::{FileName, LABEL_NAME, PACK_DIRECTORY, parse_pack_name};
 const THREADS_PER_DIRECTORY: usize = 4;
 const BUSY_DIRECTORIES_MAX: usize = 8;
 
-/// Each page reads the whole directory.
+/// Large, because listing each page of packs reads the whole directory.
 const PACKS_PER_PAGE: usize = 50_000;
 
 /// A temporary file's name is this prefix, the time of creation and a random number.
@@ -95,8 +95,8 @@ fn unavailable(dir: &Path, action: &str, cause: impl std::fmt::Display) -> Store
     StoreError::Unavailable(format!("backup directory {}: cannot {action}: {cause}", dir.display()))
 }
 
-/// The space that a backup leaves free. The filesystem may also hold drives or the state directory, and this is more than a
-/// drive needs to accept writes.
+/// The space that a backup leaves free on its filesystem, which may also hold drives or the state directory. It is more than the
+/// free space that a drive needs to accept writes.
 fn reserve_bytes(total_bytes: u64) -> u64 {
     (total_bytes / 20).clamp(256 * MIB, 4 * GIB).min(total_bytes / 2)
 }
@@ -110,7 +110,7 @@ impl DirectoryStore {
         Self { context, path }
     }
 
-    /// Calls use separate threads if `name` is a pack, so that shipping the log never waits for packs.
+    /// Runs a blocking call for the file `name`. Packs have their own threads, so that shipping the log never waits for them.
     fn run<T: Send + 'static>(
         &self,
         name: &str,
@@ -245,7 +245,7 @@ impl DirectoryStore {
         Ok(listed)
     }
 
-    /// Also removes the temporary files that a crash has left.
+    /// Lists the backup files whose names begin with `prefix`, and removes the temporary files that a crash has left.
     fn scan(&self, files: &dyn FileSystem, prefix: &str) -> Result<Vec<(String, u64)>, StoreError> {
         let entries = match files.list(&self.path) {
             Err(error) if is_missing(&error) => Vec::new(),

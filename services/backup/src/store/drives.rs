@@ -21,7 +21,8 @@ use super::{BackupStore, StoreError};
 /// Smaller files get small checksum blocks, which lets stripe compaction merge them.
 const LARGE_FILE_BYTES: usize = 1 << 20;
 
-/// For writing, the placer must have a repair session: a recovery looks for backup files only in such sessions' stripes.
+/// The backup store on the cluster's own drives. To write, its placer must use a repair session, because a recovery looks for
+/// backup files only in the stripes of such sessions.
 #[derive(Debug)]
 pub struct DriveStore(pub Arc<StripePlacer>);
 
@@ -73,8 +74,9 @@ impl DriveStore {
         Ok(lost)
     }
 
-    /// Rewrites the files in stripes that are wider than `standard`, because those would block draining drives. Repair does not
-    /// narrow them, because that can lower their parity. Returns false if the deadline has passed.
+    /// Rewrites the files whose stripes are wider than `standard`, because such stripes would keep drives from being drained.
+    /// Repair does not narrow them itself, because it never lowers a stripe's parity. Returns `false` if the deadline passed
+    /// before the end.
     pub(crate) async fn narrow_to(&self, standard: Geometry, deadline: Instant) -> Result<bool, StoreError> {
         for (name, _) in self.list().await? {
             if locate(&self.0.client.read_stale(), &name)?.1.positions.len() > standard.positions() {

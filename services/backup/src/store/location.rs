@@ -10,7 +10,7 @@ use http::Uri;
 
 use super::{BackupStore, DirectoryStore, S3Store, StoreContext};
 
-/// With the longest file name, a key stays within the 1,024 bytes that S3 allows.
+/// Leaves room for the longest file name, so that the prefix and a name together stay within S3's key limit of 1,024 bytes.
 const URL_BYTES_MAX: usize = 900;
 
 /// The messages do not quote the URL, which may contain a password.
@@ -36,13 +36,13 @@ pub enum LocationError {
     Authority(String),
 }
 
-/// How to reach an S3 bucket. It is the type of the admin API, which does not print its secrets.
+/// The endpoint and credentials of an S3 bucket. The admin API's type is reused, and its `Debug` output omits the secrets.
 pub use cairn_admin_api::api::backup::S3Access;
 
 /// How S3 object versions protect a backup against an attacker who has its key and credentials.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Protection {
-    /// For how long a file must outlast its deletion.
+    /// The Object Lock period: how long a file must stay recoverable after it was deleted.
     pub lock: Option<Duration>,
     /// Read the backup as it was at this time, by the location's clock, and write nothing.
     pub as_of: Option<WallTime>,

@@ -23,10 +23,10 @@ use super::{
 };
 use crate::name::{FileName, LABEL_NAME, PACK_DIRECTORY, parse_pack_name};
 
-/// Shorter than the repository's timeout, whose message does not name the location.
+/// Shorter than the timeout in `Repository`, so that this one fires first: only its error message names the location.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(55);
 
-/// A page of a listing has up to 1,000 keys.
+/// Bounds the requests of one listing. A page has up to 1,000 keys, so this allows for pages that are mostly other files.
 const PAGES_MAX: usize = FILES_MAX / 100;
 
 #[derive(Debug)]

@@ -20,17 +20,18 @@ const READ_CONCURRENCY: usize = 32;
 
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A write that the disaster interrupted began at most this long after the last backup, in the log's time.
+/// An unreadable stripe that was written at most this long after the end of the backup, by the log's time, is taken for a write
+/// that the disaster interrupted.
 const INTERRUPTED_WRITE_AGE_MAX_MS: u64 = 300_000;
 
 /// A stripe, and a range of its data.
 type FilePlace = (Arc<StripePlacement>, Range<u64>);
 
-/// A read-only store.
+/// A read-only backup store that holds the files found by a scan of the drives.
 #[derive(Debug)]
 pub struct ScannedDrives {
     reader: StripeReader,
-    /// A file that was moved can be in several stripes.
+    /// The places of each file. There can be several, because repair may have copied a file into another stripe.
     files: BTreeMap<String, Vec<FilePlace>>,
     /// The drives that could not be listed.
     pub failed: BTreeMap<DriveId, ChunkError>,

@@ -52,8 +52,8 @@ impl Webhook {
         let body = document(messages);
         let id = format!("msg_{}", &blake3::hash(body.as_bytes()).to_hex()[..32]);
         let sent = self.post(&id, body).await;
-        // Test the receiver before discarding a refused event. Many respond 400 to a wrong signature, which must only delay
-        // events.
+        // Before discarding a refused event, send a test event. Many receivers respond with 400 to a wrong signature; the test
+        // then fails too, and the event is retried later instead of being lost.
         if messages.len() == 1 && matches!(sent, Err(TargetError::Refused(_))) {
             self.test().await?;
             // The test event was accepted. Send the event again, in case the receiver was repaired just before the test.

@@ -1,5 +1,6 @@
-//! The comparison of a bucket with its replica. A key is equal if it is known to be delivered and both listings agree (ADR 0129).
-//! Every other key is compared by itself, in its current state, so writes during a pass do no harm.
+//! Compares a bucket with its replica, page by page (ADR 0129). A key counts as equal if its last change is known to be delivered
+//! and its size and ETag agree in both listings. Every other key is examined individually, in its current state, so writes during
+//! a comparison do no harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ use super::observe::Cause;
 use crate::backoff::Backoff;
 use crate::error::WorkerError;
 
-/// The most keys from each side. S3 lists no more at a time.
+/// The most keys per page, in the local and in the remote listing. S3 returns no more in one response.
 const PAGE_KEYS: usize = 1000;
 
 /// The most consecutive pages of a remote listing that may have no key.
@@ -49,7 +50,8 @@ impl Worker<'_> {
         .await
     }
 
-    /// Starts a verification, if the last comparison ended a day ago. Nothing else reveals what others have done to the replica.
+    /// Starts a comparison that only reports, if the last one ended a day ago. It is the only way to notice that other clients
+    /// have changed the replica.
     pub(super) async fn start_daily_comparison(&self) -> Result<(), WorkerError> {
         let row = self.row(&self.deps.client.read().await?)?;
         let now = self.deps.client.estimated_time();
@@ -58,8 +60,8 @@ impl Worker<'_> {
             return Ok(());
         }
         self.propose(ConsumerChange::CompareListings { repair: false }).await?;
-        // Check with the old row: the new row hides a rollback or time correction just before the proposal, which needs a
-        // comparison that also sends.
+        // A rollback or a time correction just before the proposal needs a comparison that also sends objects. Check for that
+        // with the row from before the proposal, because the new comparison in the current row would hide it.
         self.replace_obsolete_comparison(&row).await
     }
 
@@ -74,10 +76,12 @@ impl Worker<'_> {
             _ if !pass.repair => Trigger::Report,
             ComparisonCause::Verify => Trigger::Repair,
             ComparisonCause::Configured if row.last_gap.is_none() => Trigger::Fill,
-            // A rule change may have replaced the comparison that a gap started, so after a gap treat both alike.
+            // If the feed has ever had a gap, treat a comparison for new rules as one for a gap, because it may have replaced
+            // that one.
             ComparisonCause::Configured | ComparisonCause::Gap => Trigger::Gap,
         };
-        // Before state machine version 12, a repair can start without confirmation, so keep no plan that it could use.
+        // Before state machine version 12, a repair can start without an administrator's confirmation. Keep no plan then, so that
+        // such a repair overwrites and deletes nothing.
         let is_unconfirmed = ClusterRow::version(&self.deps.client.read_stale())? < RELEASE_0_3_VERSION;
         if is_unconfirmed || (after.is_none() && trigger != Trigger::Repair) {
             self.plan.clear();
@@ -102,7 +106,8 @@ impl Worker<'_> {
         Ok(steps(pass.id, &keys, findings.into_iter().flatten().collect(), end))
     }
 
-    /// The keys that the two listings show to be equal, so they need no request. Empty in a deep comparison.
+    /// The keys that the two listings show to be equal, so they need no request. Empty if `delivered_through` is `None`, as in a
+    /// deep comparison, which examines every key.
     async fn equal_in_listings(
         &self,
         mut local: BTreeMap<String, ObjectRow>,
@@ -132,7 +137,7 @@ impl Worker<'_> {
         Ok((keys.collect(), page.next.map(|(ListStart::Key(key) | ListStart::CommonPrefix(key))| key)))
     }
 
-    /// Waits until the target responds.
+    /// Lists the next page of the replica, retrying until the target responds.
     async fn list_remote(&self, prefix: &str, after: Option<&str>) -> Page<Listed> {
         let mut backoff = Backoff::new(self.deps.entropy.clone());
         loop {
@@ -152,7 +157,7 @@ impl Worker<'_> {
         }
     }
 
-    /// Only keys after `after` count, so that the pass advances whatever the server returns.
+    /// Ignores keys that do not sort after `after`, so that the comparison advances even if the server returns them.
     async fn try_list_remote(&self, prefix: &str, after: Option<&str>) -> Result<Page<Listed>, S3Error> {
         let mut token = None;
         for _ in 0..EMPTY_PAGES_MAX {

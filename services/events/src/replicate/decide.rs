@@ -1,8 +1,8 @@
 //! Decides what replication does with one key. The decision is pure, and its table is in `docs/design/replication.md`.
 //!
 //! The replica may have the only copy of an object: a client may have written it there, or this cluster may have lost it in a
-//! recovery. Replication therefore destroys by itself only what the key's present state is known to replace. Everything else needs
-//! an administrator who has seen a plan (invariant 27).
+//! recovery. Replication therefore overwrites or deletes a replica automatically only if the key's present state is known to
+//! supersede it. Anything else requires an administrator to confirm a plan (invariant 27).
 
 /// Why the key is examined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,11 +11,13 @@ pub(super) enum Trigger {
     Change,
     /// An administrator has requested a retry of the failed key.
     Retry,
-    /// The rules are new, a migration has imported the key, or its ACL has changed. None of these says that a key was deleted.
+    /// The rules are new, a migration has imported the key, or its ACL has changed. None of these shows that the key was deleted,
+    /// so its replica is never deleted for this reason.
     Fill,
     /// Changes were missed or lost, and deletes may be among them.
     Gap,
-    /// The daily comparison, or a verification. Its result is also the plan of a repair.
+    /// The daily comparison, or one that an administrator requested. It only reports differences, which also become the plan of a
+    /// later repair.
     Report,
     /// An administrator has confirmed a plan.
     Repair,
@@ -31,11 +33,11 @@ pub(super) enum Replica {
     ShortLock,
     /// An earlier state of the key, which this cluster has sent.
     Outdated,
-    /// This cluster sent the replica, but the key now has no row. Either a delete or a rollback has removed the row.
+    /// This cluster sent the replica, but the key now has no row. It is unknown whether a delete or a rollback removed the row.
     Doubtful,
     /// An object that this cluster sent, and then lost locally in a recovery or a rollback.
     Lost,
-    /// Another writer's object that predates the change, or that has the same bytes as the key.
+    /// An object of another writer that is older than the local change, or that has the same bytes as the local object.
     Older,
     /// Any other object of another writer, which may be a clone of this cluster.
     Foreign,
@@ -53,7 +55,8 @@ pub(super) struct Evidence {
     pub is_pending: bool,
     /// The comparison that planned the repair found exactly this object at the target.
     pub is_planned: bool,
-    /// A migration runs, and no client has changed the key. The target may be the migration's source.
+    /// A migration is running, and no client has changed the key. The target may be the migration's source, so its object may be
+    /// one that has yet to be imported.
     pub may_await_import: bool,
     /// The retention was extended while the clocks were ahead. Setting the time back will undo that here, but not at the target.
     pub is_lock_ahead: bool,
@@ -63,7 +66,7 @@ pub(super) struct Evidence {
 pub(super) enum Decision {
     /// The replica is up to date.
     Done,
-    /// Leaves the key to the feed.
+    /// Does nothing, because a change of this key is still waiting in the feed and will be replicated.
     Skip,
     /// Counts a difference, and changes nothing.
     Leave,

@@ -73,8 +73,8 @@ impl Worker<'_> {
             return Ok(finding);
         }
         Box::pin(self.discard_upload(key)).await?;
-        // A retry deletes the replica of a key without an object, which a comparison may not be allowed to do. So a comparison
-        // lists such a key as failed only if it has observed a difference.
+        // Retrying a failed key that has no local object deletes its replica, which the comparison itself may not be allowed to
+        // do. So a comparison lists such a key as failed only if it has actually observed a difference.
         let may_be_retried =
             matches!(cause.trigger, Trigger::Change | Trigger::Retry) || task.has_object || task.difference.is_some();
         match outcome {
@@ -155,8 +155,8 @@ impl Worker<'_> {
 
     async fn attempt(&self, task: &mut Task<'_>) -> Result<Outcome, AttemptError> {
         let key = task.key;
-        // Send no request, not even a HEAD, if the target may confuse this key with another. It could reach an object that this
-        // key's writer may not change.
+        // If the target may normalize this key into another one, send no request, not even a HEAD. The request could reach an
+        // object that the writer of this key is not allowed to change.
         if is_ambiguous(key.as_str()) && !self.remote.has_opaque_keys().await? {
             return Ok(match self.selected_size(key)?.flatten() {
                 Some(_) => Outcome::Failed("the target may take this key for another one; rename it".into()),
@@ -197,7 +197,8 @@ impl Worker<'_> {
         let condition = Condition::of(seen.remote.as_ref());
         let bytes = match seen.local.version(key).zip(seen.local.properties.clone()) {
             Some((version, properties)) => {
-                // Release the breaker's permit before a long upload, because other keys wait while an open breaker is probed.
+                // Release the circuit breaker's permit before a long upload. If this attempt is the breaker's probe, all other
+                // keys wait for it.
                 if let Some(permit) = task.permit.take_if(|_| version.2.size > PART_BYTES) {
                     permit.succeeded();
                 }

@@ -61,8 +61,9 @@ impl Local {
         Some((key, row, row.object()?.0))
     }
 
-    /// Classifies a differing replica that names this cluster as its source. Returns `None` if it cannot be an earlier state of the
-    /// key, because then a clone has sent it, or a client of the target has changed it and kept its metadata.
+    /// Classifies a replica that differs from the key but whose metadata names this cluster as its source. Returns `None` if it
+    /// cannot be an earlier state of the key. In that case a clone has sent it, or a client of the target has changed it and kept
+    /// its metadata.
     fn classify_sent(&self, sent: &Source, remote: &ObjectHead, cause: Cause) -> Option<Replica> {
         let position = self.newest.as_ref().map_or(cause.position, ObjectRow::revision);
         let object = self.newest.as_ref().filter(|row| row.object().is_some());
@@ -72,8 +73,8 @@ impl Local {
         if self.rollback.is_some_and(is_lost) {
             return Some(Replica::Lost);
         }
-        // Release 0.2.0 sent no key digest, so the object may be a client's copy from after a failover. Only its date can rule
-        // that out.
+        // A replica that release 0.2.0 sent has no digest of its key in its metadata, so it may be a copy that a client of the
+        // target made from another key after a failover. Treat it as ours only if it is no newer than the local change.
         if sent.may_be_copy() && !object.is_some_and(|row| sent.has_content_of(row)) {
             let changed = match &self.newest {
                 Some(row) => row.modified.displayed(),
@@ -92,16 +93,17 @@ impl Local {
         }
     }
 
-    /// Whether the key's last write or deletion is later than `remote`, an object of another writer. After a failover, `remote`
-    /// can be newer than a change that waited in the feed. False if the local object is itself a replica, which can be older than
-    /// its date.
+    /// Whether the key's last local write or deletion is later than `remote`, an object of another writer. That is not a given:
+    /// after a failover, clients may have written `remote` while the change waited in the feed. Returns `false` if the local
+    /// object is itself a replica, because its date is then that of its arrival, not of the original write.
     fn is_later_than(&self, remote: &ObjectHead, cause: Cause) -> bool {
         let changed = self.newest.as_ref().map_or(cause.time, |row| row.modified.displayed());
         remote.modified <= changed && !self.newest.as_ref().is_some_and(ObjectRow::names_source)
     }
 
-    /// Whether the replica's retention must be extended. An unversioned bucket has no locks. A replica that reports no retention
-    /// may not support locks either, so a report does not count it as different.
+    /// Whether the replica's retention must be extended to the corrected local one. Never so in an unversioned bucket, which has
+    /// no locks. If the replica reports no retention at all, its bucket may not support locks, so a comparison that only reports
+    /// does not count that as a difference.
     fn has_longer_lock_than(&self, remote: &ObjectHead, cause: Cause) -> bool {
         let Some(wanted) = self.corrected.filter(|_| remote.version.is_some()) else { return false };
         remote.retention.map_or(cause.trigger != Trigger::Report, |found| found.until.0 / 1000 < wanted.until.0 / 1000)
@@ -190,7 +192,8 @@ impl Worker<'_> {
             return Ok(false);
         }
         let was_sent = Source::of(self.deps.cluster, key, remote).is_some_and(|source| source.has_content_of(row));
-        // A client of the replica can replace the bytes and keep the metadata, which only a digest reveals.
+        // Matching source metadata is not enough if the ETag is an MD5: a client of the replica can replace the bytes and keep
+        // the metadata, so compare the digests too.
         Ok((was_sent && !state::has_md5_etag(remote))
             || remote.etag == self.deps.objects.keys().visible_etag(attributes).await?.to_string()
             || (was_sent && self.has_digest(version, &remote.etag).await?))
@@ -199,7 +202,8 @@ impl Worker<'_> {
     async fn is_equal(&self, key: &ObjectKey, local: &Local, remote: &ObjectHead) -> Result<bool, AttemptError> {
         let Some((version, mut wanted)) = local.version(key).zip(local.properties.clone()) else { return Ok(false) };
         let found = Properties::of(remote);
-        // A corrected retention is extended in place, because sending the object again would leave a second locked version.
+        // Ignore a difference in a corrected retention here. It is extended in place, because sending the object again would
+        // leave a second locked version.
         wanted.lock.retention.take_if(|wanted| {
             local.corrected.is_some() && found.lock.retention.is_some_and(|found| found.mode == wanted.mode)
         });

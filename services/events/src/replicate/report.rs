@@ -30,7 +30,7 @@ struct State {
     cursor: VersionId,
     error: Option<String>,
     error_set: Option<Instant>,
-    /// The writes and deletes since the worker started.
+    /// The number of writes and deletes delivered since the worker started.
     delivered_total: u64,
     unreported: Unreported,
     is_dirty: bool,
@@ -41,7 +41,7 @@ struct Unreported {
     gap: bool,
     delivered: u64,
     bytes: u64,
-    /// The last result of each key.
+    /// The last result of each key: its failure, or `None` if it succeeded.
     failures: BTreeMap<ObjectKey, Option<FailureRow>>,
 }
 

@@ -1,6 +1,7 @@
 //! Records multipart uploads in the consumer's row, so that a later attempt or worker sends only the missing parts (ADR 0129).
 //!
-//! A recorded upload is aborted only after its removal from the row, so a deposed worker cannot abort its successor's upload.
+//! A recorded upload is aborted only after its removal from the row was committed. A worker that has been replaced cannot commit
+//! that, and so cannot abort an upload that its successor resumes.
 
 use std::collections::BTreeMap;
 

@@ -15,8 +15,9 @@ use crate::properties::Properties;
 /// The S3 limit on user metadata, counting names and values.
 const METADATA_BYTES_MAX: usize = 2 * 1024;
 
-/// The value of [`SOURCE_ENTRY`], which identifies the version that a replica was made from. The ETag cannot: it depends on the
-/// part size and the encryption. There is no digest of the bytes, which would disclose something about encrypted content.
+/// The value of a replica's [`SOURCE_ENTRY`] metadata, which identifies the version that it was made from. The ETag cannot do
+/// that, because it depends on the part size and the encryption. The value has no digest of the bytes, because that would
+/// disclose something about encrypted content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Source {
     cluster: String,
@@ -29,7 +30,8 @@ pub(super) struct Source {
     key_digest: Option<String>,
 }
 
-/// Binds a replica to its key. If a client at the target copies it with its metadata, the copy is then not taken for a replica.
+/// A digest of the key, stored in the replica's metadata. If a client at the target copies the replica to another key along with
+/// its metadata, the digest no longer matches, so the copy is not taken for a replica.
 fn key_digest(key: &ObjectKey) -> String {
     blake3::hash(key.as_str().as_bytes()).to_hex()[..8].to_owned()
 }
@@ -45,7 +47,7 @@ impl Source {
         }
     }
 
-    /// The source of a replica that this cluster has sent for this key.
+    /// Parses the source from a replica's metadata. `None` unless this cluster has sent the replica, for this key.
     pub(super) fn of(cluster: ClusterId, key: &ObjectKey, replica: &ObjectHead) -> Option<Self> {
         let (_, text) = replica.metadata.iter().find(|(name, _)| name == SOURCE_ENTRY)?;
         let (cluster, mut fields) = (cluster.to_string(), text.split('/'));
@@ -73,8 +75,9 @@ impl Source {
         self.has_content_of(row) && self.revision == row.revision()
     }
 
-    /// Whether the replica has content that a rollback has lost, and that no later write has replaced. A delete or a change of
-    /// attributes is not such a write: it was meant for the older `object` that the rollback restored.
+    /// Whether the replica is the only copy of a version that a rollback has lost here. That is so unless the key has been
+    /// written again since. A delete or a change of attributes does not count as a write, because it was meant for the older
+    /// `object` that the rollback restored.
     pub(super) fn is_only_copy(&self, rollback: Rollback, object: Option<&ObjectRow>) -> bool {
         let is_amended_predecessor = |row: &ObjectRow| row.revision() != row.version && row.version < self.version;
         let is_lost = rollback.has_undone(self.version)
@@ -151,8 +154,9 @@ pub(super) fn has_md5_etag(remote: &ObjectHead) -> bool {
         && !remote.headers.contains_key("x-amz-server-side-encryption")
 }
 
-/// Whether the target is a Cairn whose own rules select this object. Other servers cannot replicate to a Cairn, so they may pass
-/// their replicas on. A proxy can replace the `Server` header, so a Cairn is recognized by a header of its own.
+/// Whether the target is a Cairn whose own replication rules select this object, which could create a loop. Other servers cannot
+/// replicate back to a Cairn, so their rules do not matter. A Cairn is recognized by a header of its own, because a proxy can
+/// replace the `Server` header.
 pub(super) fn is_replicated_by_target(remote: &ObjectHead) -> bool {
     remote.headers.contains_key("x-cairn-revision")
         && remote.headers.get("x-amz-replication-status").is_some_and(|status| status != "REPLICA")

@@ -1,4 +1,4 @@
-//! Sends one version to the target, in parts if it is large. No view is held while the target is waited for.
+//! Sends one version to the target, in parts if it is large. No metadata view stays open while waiting for the target.
 
 use std::ops::Range;
 
@@ -29,7 +29,8 @@ pub(super) const PART_BYTES: u64 = 8 * MIB;
 
 const PARTS_IN_FLIGHT: usize = 4;
 
-/// The parts of a smaller object are all sent at once, so resuming it would not be worth two proposals.
+/// Only uploads of at least this size are recorded for resuming. The parts of a smaller object are all sent at once, so resuming
+/// would not be worth the two proposals that recording costs.
 const RESUMABLE_BYTES_MIN: u64 = PARTS_IN_FLIGHT as u64 * PART_BYTES + 1;
 
 /// A part is retried for about half a minute, so that a short outage does not restart a large upload.
@@ -61,7 +62,7 @@ impl Condition {
 }
 
 impl Worker<'_> {
-    /// Returns the number of bytes.
+    /// Sends a version to the target, and returns its size.
     pub(super) async fn upload(
         &self,
         version: Version<'_>,
@@ -111,7 +112,8 @@ impl Worker<'_> {
         let (size, part_bytes) = (attributes.size, attributes.size.div_ceil(PARTS_MAX.into()).max(PART_BYTES));
         let source = Source::new(self.deps.cluster, key, row);
         let fingerprint = (size >= RESUMABLE_BYTES_MIN).then(|| fingerprint(&source, part_bytes, &headers));
-        // Send the source mark now, so that a target that refuses this source does so before it receives the parts.
+        // Send the replication source header when creating the upload too, so that a target that refuses replicas does so before
+        // the parts are transferred.
         let open = self.open_upload(key, [headers, vec![source_mark()]].concat(), fingerprint).await?;
         let parts = (0..size.div_ceil(part_bytes)).map(|index| {
             self.put_part(version, &open, index as usize + 1, index * part_bytes..size.min((index + 1) * part_bytes))
@@ -154,8 +156,8 @@ impl Worker<'_> {
         etag: &str,
     ) -> Result<bool, AttemptError> {
         if attributes.size > PART_BYTES {
-            // A large object is too expensive to hash, so assume that a multipart one matches. For a single part, the ETag is the
-            // digest, which the caller has already compared.
+            // A large object is too expensive to hash. If it was uploaded here in parts, assume that it matches. Otherwise its
+            // own ETag is its MD5, which the caller has already found to differ.
             return Ok(attributes.etag.parts.is_some());
         }
         let _memory = self.reserve(attributes.size).await;
@@ -166,7 +168,8 @@ impl Worker<'_> {
         self.target.uploads.acquire(self.share, permits(bytes.min(UPLOAD_BYTES))).await
     }
 
-    /// Copies the bytes, so that they hold none of the memory that is reserved for clients' reads.
+    /// Reads a range of the version into a new buffer, so that a slow target holds none of the memory reserved for clients'
+    /// reads.
     async fn read(&self, (key, row, _): Version<'_>, range: Range<u64>) -> Result<Bytes, AttemptError> {
         let view = self.deps.client.read().await.map_err(ObjectError::from)?;
         let row =

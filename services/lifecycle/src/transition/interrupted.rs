@@ -1,5 +1,5 @@
-//! Finds the versions that an interrupted transition has left with an outdated class. The lifecycle rule may be removed before
-//! the transition can resume.
+//! When a transition is interrupted, finds the versions whose data has already moved, so that their class can be updated at once.
+//! Waiting until the transition resumes is not enough, because its lifecycle rule may be removed before then.
 
 use cairn_core::BucketId;
 use cairn_metadata::query::{self, LocatedPlace};

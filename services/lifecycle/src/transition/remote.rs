@@ -1,5 +1,5 @@
-//! Transitions to a remote storage class. Such a class keeps one copy, so data that another object shares stays on the drives, as
-//! for any weaker profile. An inline extent also stays, until it is moved into a stripe.
+//! Transitions to a remote storage class. Such a class keeps only one copy, so data that another object shares stays on the
+//! drives: that object may require more redundancy. An inline extent also stays, until it has been packed into a stripe.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::policy::Policy;
 
 const LOCATE_BATCH_MAX: usize = 256;
 
-/// Each batch first waits for a round of the backup, so it is large.
+/// The extents to offload at a time. The number is large because each batch first waits for a round of the backup.
 const BATCH_EXTENTS: usize = 16_000;
 
 /// The extents of a version that are not remote.
@@ -81,7 +81,8 @@ impl Transition {
 async fn local_extents(rows: &(impl RowSource + Sync), version: &ObjectRow) -> Result<LocalExtents, RowError> {
     let mut local = LocalExtents::default();
     let Some((attributes, content)) = version.object() else { return Ok(local) };
-    // Check the manifest's references: copies of a large object share it, while each extent still has one reference.
+    // Copies of a large object share its manifest, while each extent still has only one reference. Only the manifest's reference
+    // count therefore shows whether the extents are shared.
     if let Content::Manifest(id) = content {
         local.must_stay = ManifestRow::get(rows, id)?.is_none_or(|row| row.state != ManifestState::Referenced(1));
     }
@@ -93,8 +94,8 @@ async fn local_extents(rows: &(impl RowSource + Sync), version: &ObjectRow) -> R
                 let is_shared = ExtentRow::get(rows, &range.extent)?.is_none_or(|row| row.references > 1);
                 local.must_stay |= is_shared || matches!(range.place, LocatedPlace::Inline(_));
                 local.ids.push(range.extent);
-                // Stop at the first such extent. A tenant can copy objects at no cost, so avoid reading every extent of every
-                // copy.
+                // Stop at the first extent that must stay. A tenant can copy large objects at no cost, and reading every extent
+                // of every copy would be expensive.
                 if local.must_stay {
                     return Ok(local);
                 }

@@ -14,10 +14,10 @@ use crate::error::Result;
 use crate::layout::{FORMAT_FILE, SET_DRIVES_MAX};
 use crate::{Drives, Kind, SYSTEM_DIRECTORY};
 
-/// Bounds the expansion of one argument.
+/// The most paths into which one of MinIO's `{1...4}` arguments is expanded.
 const PATHS_MAX: usize = 4096;
 
-/// Attempts to lock `format.json`. One failure does not prove that MinIO runs: another Cairn may be making the same test.
+/// Attempts to lock `format.json`. One failure does not prove that MinIO runs, because another Cairn may be trying the lock too.
 const LOCK_ATTEMPTS: usize = 5;
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -25,8 +25,8 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 const PATH_VARIABLES: [&str; 3] = ["MINIO_VOLUMES=", "MINIO_ARGS=", "MINIO_ENDPOINTS="];
 
 impl Drives {
-    /// Describes a MinIO that is running on these drives. With erasure sets MinIO holds no lock and no open file, so it is found
-    /// only if Cairn may inspect its process. A MinIO in a sibling container is then missed.
+    /// Describes a MinIO that is running on these drives. In erasure mode MinIO holds no lock and no open file, so it is found
+    /// only if Cairn can inspect its process. A MinIO in another container is therefore missed.
     pub fn running_server(&self) -> Option<String> {
         let mut processes = process::with_name_containing("minio").into_iter();
         processes.find_map(|process| self.describe_server(&process)).or_else(|| self.describe_lock())
@@ -34,7 +34,7 @@ impl Drives {
 
     fn describe_server(&self, process: &Process) -> Option<String> {
         let command = process.arguments.iter().position(|it| it == "server" || it == "gateway")?;
-        // Cairn accepts the same command line, and may be installed under MinIO's name.
+        // Require a Go program, because Cairn accepts the same command line and may be installed under MinIO's name.
         is_go_program(&process.program()).filter(|is_go| *is_go)?;
         let pairs = process.arguments[command..].windows(2);
         let arguments =
@@ -66,9 +66,8 @@ impl Drives {
         Some(format!("MinIO is running on {}: its {SYSTEM_DIRECTORY}/{FORMAT_FILE} is locked", drive.name))
     }
 
-    /// One value for each of the first 16 drives that is present, sorted. A drive that goes missing removes its value and adds none.
-    /// The values change when MinIO starts or writes, because it recreates `.minio.sys/tmp` and stages its writes there.
-    /// They also change when a pool is added.
+    /// The usage digests of the first 16 drives, sorted, omitting any drive that is missing. They change when MinIO starts or
+    /// writes, because it recreates `.minio.sys/tmp` and stages its writes there. They also change when a pool is added.
     pub fn usage_digests(&self) -> Result<Vec<u64>> {
         let mut digests = Vec::new();
         for drive in self.sets.iter().flat_map(|set| &set.drives).take(SET_DRIVES_MAX) {
@@ -88,14 +87,15 @@ impl Drives {
     }
 }
 
-/// Looks for Go's section among the section names of a 64-bit, little-endian ELF file.
+/// Whether a 64-bit, little-endian ELF file has the section `.go.buildinfo`, which every Go program has.
 fn is_go_program(path: &Path) -> Option<bool> {
     let file = File::open(path).ok()?;
     let number = |offset: u64, width: usize| {
         let mut bytes = [0; 8];
         file.read_exact_at(&mut bytes[..width], offset).ok().map(|()| u64::from_le_bytes(bytes))
     };
-    // `e_shoff` + `e_shentsize` * `e_shstrndx`, then that section's `sh_size` and `sh_offset`.
+    // The header of the section with the section names is at `e_shoff` + `e_shentsize` * `e_shstrndx`. Its `sh_size` and
+    // `sh_offset` locate the names.
     let header = number(0x28, 4)? + number(0x3a, 2)? * number(0x3e, 2)?;
     let mut names = vec![0; number(header + 0x20, 2)? as usize];
     file.read_exact_at(&mut names, number(header + 0x18, 4)?).ok()?;

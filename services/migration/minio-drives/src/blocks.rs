@@ -6,10 +6,10 @@ use bytes::{Buf as _, Bytes};
 
 use crate::error::{Result, unreadable};
 
-/// The size of the blocks that a read aims at.
+/// The preferred size of the blocks that one stage of a read passes to the next.
 pub(crate) const BLOCK_BYTES: usize = 1 << 20;
 
-/// Must not be used after an error.
+/// A stream of bytes, in blocks. It must not be polled again after it has returned an error.
 pub(crate) type Blocks = Box<dyn Iterator<Item = Result<Bytes>> + Send>;
 
 /// Reads exact numbers of bytes from a stream of blocks of any size. Reading past the end is an error.
@@ -39,7 +39,7 @@ impl Input {
         Ok(())
     }
 
-    /// Copies only bytes that span blocks.
+    /// Returns the next `length` bytes. They are copied only if they span several blocks.
     pub fn take(&mut self, length: usize) -> Result<Bytes> {
         if length <= self.current.len() {
             return Ok(self.current.split_to(length));

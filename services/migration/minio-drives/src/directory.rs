@@ -72,7 +72,8 @@ impl Directory {
         Ok(Some(self))
     }
 
-    /// Follows links in all components but the last, so a `name` with several components must be a constant.
+    /// Follows symbolic links in all components but the last. A `name` with several components must therefore be a constant,
+    /// never outside input.
     pub fn stat(&self, name: impl rustix::path::Arg) -> io::Result<Option<Stat>> {
         if_exists(rustix::fs::statat(&self.0, name, AtFlags::SYMLINK_NOFOLLOW))
     }

@@ -28,12 +28,12 @@ pub(crate) struct Drive {
     pub root: Option<Directory>,
     /// False for a plain tree.
     pub is_formatted: bool,
-    /// The buckets that other sets had, but this set lacked, when the source was opened. A new pool does not get existing buckets
-    /// at once.
+    /// The buckets that other erasure sets had, but this drive's set lacked, when the source was opened. Their absence here is no
+    /// fault, because MinIO does not create existing buckets on a new pool at once.
     pub uncreated_buckets: OnceLock<Arc<BTreeSet<String>>>,
 }
 
-/// Includes the missing drives. Filesystem mode and a plain tree have one set of one drive.
+/// An erasure set of MinIO, including its missing drives. Filesystem mode and a plain tree have one set of one drive.
 #[derive(Debug)]
 pub(crate) struct Set {
     pub drives: Vec<Arc<Drive>>,
@@ -50,7 +50,7 @@ pub(crate) enum Lookup<T> {
 }
 
 fn is_healing(root: &Directory) -> io::Result<bool> {
-    // A fast path of one system call, because few drives have the file.
+    // Check for the file first, which takes one system call and settles the common case: few drives have it.
     if !root.has_file(HEALING_PATH)? {
         return Ok(false);
     }

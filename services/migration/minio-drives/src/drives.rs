@@ -49,8 +49,8 @@ pub(crate) fn parse_pools(content: &[u8]) -> Option<Vec<&str>> {
 
 fn list_buckets(root: &Directory) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
-    // On MinIO's drives, list symbolic links too, because MinIO follows them. Cairn cannot read such a bucket, but must not omit
-    // it.
+    // On MinIO's drives, list symbolic links too, because MinIO treats them as buckets. Cairn cannot read such a bucket, but must
+    // not silently omit it.
     let lists_links = root.child(SYSTEM_DIRECTORY)?.is_some();
     root.list(|name, file_type| {
         if (file_type == FileType::Directory || (lists_links && file_type == FileType::Symlink))
@@ -98,7 +98,8 @@ impl Drives {
         })
     }
 
-    /// Reading `pool.bin` also checks the quorum of every set.
+    /// Checks that no pool is missing, against MinIO's list of pools in `pool.bin`. Reading that file also checks that every
+    /// erasure set has a quorum.
     fn check_pools(&mut self, paths: usize) -> Result<()> {
         let Layout { pools, drives, .. } = self.layout;
         // Tolerate a missing `pool.bin`: releases before 2022 do not write it, and MinIO does not restore it on a replaced drive.
@@ -205,7 +206,8 @@ impl Drives {
         Ok(Vec::from_iter(buckets))
     }
 
-    /// Replaces a quorum error if its real cause is a missing bucket: drives without the bucket count as offline.
+    /// Returns `NoSuchBucket` in place of a quorum error if the bucket does not exist. A drive without the bucket counts as
+    /// offline, so a lookup in a missing bucket first appears as a lack of quorum.
     pub(crate) fn explain(&self, bucket: &str, error: Error) -> Error {
         let may_be_absent = matches!(error, Error::Unavailable(_)) && bucket != SYSTEM_DIRECTORY;
         if may_be_absent { self.check_bucket(bucket).err().unwrap_or(error) } else { error }
@@ -217,7 +219,7 @@ impl Drives {
         self.find(bucket, key).map_err(|error| self.explain(bucket, error))
     }
 
-    /// Also accepts `.minio.sys` as the bucket.
+    /// Like [`Self::key`], but also accepts `.minio.sys` as the bucket.
     pub(crate) fn find(&self, bucket: &str, key: &str) -> Result<Key> {
         match self.layout.kind {
             _ if !self.can_exist(key) => Ok(Key::default()),

@@ -82,7 +82,7 @@ impl<'a> ErasureKey<'a> {
         found.sort_by_key(|(it, ..)| (Reverse(it.modified_ns), it.content == Content::DeleteMarker, Reverse(it.id)));
         let mut ids = BTreeSet::new();
         for (record, set, copies) in found.into_iter().filter(|(record, ..)| ids.insert(record.id)) {
-            // A client has deleted such a version, and MinIO keeps it only until the deletion is replicated.
+            // Skip a version that a client has deleted, and that MinIO keeps only until the deletion has been replicated.
             if record.metadata.internal("purgestatus").is_some_and(|it| it.contains("PENDING") || it.contains("FAILED"))
             {
                 key.has_leftovers = true;
@@ -93,7 +93,8 @@ impl<'a> ErasureKey<'a> {
         Ok(key)
     }
 
-    /// Whether a write would have a quorum if the drives that hold its data, but no `xl.meta`, were counted too.
+    /// Whether a version that lacks a quorum of `xl.meta` records would have one if the drives that have its data directory, but
+    /// no `xl.meta`, were counted too. If so, it is no leftover of a failed write: its records were lost.
     fn has_lost_records(&self, set: &Set, lookups: &[Lookup<Vec<Record>>], copies: &Copies<'_>) -> Result<bool> {
         let Content::Object { directory, .. } = &copies.record().content else { return Ok(false) };
         let mut lost = 0;
@@ -121,9 +122,9 @@ impl<'a> ErasureKey<'a> {
     }
 }
 
-/// The usable shards, whose indexes follow from the drives' positions. A checksum does not cover the index, so files copied from
-/// another drive would yield wrong bytes. Such files have an unexpected `EcIndex` and are skipped, unless copying the object onto
-/// itself explains that value.
+/// The usable shards of a version. A shard's index follows from its drive's position in the set. The checksums do not cover the
+/// index, so a file that was copied from another drive would yield wrong bytes. Such a file has an unexpected `EcIndex`, and is
+/// skipped. The exception is an `EcIndex` equal to the drive's position, which MinIO writes when an object is copied onto itself.
 fn shards(set: &Set, copies: &Copies<'_>, geometry: &Geometry) -> Vec<Shard> {
     let expected = |position: usize| usize::from(geometry.distribution[position]);
     let consistent = copies.0.iter().filter(|(position, copy)| copy.index == expected(*position)).count();

@@ -39,7 +39,7 @@ impl Error {
         }
     }
 
-    /// Names what is unreadable.
+    /// Prefixes an `Unreadable` error with the name of what could not be read.
     pub(crate) fn about(self, subject: impl Display) -> Self {
         match self {
             Self::Unreadable(reason) => Self::Unreadable(format!("{subject}: {reason}")),

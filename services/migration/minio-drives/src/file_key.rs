@@ -101,7 +101,7 @@ pub(crate) fn read(drive: &Arc<Drive>, bucket: &str, key: &str, secrets: &Secret
     Ok(found)
 }
 
-/// MinIO treats an empty `fs.json` like a missing one.
+/// Describes a file as a version. `meta` is its `fs.json`, or empty if it has none; MinIO treats those two cases alike.
 pub(crate) fn describe(bucket: &str, key: &str, meta: &[u8], size: u64, secrets: &Secrets) -> Result<Version> {
     let damaged =
         || unreadable(format_args!("{SYSTEM_DIRECTORY}/{}/{META_FILE} is damaged; restore it", meta_path(bucket, key)));

@@ -24,13 +24,13 @@ fn small_blocks(input: &[u8]) -> Blocks {
     Box::new(Vec::from_iter(input.chunks(100).map(Bytes::copy_from_slice)).into_iter().map(Ok))
 }
 
-/// A read must yield exactly its range, or fail.
+/// Whether the read succeeded. Panics if it did, but yielded a length other than that of `range`.
 fn is_read(range: Range<u64>, blocks: impl Iterator<Item = Result<Bytes>>) -> bool {
     let length = blocks.map(|block| Ok(block?.len() as u64)).sum::<Result<u64>>();
     length.inspect(|length| assert_eq!(*length, range.end - range.start)).is_ok()
 }
 
-/// Reads the input as the file of `bucket/key` on one drive of two, and ignores its checksum.
+/// Reads the input as the `xl.meta` of `bucket/key`, ignoring its checksum, in a set of two drives of which the other is offline.
 pub fn xl_meta(input: &[u8]) -> bool {
     let Some(records) = XlMeta::split(&Bytes::copy_from_slice(input)).and_then(|it| it.records()) else { return false };
     let set = Set { drives: vec![Arc::default(), Arc::default()] };

@@ -29,8 +29,8 @@ pub(crate) const TABLES: [(&str, &str, &str, Convert); 7] = [
     ("stsuser_mappings", "config/iam/policydb/sts-users/", ".json", mapping),
 ];
 
-/// MinIO's built-in policies, which have no file unless they were overwritten. For `diagnostics`, all that matters is that it
-/// allows no S3 action.
+/// MinIO's built-in policies, which have no file unless they were overwritten. The actions of `diagnostics` are abbreviated,
+/// because all that matters is that it allows no S3 action.
 const PREDEFINED: [(&str, &[&str]); 5] = [
     ("consoleAdmin", &["admin:*", "kms:*", "s3:*"]),
     ("diagnostics", &["admin:ServerInfo"]),

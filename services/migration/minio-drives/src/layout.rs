@@ -35,7 +35,7 @@ pub struct Layout {
     pub deployment: Option<String>,
     pub pools: usize,
     pub sets: usize,
-    /// Includes the missing ones.
+    /// The number of drives, including the missing ones.
     pub drives: usize,
     /// One name for each missing drive.
     pub missing: Vec<String>,

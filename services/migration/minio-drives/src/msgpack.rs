@@ -1,4 +1,5 @@
-//! A view of MessagePack that neither allocates nor recurses, so that hostile lengths and nesting cost nothing.
+//! A MessagePack reader that neither allocates nor recurses, so that malicious lengths and deep nesting cannot exhaust memory or
+//! the stack.
 
 use rmp::{Marker, decode};
 

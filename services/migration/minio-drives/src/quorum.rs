@@ -12,7 +12,8 @@ pub(crate) struct Copies<'a>(pub Vec<(usize, &'a Record)>);
 #[derive(Debug, Default)]
 pub(crate) struct Decision<'a> {
     pub versions: Vec<Copies<'a>>,
-    /// Writes that never reached a quorum, and old ones on drives that missed an update.
+    /// Records that MinIO does not serve: writes that never reached a quorum, and outdated records on drives that missed an
+    /// update.
     pub leftovers: Vec<Copies<'a>>,
 }
 
@@ -69,8 +70,8 @@ pub(crate) fn decide(lookups: &[Lookup<Vec<Record>>]) -> Option<Decision<'_>> {
         }
         decision.leftovers.append(&mut writes);
     }
-    // Do not report the key as absent if half of the drives are unknown and one has a damaged file. Unlike a missing drive, a
-    // damaged file shows that something was written.
+    // Do not report the key as absent if half of the drives gave no result and one of them has a damaged `xl.meta`. Unlike a
+    // missing drive, a damaged file shows that the key was written.
     (!decision.versions.is_empty() || damaged == 0 || unknown < half).then_some(decision)
 }
 

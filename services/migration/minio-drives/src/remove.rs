@@ -14,8 +14,9 @@ use crate::xl_meta::{Content, Record};
 use crate::{Drives, Fingerprint, Kind, SYSTEM_DIRECTORY, file_key};
 
 impl Drives {
-    /// Returns the bytes freed. With a fingerprint, it fails with [`Error::Changed`] unless the key's files are still the same.
-    /// Without one, it completes an interrupted removal. It also removes leftovers, and skips missing drives.
+    /// Removes a key's files, including leftovers of failed writes, and returns the bytes freed. Missing drives are skipped. With
+    /// a fingerprint, fails with [`Error::Changed`] unless the files are still the same. Pass `None` to complete an interrupted
+    /// removal.
     pub fn remove(&self, bucket: &str, key: &str, fingerprint: Option<Fingerprint>) -> Result<u64> {
         check_bucket_name(bucket)?;
         let check =

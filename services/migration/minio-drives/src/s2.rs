@@ -25,14 +25,14 @@ const PLAINTEXT_BYTES_MAX: usize = 4 << 20;
 
 const CRC_MASK: u32 = 0xa282_ead8;
 
-/// `stream` begins at the start of a part.
+/// Decompresses `range` of a part's plaintext. `stream` must begin at the start of the part.
 pub(crate) fn decompress(stream: Blocks, range: Range<u64>) -> Blocks {
     let mut input = Input::new(stream);
     let mut skip = range.start;
     Input::new(Box::new(std::iter::repeat_with(move || chunk(&mut input, &mut skip)))).slice(0..range.end - range.start)
 }
 
-/// The plaintext of the next chunk, without the bytes that remain to be skipped.
+/// Reads the next chunk and returns its plaintext, less the first `skip` bytes. Reduces `skip` by the number of bytes dropped.
 fn chunk(input: &mut Input, skip: &mut u64) -> Result<Bytes> {
     let damaged = || unreadable("its compressed data is damaged");
     let mut header = input.take(4)?;

@@ -57,7 +57,7 @@ pub(crate) fn parse(content: &[u8]) -> Option<Settings> {
     Some(normalize(documents.collect::<Option<_>>()?, map.fields(["LockEnabled"])?[0].is_true()))
 }
 
-/// Removes what MinIO leaves of a deleted setting, and adds the settings that it implies.
+/// Removes the empty documents that MinIO leaves behind for deleted settings, and adds the settings that Object Lock implies.
 fn normalize(mut settings: Settings, is_lock_enabled: bool) -> Settings {
     let has_no_limit =
         |quota: serde_json::Value| ["quota", "size"].iter().all(|it| quota[it].is_null() || quota[it] == 0);

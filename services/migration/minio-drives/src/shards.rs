@@ -1,4 +1,5 @@
-//! Reads a part from its shards. For each block, a shard has a HighwayHash-256 and ceil(block length / data shards) bytes.
+//! Reads a part from its shards. For each block of the part, a shard holds a HighwayHash-256 checksum followed by ceil(block
+//! length / data shards) bytes.
 
 use std::fs::File;
 use std::ops::Range;
@@ -34,8 +35,8 @@ pub(crate) struct Shard {
     pub index: usize,
     pub drive: Arc<Drive>,
     pub inline: Option<Bytes>,
-    /// Whether MinIO marked the version as inline; old releases never do. If not, `inline` may belong to an overwritten null
-    /// version.
+    /// Whether MinIO marked the version's data as inline, which old releases never do. Without the mark, a part file is
+    /// preferred, because `inline` may be left over from an overwritten null version.
     pub is_marked_inline: bool,
 }
 

@@ -46,7 +46,7 @@ pub struct Version {
     pub etag: String,
     /// Whether the ETag is the MD5 of the content, or the multipart ETag over `part_sizes`.
     pub is_etag_md5: bool,
-    /// The sizes of the plaintext.
+    /// The plaintext size of each part.
     pub part_sizes: Vec<u64>,
     /// Content headers, user metadata and object lock headers, sorted and with names in lower case.
     pub headers: Vec<(String, String)>,
@@ -107,7 +107,8 @@ impl Metadata {
         for entry in entries {
             let (name, value) = entry.filter(|_| metadata.len() < METADATA_ENTRIES_MAX)?;
             let lower = name.to_ascii_lowercase();
-            // A lock header can be stored in two spellings, of which MinIO enforces the one in lower case.
+            // A name, such as that of a lock header, can be stored both in lower case and capitalized. MinIO enforces the value
+            // of the lower-case one, so prefer that.
             if name == lower || !metadata.contains_key(&lower) {
                 let latin1 = |_| value.iter().copied().map(char::from).collect();
                 metadata.insert(lower, str::from_utf8(value).map_or_else(latin1, str::to_owned));
@@ -197,8 +198,8 @@ impl Version {
             }
     }
 
-    /// The ETag of a single PUT is stored encrypted. Clients see it decrypted with SSE-S3, and otherwise its last 16 encrypted
-    /// bytes.
+    /// Decrypts the object's key, and sets the ETag that clients see. The ETag of a single PUT is stored encrypted. With SSE-S3,
+    /// clients see it decrypted; otherwise they see the last 16 bytes of the ciphertext.
     fn unseal(&mut self, bucket: &str, key: &str, metadata: &Metadata, secrets: &Secrets) -> Result<()> {
         let Some(encryption) = &mut self.encryption else { return Ok(()) };
         let sealed_etag = hex::decode(&self.etag).ok().filter(|etag| etag.len() > 16);

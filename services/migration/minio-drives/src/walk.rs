@@ -1,8 +1,8 @@
 //! Lists the keys of a bucket in S3 order.
 //!
-//! A subdirectory `a` stands for the key `a` and for the keys below `a/`. These are separate entries, because `a-b` sorts between
-//! them. A directory is unordered, so each scan keeps only a window: the next entries in key order. A large directory is scanned
-//! again for each window.
+//! A subdirectory `a` stands both for the key `a` and for the keys below `a/`. These are separate entries, because `a-b` sorts
+//! between them. A directory is read in no particular order, so each scan of it keeps only a window: the next entries in key
+//! order. A large directory is scanned again for each window.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ struct Level {
     sets: Vec<usize>,
     /// The next entries, each with the sets that have it.
     window: BTreeMap<Entry, Vec<usize>>,
-    /// The last entry of the previous scan.
+    /// The last entry of the previous window. The next scan of the directory keeps only the entries after it.
     scanned_to: Option<Entry>,
     has_more: bool,
 }
@@ -207,7 +207,8 @@ impl Level {
                     self.window.pop_last();
                 }
             };
-            // Return `None`, so that only complete drives count toward the quorum: a listing also claims that keys are absent.
+            // The closure returns `None`, so that a drive counts toward the quorum only if it is complete. A listing implies that
+            // unlisted keys do not exist, which a drive that is still being healed cannot show.
             drives.sets[set].look_up(|drive| {
                 drive.look_up(bucket, &self.path, |directory| {
                     directory.list(|name, file_type| classify(drives, name, file_type, &mut offer)).map(|()| None::<()>)

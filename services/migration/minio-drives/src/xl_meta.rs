@@ -25,7 +25,7 @@ const VERSIONS_MAX: usize = 100_000;
 /// Bounds the memory of a parsed file, in which an entry takes many times its encoded size.
 const ENTRIES_MAX: usize = 1_000_000;
 
-/// MinIO has used 10 MiB and 1 MiB.
+/// The largest erasure block that is accepted. MinIO has used 10 MiB and 1 MiB.
 const BLOCK_BYTES_MAX: u64 = 16 << 20;
 
 /// A UUID. Zero is the id of the null version.
@@ -41,7 +41,7 @@ pub(crate) struct Geometry {
     pub distribution: [u8; SET_DRIVES_MAX],
 }
 
-/// What all drives of a version must agree on.
+/// The part of a version's record on which all drives must agree.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum Content {
     #[default]

@@ -35,7 +35,7 @@ fn migration() -> MigrationRow {
     }
 }
 
-/// Delete markers differ only in their ids and times.
+/// The version `name` as the source lists it. The tests use delete markers, because those differ only in their ids and times.
 fn listed(name: &str) -> Listed {
     let (id, seconds) = name.split_at(1);
     Listed {
@@ -65,7 +65,7 @@ fn row(version: VersionId, name: &str) -> ObjectRow {
     }
 }
 
-/// The client has removed the `imports` that begin with a minus sign.
+/// A local key with these imported versions. A leading minus sign marks a version that a client has since removed.
 fn local(imports: &str) -> LocalKey {
     let state = MigrationKeyRow {
         changed: true,
@@ -107,7 +107,7 @@ fn only_the_removed_versions_may_be_absent() {
         ("-a5 -b5", "b5 c5", "c5", true),
         ("-a5", "b4", "b4", true),
         ("-a5", "x9 b4", "b4", false),
-        // It writes the null version again.
+        // The source overwrites the null version.
         ("-n5", "n6 b4", "b4", false),
         ("a5 -n4", "n1 a5 b3", "b3", false),
     ] {
@@ -145,7 +145,7 @@ fn removal_without_a_record_is_reported_and_not_undone() {
         ("-a5", "x1 a5", "", false),
         ("-n5", "b4 c3", "", false),
         ("a8", "a8 b4", "b4", true),
-        // The removed version may have been `b4`.
+        // Without a record of the removed null version, it is unknown whether that was `b4`, so `b4` is not copied.
         ("-n5", "n8 b4", "", false),
         ("-n5 b4", "n5 c3", "", false),
     ] {

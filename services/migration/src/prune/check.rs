@@ -79,7 +79,7 @@ pub struct Checker<'a> {
     pub bucket: BucketId,
     pub source: &'a FileBucket,
     pub migration: &'a MigrationRow,
-    /// The present state of the source.
+    /// The current usage digests of the source's drives.
     pub digests: &'a UsageDigests,
 }
 
@@ -166,7 +166,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Reads a version, and adds the stripes that it is stored in.
+    /// Hashes Cairn's copy of a version, and adds the stripes that store it to `stripes`.
     async fn hash_copy(
         &self,
         key: &ObjectKey,

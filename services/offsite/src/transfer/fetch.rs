@@ -95,7 +95,7 @@ impl Offsite {
         Ok(fetched)
     }
 
-    /// Returns the size of the extents that have moved.
+    /// Copies a batch from its pack into a new stripe. Returns the total size of the extents that were moved there.
     async fn write_stripe(&self, copies: &Copies, file: &PackFile, batch: Batch) -> Result<u64, BackupError> {
         let _transfer = self.transfers.acquire().await.expect("the semaphore is never closed");
         let extents = read_packed(copies, file, &batch.entries).await?;
@@ -115,7 +115,7 @@ impl Offsite {
                 offset,
             })
             .collect();
-        // An extent that was deleted or moved meanwhile is rejected.
+        // The state machine rejects the move of an extent that was deleted or moved in the meantime.
         let outcomes = stripes.commit(&mut [stripe], moves).await.map_err(BackupError::metadata)?;
         let moved = pending.iter().zip(outcomes).filter(|(_, outcome)| *outcome == Outcome::Done);
         let bytes = moved.map(|(extent, _)| extent.data.len() as u64).sum();

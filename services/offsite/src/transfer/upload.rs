@@ -33,7 +33,7 @@ use crate::copies::{Copies, addition};
 
 const STRIPES_IN_FLIGHT: usize = 4;
 
-/// For all stripes of one pack.
+/// The time limit for reading all the stripes that go into one pack.
 const READ_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Each pack is sent at full speed, so under a rate limit its size is capped at this many seconds' worth of data.
@@ -42,7 +42,7 @@ const BURST_SECONDS: u64 = 4;
 /// Enough to keep all transfers busy for most of a step.
 const PACKS_PER_STEP: u64 = 32;
 
-/// With the longest keys, this many fill less than half of a proposal.
+/// Even with keys of the maximum length, this many `Offload` changes fill less than half of a proposal.
 const OFFLOADS_PER_PROPOSAL: usize = 256;
 
 const NO_LOCATION: &str = "a remote storage class needs a working external backup; see `cairn backup status`";
@@ -77,7 +77,7 @@ impl Offsite {
                 _ => packs.push((vec![id], length)),
             }
         }
-        // After a failure, the transfers in flight finish, so that they leave no unknown packs.
+        // After a failure, start no new upload but let those in flight finish. Cancelling them could leave packs without rows.
         let has_failed = &AtomicBool::new(false);
         let upload = |(ids, bytes): (Vec<ExtentId>, u64)| async move {
             if has_failed.load(Ordering::Relaxed) {
@@ -139,7 +139,7 @@ impl Offsite {
         self.mark_nested_backups(&toc.entries).await
     }
 
-    /// Also returns the extents that still exist, but are remote or in unreadable stripes.
+    /// Reads extents from their stripes. The second result lists those that exist but are remote or in unreadable stripes.
     async fn read_local(
         &self,
         copies: &Copies,
@@ -169,7 +169,7 @@ impl Offsite {
         };
         let mut extents: Extents = stream::iter(stripes).map(read).buffered(STRIPES_IN_FLIGHT).concat().await;
         let mut unread: BTreeSet<ExtentId> = rows.keys().copied().collect();
-        // The files of the backup on the drives are not object data.
+        // Omit the extents of the metadata backup that is stored in the cluster's own stripes: they are not object data.
         extents.retain(|(entry, _)| unread.remove(&entry.extent) && entry.bucket != BACKUP_BUCKET);
         Ok((extents, unread))
     }

@@ -1,5 +1,5 @@
-//! `cairn recover salvage`: pages through the extents that the metadata does not know, and downloads each object once all its
-//! extents have been listed.
+//! `cairn recover salvage`: pages through the extents that are on the drives but not in the recovered metadata, and downloads
+//! each object once all its extents have been listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -24,7 +24,7 @@ use super::salvage_dir::{MANIFEST, SKIPPED, SalvageDir, file_name};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Progress, Text};
 
-/// A salvage that ends sooner prints only its result.
+/// Progress is shown only after this time, so that a short salvage prints only its result.
 const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default, Serialize)]
@@ -37,7 +37,7 @@ struct Summary {
     unlisted_drives: BTreeSet<String>,
 }
 
-/// An extent, and its stripe without the list of extents.
+/// An extent and its stripe. The stripe's own list of extents has been emptied.
 struct Located {
     stripe: Arc<SalvageStripe>,
     extent: SalvageExtent,

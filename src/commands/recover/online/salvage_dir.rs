@@ -24,11 +24,11 @@ pub const SKIPPED: &str = "skipped.jsonl";
 /// The file that is being downloaded. It gets its name when it is complete.
 const PARTIAL: &str = "partial";
 
-/// With the write id and the extension, a name stays below the usual limit of 255 bytes.
+/// The limit on an escaped path component. It leaves room for the write id and the extension within the usual 255 bytes.
 const NAME_BYTES_MAX: usize = 160;
 const EXTENSION_BYTES_MAX: usize = 16;
 
-/// A path of this length gets no further directories.
+/// Once a path has reached this length, the remaining directories of the key are left out of it.
 const DIRECTORIES_BYTES_MAX: usize = 512;
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub struct SalvageDir {
 }
 
 impl SalvageDir {
-    /// A new directory is accessible only to its owner, because it gets the data of every account.
+    /// Opens or creates the directory. A new one is accessible only to its owner, because it receives the data of every account.
     pub fn open(path: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         if fs::read_dir(path)?.next().is_some() && !path.join(MANIFEST).try_exists()? {
@@ -123,8 +123,8 @@ pub fn file_name(extent: &SalvageExtent) -> PathBuf {
     path.join(format!("{}{part}~{}{suffix}", escape(stem), escape(&extent.write.replace('.', "-"))))
 }
 
-/// Percent-encodes all but letters, digits and harmless punctuation, and truncates. The result is one component, and neither
-/// empty, nor hidden, nor an option.
+/// Percent-encodes all but letters, digits and harmless punctuation, and truncates. The result is a single path component that is
+/// not empty and does not begin with `.` or `-`.
 fn escape(text: &str) -> String {
     let mut escaped = String::new();
     for character in text.chars() {

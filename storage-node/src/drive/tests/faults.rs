@@ -191,7 +191,7 @@ fn persistent_read_error_is_damage_but_transient_one_is_not() {
     });
 }
 
-/// The scrubber calls `read_back` for every listed chunk.
+/// In production, the scrubber finds such damage, because it calls `read_back` for every listed chunk.
 #[test]
 fn damage_in_unopened_segments_is_found_by_read_back_and_by_the_next_start() {
     let disk = Simulated::new(12, FaultPlan::default());
@@ -203,7 +203,7 @@ fn damage_in_unopened_segments_is_found_by_read_back_and_by_the_next_start() {
         }
         drive.close().await.unwrap();
     });
-    // Chunk 1 gets a corrupt header, and chunks 2 and 3 are cut off.
+    // Corrupt the header of chunk 1, and truncate the segment that holds chunks 2 and 3.
     let (path, at) = disk.find(chunk(1).header.hashes());
     disk.files.flip_bit(&path, at, 0).unwrap();
     disk.files.open(&disk.segments()[1]).unwrap().truncate(4096).unwrap();

@@ -25,7 +25,8 @@ enum Step {
     /// Retries the put of a stored chunk.
     PutAgain(usize),
     Delete(usize),
-    /// Deletes a chunk, offering its neighbors except every nth as candidates.
+    /// Deletes a chunk together with its neighbors, as garbage collection does. The second field is n: every nth neighbor is left
+    /// out.
     DeleteAround(usize, u64),
     Get(usize),
     ReadBack(usize),
@@ -161,7 +162,8 @@ impl World {
 
     /// Retries until the drive opens, and checks it against the model.
     async fn open(&mut self) -> Arc<Drive> {
-        // Skip this check after a silent fault in the segments: only reads detect those, not the index file.
+        // Skip this check after a silent fault in a segment. A start without the index file reads the segments and may notice the
+        // fault, so the results could differ.
         if !self.bit_flipped && !self.silent_fault {
             self.disk.assert_index_file_is_disposable(self.opened).await;
         }
@@ -242,8 +244,8 @@ impl World {
         for (name, (length, expected_state)) in missing {
             match expected_state {
                 Expectation::Stored => self.lost(name, length, expected_state, "not found"),
-                // Only a power failure decides pending operations. A silent fault may surface later, and corruption may
-                // hide a record.
+                // Only after a power failure is a missing chunk known to stay missing. Even then it may reappear if corruption
+                // has hidden its record, or if a write was lost or misdirected.
                 Expectation::Deleted | Expectation::Unknown
                     if self.power_cut && (self.bit_flipped || self.may_hide_half_deleted(&name)) =>
                 {
@@ -258,7 +260,8 @@ impl World {
         self.power_cut = false;
     }
 
-    /// A torn hole punch looks like corruption when recovery cannot read the footer.
+    /// Whether recovery may have missed this chunk: its hole punch may be torn, which looks like corruption if a read error hides
+    /// the segment's footer.
     fn may_hide_half_deleted(&self, name: &ChunkName) -> bool {
         self.plan.tears_holes && self.reads_failed > 0 && self.delete_started.contains(name)
     }
@@ -406,7 +409,8 @@ fn run(seed: u64, steps: &[Step]) -> Vec<(ChunkName, u64)> {
             assert!(drive.delete(stat.name).await.unwrap());
         }
         if !world.silent_fault {
-            // After a lost write, the journal's totals include the missing record until the next open.
+            // Skip this check after a silent fault: the journal's totals include a record whose write was lost, until the next
+            // open.
             assert_consistent(&drive).await;
         }
         assert_eq!((drive.health().chunks, drive.health().live_bytes), (0, 0));
@@ -500,7 +504,8 @@ fn regression_histories() {
         vec![read(), Fail(FileOperation::Write), Put(vec![0]), Put(vec![0])],
     ];
     run(1_879_848_637_668_601_791, &unsynced_punch.concat());
-    // The same, followed by a transient footer read error: the deleted chunk reappeared and vanished again.
+    // The same failure, followed by a transient error in reading the footer: the deleted chunk reappeared and then vanished
+    // again.
     let transient = [
         vec![Put(vec![0; 6]), Fail(FileOperation::Sync), Delete(0), Fail(FileOperation::Sync), Put(vec![0])],
         vec![Put(vec![3904, 0, 1856, 3904, 0]), PowerOff(0), Fail(FileOperation::Read)],

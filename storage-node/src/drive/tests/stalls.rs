@@ -86,7 +86,7 @@ fn hung_drive_queues_are_bounded_and_other_drives_are_unaffected() {
             tokio::time::timeout(Duration::from_secs(60), work).await.expect("the healthy drive is not blocked");
         assert!(deleted.into_iter().all(|result| result.unwrap()));
 
-        // Of 100 puts and 100 reads, none has completed. Both queues fill and the rest are rejected.
+        // None of the 100 puts and 100 reads on the hung drive has completed. Both of its queues fill, and it rejects the rest.
         let full = async {
             while waiting(&hung) < 2 * WAITING_MAX {
                 tokio::task::yield_now().await;
@@ -114,7 +114,8 @@ fn hung_drive_queues_are_bounded_and_other_drives_are_unaffected() {
     });
 }
 
-/// A writer panic could go unnoticed, because the process continues and the journal only appears closed.
+/// A panic of the writer thread must be reported. It is easily missed, since the process continues and the journal merely looks
+/// closed.
 #[test]
 fn writer_panic_makes_drive_read_only() {
     one_thread().block_on(async {
@@ -252,7 +253,7 @@ async fn hung_write_makes_drive_temporarily_read_only() {
         hold.set(false);
     };
     tokio::join!(drive.put(record(name(1, 0), 9000)), meanwhile).0.unwrap();
-    // The writer acknowledges the put before it clears its busy time, so wait for it.
+    // The writer thread acknowledges the put before it clears its busy time, so wait until it has done both.
     drive.inner.journal.sync().await.unwrap();
     drive.put(record(name(2, 0), 9000)).await.unwrap();
     assert_consistent(&drive).await;

@@ -25,7 +25,7 @@ pub const DRILL: &str = "Rehearse with a drill";
 
 pub const MACHINES: [&str; 3] = ["one", "two", "three"];
 
-/// The users of the target.
+/// The two users on the server that stores the backup.
 pub const WRITER: &str = "writer";
 pub const READER: &str = "reader";
 
@@ -180,7 +180,7 @@ pub struct Site {
 }
 
 impl Site {
-    /// Machines that have only their settings, and what the runbook says a restore needs.
+    /// Sets up machines with no data: each has only its settings and the files that the runbook requires for a restore.
     pub fn empty(target: &impl Location, user: &str, settings: &str) -> Self {
         let home = tempfile::tempdir().unwrap();
         let mut testbed = Testbed::new(CAIRN, home.path());
@@ -231,7 +231,7 @@ impl Site {
         site
     }
 
-    /// A standalone server prints its first line before it serves.
+    /// Starts the server and waits for a response, because a standalone server prints its first line before it serves.
     pub fn start(&mut self) {
         self.testbed.start("one");
         self.wait_until("the server responds", |_| true);

@@ -88,7 +88,7 @@ impl Writer<'_> {
         self.expected.writes.push(Exchange { body, ..commit });
     }
 
-    /// Returns the read of the object.
+    /// Stores an object in a remote storage class, and returns the expected read of it.
     async fn remote_object(&self) -> Exchange {
         const RULES: &str = "<LifecycleConfiguration><Rule><Filter><ObjectSizeGreaterThan>1</ObjectSizeGreaterThan></Filter>\
             <Status>Enabled</Status><Transition><Date>2020-01-01T00:00:00Z</Date><StorageClass>CLOUD</StorageClass></Transition>\

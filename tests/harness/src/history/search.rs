@@ -1,6 +1,6 @@
 //! The Wing and Gong linearizability search for one key: backtracking with memoized states.
 //!
-//! Three reductions keep it short. Each is complete, because it transforms any linearization into one that is tried:
+//! Three reductions keep the search short. None misses a linearization, since each can be reordered into one that is tried:
 //!
 //! - A read-only operation (a get or a failed condition) is placed as soon as it is legal. It does not affect later
 //!   operations.
@@ -56,7 +56,7 @@ pub(super) struct Stuck {
     /// The longest legal prefix, as step indexes.
     pub order: Vec<usize>,
     pub value: u32,
-    /// The steps of which one would have to come next.
+    /// The steps that real-time order allows next. One of them would have to be legal for the search to go on.
     pub next: Vec<usize>,
 }
 
@@ -202,7 +202,7 @@ fn place_unknown_chain(
         let Outcome::Sets { needs, .. } = steps[step].outcome else {
             unreachable!("a get without a response is omitted")
         };
-        // After the first step, only conditional writes count. Any other write would make its predecessors unnecessary.
+        // Only the first step of a chain may be an unconditional write. A later one would make the steps before it unnecessary.
         let is_dependent = values.len() == 1 || needs.is_some();
         let Some(value) = steps[step].outcome.apply(from.value).filter(|value| is_dependent && !values.contains(value))
         else {

@@ -47,7 +47,7 @@ fn linearizable_histories_pass() {
         &[(put("a"), 0, 9, Done), (Request::Get, 2, 3, NOTHING), (Request::Get, 4, 5, found("a"))],
         // A write with an unknown outcome takes effect late.
         &[(put("a"), 0, 1, Unknown), (Request::Get, 50, 51, NOTHING), (Request::Get, 60, 61, found("a"))],
-        // Or never.
+        // A write with an unknown outcome never takes effect.
         &[(put("a"), 0, 1, Unknown), (Request::Get, 50, 51, NOTHING)],
         &[(create("a"), 0, 9, Done), (create("b"), 1, 8, ConditionFailed)],
         &[(put("a"), 0, 1, Done), (replace("a", "b"), 2, 3, Unknown), (replace("a", "c"), 5, 6, ConditionFailed)],
@@ -89,10 +89,10 @@ fn non_linearizable_histories_fail() {
         &[(put("a"), 0, 9, Done), (Request::Get, 2, 3, found("a")), (Request::Get, 4, 5, NOTHING)],
         // A write observed before its invocation.
         &[(Request::Get, 0, 4, found("a")), (put("a"), 5, 6, Unknown)],
-        // Two winners.
+        // Two conflicting conditional writes both succeed.
         &[(create("a"), 0, 9, Done), (create("b"), 1, 8, Done)],
         &[(put("a"), 0, 1, Done), (replace("a", "b"), 2, 8, Done), (replace("a", "c"), 3, 9, Done)],
-        // Neither of two wins.
+        // Two concurrent creates of an absent key both fail.
         &[(create("a"), 0, 9, ConditionFailed), (create("b"), 1, 8, ConditionFailed)],
         // A value that was never written.
         &[(put("a"), 0, 1, Unknown), (put("b"), 2, 3, Done), (Request::Get, 4, 5, found("c"))],

@@ -16,7 +16,7 @@ const SEARCH_MAX: usize = 500_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Possibility {
     state: State,
-    /// The requests that have not taken effect, with what each may have read.
+    /// The requests that have not taken effect yet, by id, each with the data that it may already have read.
     open: BTreeMap<usize, BTreeSet<Prepared>>,
 }
 
@@ -27,7 +27,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// The bucket does not exist yet.
+    /// Creates a checker for a bucket that does not exist yet.
     pub fn new() -> Self {
         Self::from_states(vec![State::default()])
     }
@@ -92,7 +92,7 @@ impl Checker {
         self.possibilities.extend(all);
     }
 
-    /// Narrows the possible states. Fails with an explanation if none is left.
+    /// Keeps the possible states that can explain a round of responses. Fails with an explanation if none is left.
     pub fn round(&mut self, round: Vec<(Request, Outcome)>) -> Result<(), String> {
         let first = self.requests.len();
         self.requests.extend(round.into_iter().filter(|(request, outcome)| match outcome {

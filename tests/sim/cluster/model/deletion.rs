@@ -11,7 +11,7 @@ use super::{ModelClient, admin, bucket_name};
 use crate::coverage;
 
 impl ModelClient<'_> {
-    /// Stops at the first unknown outcome.
+    /// Deletes every version of `keys`, and stops at the first unknown outcome.
     pub(super) async fn delete_versions(&mut self, keys: &[Key]) {
         for (key, version) in self.state().versions.clone() {
             let Some(id) = version.id.filter(|_| keys.contains(&key)) else { continue };
@@ -74,7 +74,7 @@ impl ModelClient<'_> {
                 self.features.add(Kind::Purge, purged.filter_map(|(_, it)| Some(it.object.as_ref()?.attributes.label)));
                 state.purge(key);
             }
-            // The purge may be partial or late, so the snapshots are not read again.
+            // The purge may have been partial, or may still happen, so stop checking this bucket's snapshots.
             _ => {
                 state.snapshots.clear();
                 self.use_new_bucket();

@@ -21,7 +21,8 @@ impl ModelClient<'_> {
         let fork = self.unused_bucket();
         let at = snapshot.map(|number| format!("s{number}"));
         let request = json!({"bucket": bucket_name(self.bucket), "name": bucket_name(fork), "at": at});
-        // Track the fork only if it was accepted. Otherwise it may still start later, from a different state.
+        // Track the fork only if it was accepted. After an unknown outcome it could start late, from a state that is not in
+        // `states`.
         if let Some((202, ..)) = self.call(&admin("POST", "history/fork", &request)).await {
             self.features.add(Kind::Fork, states[0].labels());
             self.filling = Some((fork, Checker::from_states(states)));

@@ -122,7 +122,7 @@ const REQUIREMENTS: [(Kind, Kind); 8] = [
     (Kind::Rewrap, Kind::Encryption),
 ];
 
-/// The names in the coverage report.
+/// The names of the operations in the coverage report.
 pub const OPERATIONS: [&str; 20] = [
     "CreateBucket",
     "DeleteBucket",
@@ -203,7 +203,8 @@ impl Generator {
 
     pub fn with_all_features(rng: StdRng) -> Self {
         let mut generator = Self::new(rng, 1, 300);
-        // Decide without drawing a random number, so that the kept seeds still send the same requests.
+        // Decide without drawing a random number, so that the seeds that are kept as regression tests still send the same
+        // requests.
         let has_standby = !generator.has(Kind::RemoteClass) && !generator.kinds.len().is_multiple_of(3);
         generator.kinds.extend(has_standby.then_some(Kind::Standby));
         generator
@@ -254,7 +255,7 @@ impl Generator {
         self.keys.choose_weighted(&mut self.rng, |key| if state.current(key).is_some() { 3 } else { 1 }).unwrap()
     }
 
-    /// Requests are more likely to conflict if they get the same `key`.
+    /// Draws a request of this kind. The caller passes the same `key` for concurrent requests to make them conflict.
     pub fn request(&mut self, kind: Kind, key: Key, state: &State) -> Request {
         self.number += 1;
         let (number, bypass) = (self.number, self.has(Kind::Lock) && !self.one_in(3));
@@ -426,7 +427,7 @@ impl Generator {
 
     fn data(&mut self) -> Data {
         let size = self.pick(&[0, 40, 700, 4_096, 9_000, 20_000, 70_000]);
-        // The backup's packs take data only from stripes, so often choose a size that is too large to be inline.
+        // Often choose a size that is too large to be inline, because the external backup uploads only data that is in stripes.
         let needs_stripe = (self.has(Kind::Backup) || self.has(Kind::RemoteClass)) && self.one_in(2);
         self.data_of(if needs_stripe { 100_000 } else { size })
     }

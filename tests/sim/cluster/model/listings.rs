@@ -61,7 +61,7 @@ struct Listed {
 }
 
 impl Listing {
-    /// The same listing without parameters.
+    /// The model's request for this kind of listing, without prefix, delimiter or paging.
     fn request(&self) -> Request {
         match self.api {
             Api::Objects | Api::ObjectsV2 => Request::ListObjects,

@@ -64,7 +64,7 @@ impl ObjectFeatures {
         self.add(kind, Vec::from_iter(self.0.range(TABLE_LABELS..).map(|(label, _)| *label)));
     }
 
-    /// `state` is from before the request.
+    /// Records the features that a request has used on its objects. `state` is the state before the request.
     pub fn observe_request(&mut self, request: &Request, outcome: &Outcome, state: &State) {
         let label = |state: &State, key: Key| state.current(key).map(|object| object.attributes.label);
         let version = |target| state.object(target).ok().map(|(_, object)| object.attributes.label);

@@ -15,7 +15,8 @@ use super::request::{
 
 pub type Code = &'static str;
 
-/// Stands for the end of a default retention. The real end depends on the clock, and precedes every explicit one.
+/// The year that the model uses for the end of a default retention. The real end depends on the clock, but is earlier than that
+/// of every explicit retention in the test.
 const DEFAULT_YEAR: u32 = 0;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -461,7 +462,7 @@ impl State {
         Ok(fields)
     }
 
-    /// Takes over the versions of a migration's source.
+    /// Adds the versions of a migration's source, changed as an import changes them.
     pub fn import(&mut self, source: &Self) {
         let default = self.configs.get("encryption");
         self.versions.extend(source.versions.iter().map(|(key, Version { id, object })| {

@@ -39,7 +39,7 @@ type Exchange = (Call, oneshot::Sender<Response>);
 /// The network between the nodes' S3 clients and the gateways. It delays requests, and loses some of them or their responses.
 #[derive(Debug)]
 pub struct RemoteSite {
-    /// Leads to the standby site.
+    /// The connection to the standby site.
     pub standby: Arc<crate::pair::site::Link>,
     sender: mpsc::UnboundedSender<Exchange>,
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Exchange>>>,
@@ -58,7 +58,7 @@ impl RemoteSite {
         })
     }
 
-    /// Runs until it is dropped.
+    /// Delivers the requests to random gateways. Runs until it is dropped.
     pub(in crate::cluster) async fn serve(&self, world: &World) {
         let (requests, mut rng) =
             (self.receiver.lock().unwrap().take().unwrap(), StdRng::seed_from_u64(world.env.seed));
@@ -218,8 +218,8 @@ impl ModelClient<'_> {
         }
     }
 
-    /// The client only reads until the quota is removed, because the model does not know which versions have been imported and
-    /// count against the quota.
+    /// Checks that a migration respects the quota, and then removes the quota. Until then the client only reads, because the
+    /// model does not know which versions have been imported and so count against the quota.
     async fn check_and_remove_quota(&mut self, quota: u64) {
         sleep(QUOTA_TIME).await;
         self.round(KEYS.map(|key| Request::Get((key, None), None)).into(), false).await;
@@ -246,8 +246,9 @@ impl ModelClient<'_> {
         match migration["state"].as_str().unwrap() {
             "finished" => self.migrating = None,
             "verified" => {
-                // The machines' clocks differ, so the source's version of a key that the client replaced may seem newer than the
-                // migration. Tolerate those findings: the model still checks the content of the keys.
+                // The machines' clocks differ, so the source's version of a key that the client has replaced may seem to have
+                // been written after the migration began. Tolerate those findings: the model still checks the content of the
+                // keys.
                 let is_undecided = |finding: &&Value| {
                     finding["reason"].as_str().is_some_and(|it| it.contains("after the migration began"))
                 };
@@ -324,7 +325,7 @@ impl ModelClient<'_> {
         keys.all(|(key, (wanted, found))| wanted == found || late_writes.contains(&format!("/{replica}/{key}")))
     }
 
-    /// Repairs the differences if the last comparison found some without repairing. Otherwise starts a new comparison.
+    /// Starts a repair if the last comparison found differences and did not repair them. Otherwise starts a new comparison.
     async fn verify_or_repair(&mut self, bucket: &str, last: &Value) {
         let mut request = json!({"bucket": bucket, "target": format!("{bucket}-replica"), "deep": true});
         if last["repair"] == false && last["different"] != 0 {

@@ -42,7 +42,7 @@ impl Data {
     pub fn bytes(&self) -> Bytes {
         static POOL: LazyLock<Bytes> = LazyLock::new(|| {
             let random = cairn_harness::seed::bytes(&mut StdRng::seed_from_u64(0), POOL_BYTES);
-            // Compression saves a quarter.
+            // Use only six bits of each byte, so that compression saves a quarter.
             random.iter().map(|byte| byte % 64).collect()
         });
         self.0.iter().map(|&(offset, length)| &POOL[offset..][..length]).collect::<Vec<_>>().concat().into()
@@ -106,10 +106,10 @@ pub enum Request {
         lock: bool,
     },
     DeleteBucket,
-    /// Never sent. Models that DeleteBucket may abort the multipart uploads first, even if it then fails.
+    /// This request is never sent. It models that DeleteBucket may abort the multipart uploads even if it then fails.
     AbortUploads,
-    /// Sets the named bucket subresource or the quota, or deletes it with `None`. The string is the one variable value in the
-    /// subresource's document, or the quota in bytes.
+    /// Sets a bucket subresource or the quota, by name, or deletes it with `None`. The string is the value for `$` in the
+    /// subresource's document in `wire::CONFIGS`, or the quota in bytes.
     Configure(&'static str, Option<String>),
     /// A copy takes the label and the tag in [`Attributes`] from its source, unless `replaces` is set.
     Write {
@@ -153,7 +153,7 @@ pub enum Request {
     At(u32, Box<Request>),
     /// Starts a rewind to a snapshot.
     Rewind(u32),
-    /// Polls the rewind. The request counts as replied to only if no rewind is running.
+    /// Polls the rewind. The model treats a response as a reply only if it reports that no rewind is running.
     PollRewind,
     Get(Target, Option<(usize, usize)>),
     GetTag(Target),
@@ -186,7 +186,7 @@ impl Request {
     }
 }
 
-/// Named values of a response. An absent one is empty.
+/// Named values of a response. A missing field counts as an empty string.
 pub type Fields = BTreeMap<&'static str, String>;
 
 #[derive(Debug, Clone, Default)]

@@ -33,7 +33,7 @@ const WAREHOUSE_KINDS: [Kind; 6] =
 const OFFLOAD_TIME: Duration = Duration::from_secs(3);
 
 impl ModelClient<'_> {
-    /// Queues the requests that the selected features need once.
+    /// Queues the one-time setup requests of the selected features.
     pub(super) async fn plan_setup(&mut self) {
         if self.generator.has(Kind::Tiers) {
             let view = random_node(self.world, &mut self.generator.rng).await.log.read_stale();
@@ -74,8 +74,8 @@ impl ModelClient<'_> {
         let Some(call) = self.setup.front().cloned() else { return };
         match self.call(&call).await {
             Some((200 | 201, ..)) => drop(self.setup.pop_front()),
-            // These requests fail until the upgrade is final or the location is available. Move them to the back, so that they do
-            // not delay replication.
+            // These requests fail until the upgrade is finalized or the backup location is available. Move them to the back of
+            // the queue, so that they do not delay the setup of replication.
             _ if call.path.ends_with("/external") || call.path.ends_with("/remote") => self.setup.rotate_left(1),
             _ => {}
         }

@@ -102,7 +102,7 @@ pub(super) fn clone_of(world: &World) -> World {
     clone
 }
 
-/// Ends with production as the owner of the backup location, and with the clone switched off.
+/// Lets production and the clone compete for the backup location. At the end production owns it, and the clone is off.
 async fn compete(world: &World, clone: &World, files: &FaultyFs, repository: &Repository) {
     // Usually restart production too, so that the clone has an equal chance to write to the backup first.
     if world.draw(|rng| rng.random_bool(0.7)) {

@@ -1,9 +1,9 @@
 //! A backup with object data, under power cuts, clock steps, a backup location that loses files, and a cloned cluster that
 //! competes for that location.
 //!
-//! Every complete restore point is restored onto an empty machine, from the backup as it was when it first and last offered that
-//! point. The test keeps the packs that it drops. Without them a restore may report a loss. With them the restore must be exact,
-//! or Cairn has deleted too much.
+//! Every complete restore point is restored onto an empty machine, from the backup as it was when it first offered that point and
+//! when it last did. The test saves the packs that it drops from the backup. Without them, a restore may report a loss. With
+//! them, it must be exact; otherwise Cairn has deleted too much.
 
 pub mod rollback;
 
@@ -47,7 +47,7 @@ type Model = Vec<(Range<LogIndex>, Objects)>;
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
-    /// Of one machine, during a write.
+    /// One machine loses power during a write.
     PowerCut,
     /// A power cut of all machines, and therefore of the repair leader too.
     Blackout,
@@ -85,12 +85,12 @@ pub fn simulate(seed: u64) -> Vec<String> {
     run(seed, MACHINES, Some(bootstrapped(MACHINES)), scenario).0
 }
 
-/// Returns the models of production and of the clone. Both are then switched off.
+/// Runs production and then also its clone under faults. Returns the models of both, and leaves both switched off.
 async fn write_under_faults(world: &World, target: &Target) -> [Model; 2] {
     let first = &world.machines[0];
     let mut site = Site { world, target, model: vec![(LogIndex(0)..LogIndex(u64::MAX), Objects::default())] };
     start(world, &target.files).await;
-    // Only the sweep finds these objects.
+    // Write objects before the backup is enabled, so that only the backup's sweep can find them.
     site.write(4).await;
     let window = world.draw(|rng| rng.random_range(0..3) * 5);
     let settings = json!({"url": BACKUP_DIR, "key": hex::encode(KEY), "window_seconds": window, "data": true});
@@ -199,7 +199,7 @@ impl Site<'_> {
                     start(world, files).await;
                 }
                 Fault::Blackout => {
-                    // Cut the power just after a write to the location, when the new file may not have a row yet.
+                    // Cut the power just after a write to the backup location, when the metadata may not record the new file yet.
                     let changes = files.changes();
                     for _ in (0..500).take_while(|_| files.changes() == changes) {
                         sleep(Duration::from_millis(2)).await;
@@ -279,7 +279,7 @@ impl Target {
         self.packs_seen.borrow().difference(&self.undeleted_packs()).count()
     }
 
-    /// Never returns.
+    /// Calls [`Self::observe`] after each change of the backup location. Never returns.
     async fn watch(&self, world: &World) {
         loop {
             let changes = self.files.changes();
@@ -336,7 +336,8 @@ async fn check_points(world: &World, target: &Target, models: &[Model; 2]) {
     );
 }
 
-/// Restores onto an empty machine, whose objects must then be one of `states`. With `force`, reads may fail up to the reported loss.
+/// Restores `point` onto an empty machine, whose objects must then be one of `states`. With `force`, reads may fail, but for no
+/// more bytes than the restore has reported as missing.
 async fn restore(
     world: &World,
     files: &FaultyFs,
@@ -410,7 +411,7 @@ async fn restore_and_check(
     Ok(())
 }
 
-/// `None` if a response is wrong.
+/// The total size of the objects whose reads failed with a 5xx, or `None` if any response is wrong.
 fn unreadable_bytes(objects: &Objects, responses: &[(u16, Bytes)]) -> Option<u64> {
     let bytes = objects.iter().zip(responses).map(|pair| match pair {
         (None, (404, _)) => Some(0),

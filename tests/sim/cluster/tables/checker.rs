@@ -110,7 +110,8 @@ async fn read(connect: impl AsyncFn() -> Client, bucket: &str, key: &str) -> Opt
     }
 }
 
-/// Each entry must be named by its directory's only owner record, which proves that no two entries share a directory.
+/// Checks that each entry has its namespaces, and that the owner record of its directory names it. A directory has one owner
+/// record, so no two entries share a directory.
 fn names_and_directories_are_consistent(now: &Warehouse) {
     let index = now.index;
     for name in now.objects.keys().filter_map(|key| key.strip_prefix(CATALOG)) {
@@ -138,7 +139,7 @@ fn entries_name_durable_files(before: &Warehouse, now: &Warehouse) {
     }
 }
 
-/// The clients delete no file themselves.
+/// Checks that a data file disappears only while its directory is being purged. The clients delete no file themselves.
 fn only_purges_delete_data(before: &Warehouse, now: &Warehouse) {
     for key in before.objects.keys().filter(|key| key.ends_with(".avro") && !now.has(key)) {
         let (directory, _) = key[FILES.len()..].split_once("/metadata/").unwrap();

@@ -1,5 +1,6 @@
-//! Runs the catalog over a transport that delays S3 requests and loses their responses, so that other clients act between the steps
-//! of an operation. The gateway's own route cannot be used: it signs by the simulated clock, and s3s checks by the real one.
+//! Runs the catalog over a transport that delays S3 requests and loses their responses, so that other clients act between the
+//! steps of an operation. The catalog inside the gateway cannot be used: it signs with the simulated time, but `s3s` checks the
+//! real time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,7 +79,7 @@ impl Transport for Connection {
     }
 }
 
-/// The clients use their own key.
+/// Vends an empty key, because the simulated clients use their own key.
 impl KeyVendor for Connection {
     fn vend<'a>(&'a self, _: &'a Directory, _: bool) -> BoxFuture<'a, Result<VendedKey, Error>> {
         let [access_key, secret_key, session_token, endpoint, region] = Default::default();

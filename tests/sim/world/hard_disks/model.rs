@@ -108,7 +108,8 @@ impl HardDisks {
         Self { files, state: Arc::default() }
     }
 
-    /// Evicts the runs from the page cache. The store is so small that the jobs after a start read most of its rows.
+    /// Evicts the runs from the page cache. Otherwise most rows of this small store would be cached by the jobs that run at a
+    /// start.
     pub fn evict_runs(&self) {
         let mut state = self.state.lock();
         state

@@ -1,6 +1,7 @@
 //! Reduces policies to the objects that they allow or deny reading, writing and deleting.
 //!
-//! This restates the policies and decides no request: a `Deny` is listed beside what it overrides, and a condition is only marked.
+//! The summary only restates the policies, and does not evaluate them: a `Deny` is listed beside the `Allow` that it overrides,
+//! and a statement with a condition is only marked as conditional.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +50,7 @@ pub struct Scope {
     pub has_condition: bool,
 }
 
-/// The statements of one effect.
+/// The summary of either all Allow statements or all Deny statements.
 #[derive(Debug, Clone, Default)]
 pub struct Entries {
     pub verbs: BTreeMap<Scope, BTreeSet<Verb>>,

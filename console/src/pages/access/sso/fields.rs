@@ -1,7 +1,7 @@
 //! The fields that the forms for OpenID Connect and LDAP share.
 //!
-//! Saving replaces all settings, so a form has a field for each. A stored secret must be entered again: if it were kept, a user who
-//! does not know it could obtain it by changing the CA or the encryption of the connection.
+//! Saving replaces all settings, so a form has a field for each. That includes a stored secret, which must be entered again.
+//! Otherwise a user could weaken the connection's CA or encryption, and then intercept the secret.
 
 use std::collections::BTreeMap;
 

@@ -10,7 +10,8 @@ use crate::error::{Error, Result};
 use crate::reply::Reply;
 use crate::ui::{self, Command, Field, Form, text};
 
-/// A secret that a provider may have. An empty field never removes a stored one.
+/// The form fields for an optional secret of a provider. Leaving its field empty never removes a stored secret: that needs the
+/// checkbox `removal_field`.
 struct Secret {
     field: &'static str,
     label: &'static str,
@@ -46,7 +47,8 @@ impl Secret {
         }
     }
 
-    /// Appends the secret's flag to the command. A stored secret needs the flag too, or the command would remove the secret.
+    /// Appends the secret's flag to the equivalent CLI command. If a secret is stored, the flag is needed unless the user removes
+    /// it, because the command without the flag removes the secret.
     fn flag(&self, command: Command, is_stored: bool) -> Command {
         if is_stored {
             command.when(self.removal_field, "", |it| it.words(self.flag))
@@ -148,7 +150,7 @@ pub async fn save(cx: &Context<'_>) -> Result<Reply> {
     let mut client_ids = vec![fields::read_text(cx, "client_id", client_id)];
     client_ids.extend(fields::read_lines(cx, "audiences", audiences)?);
     let settings = OidcSettings {
-        // The issuer identifies the provider.
+        // The issuer identifies the provider, so an edit cannot change it.
         issuer: if replace { old.issuer } else { cx.required("issuer")?.trim().to_owned() },
         client_ids,
         ca_pem: cx.parse("ca")?,

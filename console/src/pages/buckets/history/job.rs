@@ -156,7 +156,7 @@ fn describe(plan: &RewindPlan) -> Markup {
     }
 }
 
-/// Goes to the page that shows the job, if the user may open it.
+/// The reply after a job has started. It leads to the bucket's History page, which shows the job, if the user may open it.
 fn started(cx: &Context<'_>, message: &str, bucket: &str) -> Reply {
     Reply::Done { message: message.to_owned(), next: cx.may(GET_HISTORY).then(|| page_url(bucket)) }
 }

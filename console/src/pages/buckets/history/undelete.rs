@@ -17,7 +17,7 @@ use crate::url::url;
 /// The API can return empty pages. At most this many are read to find a page with results.
 const PAGES_MAX: usize = 20;
 
-/// Nothing if there are none.
+/// The card that lists deleted buckets. It is empty markup if there are none.
 pub async fn card(cx: &Context<'_>) -> Result<Markup> {
     let (mut buckets, mut after) = (Vec::new(), cx.optional("deleted_after").map(str::to_owned));
     for _ in (0..PAGES_MAX).filter(|_| cx.may(GET_HISTORY)) {

@@ -1,4 +1,5 @@
-//! The page of one table or view. Its metadata can have megabytes of text that a client chose, so each part is bounded.
+//! The page of one table or view. Its metadata can hold megabytes of text from a client, so each part of the page has a size
+//! limit.
 
 use cairn_admin_api::format::bytes;
 use cairn_core::task::run_long;

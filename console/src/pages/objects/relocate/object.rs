@@ -1,7 +1,7 @@
 //! Copies or moves one object.
 //!
-//! A move within a bucket is one atomic RenameObject. Between buckets it reads the source's revision, copies, and deletes only that
-//! revision. A revision never repeats, so the delete succeeds only if the copy has exactly what is deleted.
+//! A move within a bucket is one atomic RenameObject. A move between buckets reads the source's revision, copies the object, and
+//! deletes the source only if it still has that revision. Revisions never repeat, so a change made during the copy is not lost.
 
 use cairn_s3_client::ESCAPED;
 use http::{Method, StatusCode};
@@ -39,7 +39,8 @@ impl Unfinished {
     }
 }
 
-/// Only one multipart copy can be in progress, so an object is copied in parts only if `is_alone` is set.
+/// Starts copying or moving one key. `is_alone` says that no other key is handled concurrently. Only then may the object be
+/// copied in parts, because a batch can carry only one unfinished copy to the next request.
 pub async fn start(cx: &Context<'_>, plan: &Plan<'_>, key: &str, is_alone: bool) -> Result<Outcome> {
     let destination = plan.destination(key);
     let copy = plan.copy(key, &destination);
@@ -88,8 +89,8 @@ async fn conclude(
         Ok(Some(parts)) => Ok(Outcome::Unfinished(Unfinished { parts, revision })),
         Ok(None) if plan.action == Action::Copy => Ok(Outcome::Done),
         Ok(None) => delete_source(cx, copy.source, revision.as_deref()).await.map(|()| Outcome::Done),
-        // The error does not say which condition failed, so look up the destination. If the user may not read it, assume that it
-        // exists.
+        // The error does not say whether the source changed or the destination exists, so look up the destination. If the user
+        // may not read it, assume that it exists.
         Err(error) if error.status == StatusCode::PRECONDITION_FAILED => {
             if copy.replaces || copy.destination.head(cx).await.is_err_and(|it| it.status == StatusCode::NOT_FOUND) {
                 return Err(Error::new(error.status, "it changed while it was being copied"));

@@ -146,7 +146,7 @@ fn command(action: Action, selection: &Selection<'_>) -> Command {
         command = command.words(if action == Action::Copy { "s3 cp" } else { "s3 mv" });
         command = if item.is_folder { command.words("--recursive") } else { command };
         command = command.arg(selection.s3_uri(&item.key));
-        // With the slash, the AWS CLI recognizes and refuses a move of a folder onto itself.
+        // End a folder's destination with a slash, so that the AWS CLI recognizes and refuses a move of the folder onto itself.
         let name = if item.is_folder { "{name}/" } else { "{name}" };
         command = match (action, selection.single()) {
             (Action::Rename, _) => command.prefixed_template("", &selection.s3_uri(selection.prefix), name),
@@ -172,7 +172,7 @@ async fn destination_fields(cx: &Context<'_>, selection: &Selection<'_>) -> Resu
     })
 }
 
-/// A POST, because a selection does not fit into a URL.
+/// The dialog for a copy, move or rename. The route is a POST, because a selection does not fit into a URL.
 pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     let selection = Selection::of_current(cx)?;
     let action = Action::of(cx, &selection)?;

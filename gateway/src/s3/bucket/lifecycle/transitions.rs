@@ -100,7 +100,8 @@ pub(super) fn validate_classes(rules: &[LifecycleRule], decision: &Decision) -> 
             let (class, defined) = (names::xml_text(class.clone()), Vec::from_iter(defined).join(", "));
             return Err(s3_error!(InvalidStorageClass, "The storage class {class} is not one of {defined}.").into());
         };
-        // A bucket that used a remote storage class in release 0.2.0 may keep doing so without `allow-remote`.
+        // A transition to a remote class needs `allow-remote` on the bucket. A bucket that already moved data to such a class in
+        // release 0.2.0 (`has_offloaded`) is exempt.
         let bucket = &decision.target().row;
         if profile.is_remote()
             && bucket.allows_remote.or(bucket.has_offloaded) != Some(true)

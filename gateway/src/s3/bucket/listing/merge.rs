@@ -13,7 +13,8 @@ use futures::TryStreamExt as _;
 
 use crate::protocol::error::GatewayError;
 
-/// Bounds the entries read from the migration source for one listing page. Any number may be skipped as deleted locally.
+/// Bounds the entries read from the migration source for one page. The page size does not bound them, because entries that were
+/// deleted locally are skipped.
 const SCANNED_MAX: usize = 16 * 1024;
 
 /// Listing one common prefix at the migration source counts as this many entries towards [`SCANNED_MAX`].
@@ -48,7 +49,7 @@ impl Merge<'_> {
                 return Err(RemoteError("its listing is out of order".to_owned()).into());
             }
             previous.clone_from(&entry.name);
-            // Stop at the end of the local page, because the local keys beyond it are unknown.
+            // Stop where the local page ends. Local keys after that point were not read, so nothing can be merged with them.
             if next.as_ref().is_some_and(|end| entry.name.as_str() > end.text()) {
                 break;
             }
@@ -99,7 +100,8 @@ impl Merge<'_> {
         Ok(self.pending(name)?.map(|key| ListEntry::Object { key, row }))
     }
 
-    /// Whether a common prefix of the source still has a key. A prefix with too many deleted keys to check counts as having one.
+    /// Whether the source has a key under this common prefix that is neither copied nor deleted locally. If there are too many
+    /// deleted keys to check, the result is `true`.
     async fn has_pending_keys(&mut self, prefix: &str) -> Result<bool, GatewayError> {
         let bucket = self.request.bucket;
         let (Ok(first), false) = (ObjectKey::new(prefix), is_settled(self.migration, prefix, None)) else {
@@ -123,8 +125,8 @@ impl Merge<'_> {
     }
 }
 
-/// Fails if the source has been pruned beyond the copy progress in `seen`. The pruned keys could be missing from both the
-/// listing's local view and the source.
+/// Fails if pruning has deleted source files beyond the copy progress in `seen`, the migration's row in the listing's view. Those
+/// keys were copied after that view was opened, so the listing could miss them both locally and at the source.
 pub fn require_unpruned(current: &View, bucket: BucketId, seen: &MigrationRow) -> Result<(), GatewayError> {
     let pruned = PruneRow::get(current, &bucket)?.and_then(|row| row.progress.cursor);
     if seen.state == MigrationState::Copying && seen.pass == 1 && pruned > seen.progress.cursor {

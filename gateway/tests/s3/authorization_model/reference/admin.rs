@@ -49,8 +49,8 @@ impl World {
         self.permits(&need(&call.action)) & further
     }
 
-    /// Whether a `Deny` refuses a job: `Yes` if one applies to `sample`, a place that the job reaches, and `Maybe` if one merely
-    /// names an action of the job.
+    /// Whether a `Deny` statement blocks a job that needs `actions`: `Yes` if one applies to `sample`, an object that the job
+    /// would access, and `Maybe` if one only names such an action.
     fn could_deny(&self, request: &Request, actions: &str, sample: &Place) -> Truth {
         any(actions.split(' '), |action| {
             let need = Need { object: self.object(sample), ..Need::new(action, request, sample) };

@@ -151,7 +151,7 @@ fn unsigned_input_cannot_change_the_request() {
         ("&renameObject", &[], "AccessDenied"),
         ("&encryption", &[], "AccessDenied"),
         ("&%61ttributes", &[], "AccessDenied"),
-        // A duplicate could hide a parameter from the signature.
+        // Refuse a repeated parameter or header, because the signature might cover only one of its values.
         ("&tagging&tagging", &[], "InvalidArgument"),
         ("&tagging&%74agging", &[], "InvalidArgument"),
         ("", &[("content-type", "a"), ("content-type", "b")], "InvalidRequest"),

@@ -247,7 +247,8 @@ fn wildcards_match_star_and_question_mark() {
     }
 }
 
-/// The effect, on a request with these `Referer` headers, of a statement that allows everything and one with this condition.
+/// Evaluates a request with these `Referer` headers against two statements: one that allows everything, and one that has `effect`
+/// and a condition on `aws:Referer`.
 fn effect_with_referers(effect: &str, operator: &str, values: &[String], referers: &[String]) -> Effect {
     let conditional = serde_json::json!({
         "Effect": effect, "Principal": "*", "Action": "*", "Resource": "*", "Condition": {operator: {"aws:Referer": values}}

@@ -28,7 +28,8 @@ fn admitted(gateway: &Arc<ClientRateLimiter>, limits: &[(LimitScope, RateLimit)]
     (0..offered).filter(|_| gateway.admit(limits.to_vec()).is_ok()).count()
 }
 
-/// Offers each gateway some requests every 100 ms under a limit of 120 per second. Returns what each admits in the last second.
+/// Sends each gateway its `offered` requests every 100 ms for eight seconds, under a shared limit of 120 per second. Returns how
+/// many each admitted in the last second.
 fn settle<const N: usize>(
     clock: &ManualClock,
     gateways: &[Arc<ClientRateLimiter>; N],

@@ -48,7 +48,7 @@ pub struct Inbox(mpsc::Receiver<Received>);
 cairn_core::opaque_debug!(Inbox);
 
 impl GossipService {
-    /// The service is needed to start the listener, and the inbox to start gossip afterwards.
+    /// Returns the service, to register with the listener, and the inbox that it feeds, to pass to `GossipMembership::start`.
     pub fn new() -> (Arc<Self>, Inbox) {
         let (sender, receiver) = mpsc::channel(RECEIVE_QUEUE_MAX);
         (Arc::new(Self(sender)), Inbox(receiver))
@@ -76,7 +76,7 @@ impl Service for GossipService {
     }
 }
 
-/// Can be opened only once, because there is one inbox.
+/// The transport that is passed to chitchat. It can be opened only once, because opening it takes the inbox.
 pub(super) struct PoolTransport {
     pool: Arc<Pool>,
     address: SocketAddr,
@@ -85,7 +85,8 @@ pub(super) struct PoolTransport {
 }
 
 impl PoolTransport {
-    /// Sends time out after a few gossip rounds, when a later message has superseded them.
+    /// `interval` is the gossip interval. A send times out after four intervals, because newer messages have superseded it by
+    /// then.
     pub(super) fn new(pool: Arc<Pool>, address: SocketAddr, inbox: Inbox, interval: Duration) -> Self {
         Self { pool, address, inbox: Mutex::new(Some(inbox)), timeout: interval * 4 }
     }

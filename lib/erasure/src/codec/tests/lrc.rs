@@ -43,8 +43,9 @@ fn every_pattern_of_up_to_four_losses_agrees_with_the_predicate() {
     assert_eq!((patterns, decoded), ([16, 120, 560, 1820], [16, 120, 560, 1568]), "86 % of four losses");
 }
 
-/// A set of losses is decodable if its columns of the parity-check matrix are independent. The only loss of a group does not
-/// affect that independence. Without such losses, `is_decodable` accepts at most 2g, so larger sets need no check.
+/// A set of lost chunks is decodable if their columns of the parity-check matrix are independent. A chunk that is the only loss
+/// in its local group does not affect that, so the test skips sets that have one. Of the other sets, `is_decodable` accepts none
+/// with more than 2g losses.
 #[test]
 fn every_allowed_geometry_is_maximally_recoverable() {
     let shapes = (0..=32).flat_map(|k| (0..=32).flat_map(move |l| (0..=32).map(move |g| Geometry::lrc(k, l, g))));
@@ -67,7 +68,7 @@ fn every_allowed_geometry_is_maximally_recoverable() {
     }
 }
 
-/// The formula of `docs/formats/stripe.md`. If this fails, existing data can no longer be decoded.
+/// The hashes follow from the formula in `docs/formats/stripe.md`. If this test fails, existing data can no longer be decoded.
 #[test]
 fn parity_matches_known_vectors() {
     let bytes = 64 * 1024 + 192;

@@ -64,7 +64,7 @@ async fn first_result_wins() {
     let by = Duration::from_millis(50);
     slow(&stripe, 1, by);
     assert_eq!(read(&stripe, 4096 * 20..4096 * 21).await, by, "a response within the delay is not hedged");
-    // The hedge would finish after the original read.
+    // With all drives equally slow, the hedged read starts but finishes later, so the original read's result is used.
     let late = ONE_DELAY + by;
     (0..6).for_each(|position| slow(&stripe, position, late));
     assert_eq!(read(&stripe, 4096 * 20..4096 * 21).await, late);

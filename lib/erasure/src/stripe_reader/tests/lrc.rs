@@ -1,4 +1,4 @@
-//! Tests of what rebuilds and degraded reads of a local reconstruction code read.
+//! Tests of which chunks a rebuild or a degraded read fetches from a stripe with a local reconstruction code.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ fn positions_read(stripe: &Fixture) -> Vec<u8> {
     (0..).zip(reads(stripe)).filter(|(_, (count, _))| *count > 0).map(|(position, _)| position).collect()
 }
 
-/// Sums over all positions, because a lost drive holds each equally often. Also runs with busy drives, where every read outlasts
-/// the hedge delay.
+/// Adds up the bytes read to rebuild each position, because a lost drive holds every position equally often. The bound must also
+/// hold on busy drives, where every read takes longer than the hedge delay.
 #[tokio::test(start_paused = true)]
 async fn rebuilding_a_drive_reads_at_most_six_tenths_of_reed_solomon() {
     let bytes_read = async |geometry: &str, latency: Option<Duration>| {

@@ -1,4 +1,4 @@
-//! Tests of reads by columns, and of how the sources of a rebuild are verified.
+//! Tests of degraded reads by columns (the same offsets of all data chunks at once), and of how a rebuild verifies its sources.
 
 use cairn_core::ChunkStore;
 
@@ -80,7 +80,7 @@ fn rebuild_rejects_corrupt_block_with_matching_fingerprint() {
         corrupt.forge_fingerprints();
         block_on(stripe.reader.fetch(&stripe.places, 1, whole.clone())).is_ok()
     };
-    // Concurrent tests can evict an entry.
+    // Try several times, because a concurrent test can evict the forged entry from the cache.
     assert!((0..10).any(|_| deceives_client_reads()));
     for (position, source) in [(0, ChunkSource::Decode), (1, ChunkSource::CopyOrDecode)] {
         let write = stripe.memory.next_write_id();

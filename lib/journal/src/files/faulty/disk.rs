@@ -209,7 +209,8 @@ impl Disk {
         if !self.is_dir(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        // A failed directory sync leaves the changes pending, because they remain in the filesystem's journal.
+        // A failed directory sync leaves the changes pending instead of dropping them, because a real filesystem keeps them in
+        // its journal.
         self.change(FileOperation::SyncDir, path)?.result()?;
         for change in std::mem::take(&mut self.pending) {
             if change.touches(path) {
@@ -296,8 +297,8 @@ impl Disk {
                     // The power failed during the sync. The changes stay pending until the crash resolves them.
                     return Err(no_power());
                 }
-                // The kernel drops the dirty data but keeps it visible; some may have reached the device. File metadata
-                // (length, holes) is journaled separately and is only delayed.
+                // After a failed sync, the kernel keeps the dirty data visible but never writes it again, so only a random part
+                // reaches the device. Changes of length and holes are journaled separately, and stay pending.
                 let pending = std::mem::take(&mut self.inode(id).pending);
                 let arrived = pending.into_iter().flat_map(|change| match change {
                     Change::Write { .. } => self.survivors(change),
@@ -366,7 +367,7 @@ impl Disk {
                 }
                 let mut page = [0; PAGE_BYTES as usize];
                 self.inode(id).durable.read(&mut page, start);
-                // Pick a nonzero byte: most pages of a log are padding, where a flipped bit tests little.
+                // Pick a nonzero byte, because a log page is mostly zero padding, in which a flipped bit would test little.
                 let used: Vec<u64> = (start..).zip(page).filter(|(_, byte)| *byte != 0).map(|(at, _)| at).collect();
                 let (offset, bit) = (used[self.below(used.len() as u64) as usize], self.below(8) as u8);
                 let Inode { visible, durable, .. } = self.inode(id);
@@ -450,7 +451,8 @@ impl Disk {
     /// Turns a successful read into a misdirected or a stale one, as the plan says. The stored data is unchanged.
     fn falsify_read(&mut self, id: FileId, buffer: &mut [u8], offset: u64) {
         if self.chance(self.plan.misdirected_read) {
-            // Prefer the same file as the source, because its data is the most likely to be mistaken for the right data.
+            // Half of the time, take the wrong data from the same file, because that is the most likely to pass for the right
+            // data.
             let other = self.below(self.files.len() as u64) as usize;
             let source = if self.coin() { id } else { *self.files.keys().nth(other).expect("the index is in range") };
             let starts = self.inode(source).visible.written_pages();

@@ -35,13 +35,13 @@ pub struct FaultPlan {
     /// The probability that a cached read misses.
     pub cache_miss: f64,
     pub capacity_bytes: u64,
-    /// Whether another program has taken every free block, and takes each one that is freed. No file can be created or grow.
+    /// Simulates another program that has filled the disk and takes each block that is freed. No file can be created or grow.
     pub filled: bool,
     pub device_reads: bool,
     pub punches: bool,
     /// Whether a power failure can leave a hole partly punched. Filesystems punch large holes in several steps.
     pub tears_holes: bool,
-    /// Whether `SEEK_DATA` finds no data anywhere.
+    /// Simulates a faulty `SEEK_DATA` that reports every file as one hole.
     pub false_holes: bool,
 }
 

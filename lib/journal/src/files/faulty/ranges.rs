@@ -42,12 +42,11 @@ impl Ranges {
         }
     }
 
-    /// How many numbers are in the set.
     pub fn total(&self) -> u64 {
         self.runs.iter().map(|(start, end)| end - start).sum()
     }
 
-    /// How many of a range are not in the set.
+    /// How many numbers in `range` are not in the set.
     pub fn missing(&self, range: Range<u64>) -> u64 {
         let mut copy = self.clone();
         let before = copy.total();

@@ -52,7 +52,8 @@ impl RealDirectory {
 impl FileSystem for RealDirectory {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = self.file(path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
-        // Disable copy-on-write only for the reserve file, because that also turns off the checksums of btrfs.
+        // The reserve must be overwritten in place, so disable copy-on-write for it. Other files keep copy-on-write, because
+        // disabling it also turns off the checksums of btrfs.
         if path.ends_with(crate::files::reserve::RESERVE_FILE) {
             disable_copy_on_write(self.descriptor_of(path, OFlags::RDWR)?)?;
         }

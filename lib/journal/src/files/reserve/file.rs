@@ -26,7 +26,7 @@ enum Location<'a> {
 }
 
 impl ReserveFile {
-    /// `ordinary` is empty unless `stored` is given.
+    /// If `stored` is `None`, `ordinary` must be a new, empty file, because the tracked length starts at zero.
     pub fn new(store: Arc<Store>, name: &str, ordinary: Option<Arc<dyn File>>, stored: Option<Arc<Stored>>) -> Self {
         let stored = stored.map_or_else(OnceLock::new, OnceLock::from);
         Self { store, name: name.to_owned(), ordinary, length: AtomicU64::new(0), stored }
@@ -43,8 +43,8 @@ impl ReserveFile {
         self.ordinary.as_deref().expect("a file without an ordinary part is in the reserve and has no prefix")
     }
 
-    /// Applies a change that ends at `end` to the ordinary file. Returns the file's part in the reserve if the change must be
-    /// applied there instead.
+    /// Tries a change that ends at offset `end` on the ordinary file, and returns `None` if that worked. If the file continues in
+    /// the reserve, or must from now on because the disk is full, returns that part, and the caller applies the change there.
     fn try_ordinary(&self, end: u64, change: impl FnOnce(&dyn File) -> io::Result<()>) -> io::Result<Option<&Stored>> {
         let file = match self.location() {
             Location::Ordinary(file) => file,
@@ -57,7 +57,8 @@ impl ReserveFile {
                 Ok(None)
             }
             Err(error) if is_full(&error) && end > length => {
-                // The failed call may have extended the file partly.
+                // The failed call may have extended the file partly. Undo that, so that the part in the reserve starts at
+                // `length`.
                 file.truncate(length)?;
                 let stored = self.store.add(&self.name, length)?;
                 Ok(Some(self.stored.get_or_init(|| stored)))
@@ -80,7 +81,8 @@ impl ReserveFile {
         self.store.write(stored, &bytes, offset.saturating_sub(stored.prefix_bytes))
     }
 
-    /// Returns false if `read` does for any part.
+    /// Calls `read` for each piece of the range, in the ordinary file and in the reserve. Returns false if any call does (a cache
+    /// miss).
     fn read(
         &self,
         buffer: &mut [u8],

@@ -32,7 +32,7 @@ impl Reserves {
         above.max_by_key(|reserve| reserve.root()).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// The most that the operation log uses of any reserve. Does not wait for a disk.
+    /// The largest number of bytes that the operation log occupies in any one reserve. Does not wait for a disk.
     pub fn log_bytes_max(&self) -> u64 {
         let all = self.0.read();
         all.iter().map(|reserve| reserve.usage().log_bytes).max().unwrap_or(0)

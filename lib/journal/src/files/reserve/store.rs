@@ -4,10 +4,9 @@
 //! commit:  sync the data -> write one copy of the table -> sync -> write the other copy -> sync
 //! ```
 //!
-//! The table therefore never refers to data that is not durable, one copy is always complete, and damage to one copy
-//! loses nothing. An extent is reused only after a commit that no longer lists it, and after its last reader has closed
-//! the file. After a failed write or sync the state of the device is unknown, and all changes are rejected until the
-//! next start.
+//! With this order, the table of files never refers to data that is not durable, one copy of it is always complete, and damage to
+//! one copy loses nothing. An extent is reused only after a commit that no longer lists it, and after its last reader has closed
+//! the file. After a failed write or sync the state of the device is unknown, and all changes are rejected until the next start.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,8 +24,8 @@ use super::table::{DATA_START, Entry, FILES_MAX, NAME_BYTES_MAX, SLOT_BYTES, Tab
 use super::{RESERVE_FILE, ReserveUsage};
 use crate::files::{File, FileSystem};
 
-/// The longest log segment that the reserve accepts, which is enough for the largest group. If a longer segment is refused, the
-/// journal falls back to a short one, which is purged sooner.
+/// The longest log segment that the reserve accepts. It holds the largest group. The journal responds to the refusal of a longer
+/// segment by creating a short one, whose space can be reused sooner.
 const LOG_FILE_BYTES_MAX: u64 = 20 * MIB;
 
 static ZEROS: [u8; UNIT_BYTES as usize] = [0; UNIT_BYTES as usize];
@@ -47,7 +46,8 @@ pub(super) struct Store {
 #[derive(Debug, Default)]
 struct Writer {
     sequence: u64,
-    /// The copy of the table that a commit writes first: not the one that was loaded, which may be the only whole one.
+    /// Which of the table's two copies a commit writes first. The copy that was loaded is written last, because it may be the
+    /// only intact one.
     first_slot: u64,
     failure: Option<(io::ErrorKind, String)>,
 }
@@ -76,7 +76,7 @@ fn exhausted() -> io::Error {
 }
 
 impl Stored {
-    /// How many bytes follow the prefix.
+    /// The length of the part in the reserve.
     pub fn bytes(&self) -> u64 {
         self.layout.lock().bytes
     }
@@ -123,7 +123,8 @@ impl Store {
         self.dirty.store(differ, Ordering::SeqCst);
         let mut orphans = false;
         for Entry { name, prefix_bytes, stored_bytes, extents } in table.entries {
-            // The prefix is missing if the file's creation or removal was interrupted. The rest is useless without it.
+            // The file's prefix (its part on the filesystem) is missing if its creation or removal was interrupted. The part in
+            // the reserve is useless without it, so skip the entry.
             let prefix = (prefix_bytes > 0).then(|| self.files.open(&self.root.join(&name))).transpose();
             if prefix.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
                 orphans = true;
@@ -138,7 +139,8 @@ impl Store {
             let stored = Stored { prefix_bytes, class, layout, allocator: self.allocator.clone() };
             self.names.lock().insert(name, Arc::new(stored));
         }
-        // Commit the removal of orphaned entries now, or a new ordinary file of the same name could be taken for their prefix.
+        // Remove the skipped entries from the stored table now. Otherwise a new ordinary file of the same name could be mistaken
+        // for the missing prefix after a restart.
         if orphans { self.change(|writer| self.commit(writer)) } else { Ok(()) }
     }
 
@@ -160,7 +162,8 @@ impl Store {
         inside.filter_map(|name| Some(name.file_name()?.to_str()?.to_owned())).collect()
     }
 
-    /// Grows the reserve durably. Otherwise a crash could free the new space, and another program could take it.
+    /// Grows the reserve to `bytes`, and syncs it. Without the sync, a crash could free the new space for another program to
+    /// take.
     pub fn grow(&self, bytes: u64) -> io::Result<()> {
         let (size, bytes) = (self.usage().size_bytes, bytes - bytes % UNIT_BYTES);
         if bytes <= size {
@@ -226,7 +229,8 @@ impl Store {
         })
     }
 
-    /// Writes at an offset after the prefix, zero-filling any gap after the current end.
+    /// Writes to the part of a file that is in the reserve; `offset` is relative to that part. A gap after its current end is
+    /// filled with zeros.
     pub fn write(&self, stored: &Stored, bytes: &Bytes, offset: u64) -> io::Result<()> {
         self.change(|writer| {
             let (file, end) = (self.backing()?, offset + bytes.len() as u64);
@@ -260,7 +264,7 @@ impl Store {
         })
     }
 
-    /// Shortens a file to `bytes` behind its prefix, durably.
+    /// Durably shortens the part of a file that is in the reserve to `bytes`.
     pub fn truncate(&self, stored: &Stored, bytes: u64) -> io::Result<()> {
         self.change(|writer| {
             stored.layout.lock().bytes = bytes;
@@ -271,7 +275,7 @@ impl Store {
         })
     }
 
-    /// The reserve file, and the ranges of it that hold a range behind a file's prefix.
+    /// Maps a range of a file's part in the reserve to ranges of the reserve file. Returns that file and those ranges.
     pub fn locate(&self, stored: &Stored, range: Range<u64>) -> io::Result<(&dyn File, Vec<Range<u64>>)> {
         let layout = stored.layout.lock();
         if range.end > layout.bytes {

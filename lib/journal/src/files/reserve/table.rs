@@ -30,7 +30,7 @@ pub(super) struct Entry {
     pub name: String,
     /// The length of the file's prefix, which is stored in the ordinary file of the same name.
     pub prefix_bytes: u64,
-    /// How many bytes follow in the extents.
+    /// The length of the rest of the file, which is stored in `extents`.
     pub stored_bytes: u64,
     pub extents: Vec<Range<u64>>,
 }

@@ -109,7 +109,8 @@ fn table_has_the_documented_layout() {
     assert_eq!(bytes, [&covered[..], blake3::hash(&covered).as_bytes()].concat());
 }
 
-/// What a crash may leave under each name. An unknown content is `None`: the file was being written or removed.
+/// For each file name, the contents that it may have after a crash. `None` allows anything, because the file was being written or
+/// removed.
 type Expected = BTreeMap<String, Option<Vec<Vec<u8>>>>;
 
 /// One random change. The disk fills and empties at random moments, also in the middle of a file.

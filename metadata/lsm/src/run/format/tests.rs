@@ -59,7 +59,7 @@ fn index_finds_blocks_by_separator() {
 fn truncated_or_extended_index_is_rejected() {
     let bytes = index();
     for length in 0..bytes.len() {
-        // An index cut at an entry boundary decodes. Readers detect that by comparing the number of blocks.
+        // An index that is truncated between two entries still decodes. Readers detect that case by its wrong number of blocks.
         let decoded = BlockIndex::decode(Bytes::copy_from_slice(&bytes[..length]));
         assert!(decoded.is_err() || [8, 38, 69].contains(&length), "{length}");
     }

@@ -38,7 +38,8 @@ impl Machine {
         Self { files, entropy: SeededEntropy::new(seed), sizes: LsmSizes::divided_by(64), log: Vec::new() }
     }
 
-    /// A machine whose runs have about this size, and which needs a manifest and closes files after a few runs.
+    /// A machine whose runs have about `run_bytes` each. Its other limits are so low that a few runs suffice to need a manifest
+    /// and to exceed the number of open files.
     pub fn with_runs_of(seed: u64, run_bytes: u64) -> Self {
         let mut machine = Self::new(seed);
         machine.sizes = LsmSizes { run_bytes, open_files: 4, run_set_bytes: 600, ..machine.sizes };
@@ -116,7 +117,7 @@ pub fn run_set(rows: &LsmStore) -> RunSet {
     rows.pin().set().clone()
 }
 
-/// A merge of these adjacent levels, regardless of policy.
+/// Describes a merge of `width` adjacent levels from `start`, whether or not the compaction policy would choose it.
 pub fn merge_of(rows: &LsmStore, start: usize, width: usize) -> CompactionWork {
     let levels = rows.levels();
     CompactionWork::Merge(Merge { newest: levels[start], oldest: levels[start + width - 1] })

@@ -187,7 +187,7 @@ fn gap_after_durable_end_voids_later_groups() {
     assert_eq!(plan.kept.last, GroupNumber(2));
     let next = &plan.epoch;
     assert!(next.includes(name(10, 2)) && !next.includes(name(10, 4)) && next.includes(name(99, 3)));
-    // The next recovery finds the discarded tail again and ignores it.
+    // The next recovery still finds the discarded groups on the drives, and must ignore them.
     let newer: Vec<_> = SIX
         .iter()
         .map(|&id| {
@@ -230,7 +230,8 @@ fn purged_prefix_is_not_a_gap() {
     found[5].groups = vec![last];
     let plan = start(&found, &params());
     assert_eq!((plan.kept.floor, plan.kept.last), (GroupNumber(9), GroupNumber(9)));
-    // A floor recorded after a gap has no effect, because that group was never acknowledged.
+    // Group 9 follows a gap in the numbers, so it was never acknowledged. The floor (the oldest group to keep) that it records
+    // has no effect.
     found[5].groups = vec![ScannedGroup { floor: GroupNumber(3), ..group(10, 9, 2) }];
     found[4].groups = vec![group(10, 1, 0), group(10, 2, 1)];
     let plan = start(&found, &params());
@@ -246,7 +247,8 @@ fn corrupt_copy_is_replaced_from_another_drive() {
     let copied: Vec<_> = plan.copies.iter().filter(|copy| copy.name == name(10, 1)).collect();
     assert_eq!(copied.len(), 1);
     assert!(!copied[0].from.contains(0));
-    // The only available copy is corrupt, and the group may have been acknowledged with the two missing drives.
+    // The only available copy of group 2 is corrupt. The two missing drives may have the other copies, so the group may have been
+    // acknowledged, and recovery must refuse to start.
     for scan in &mut found[..3] {
         scan.groups.retain(|group| group.name != name(10, 2));
     }
@@ -254,7 +256,7 @@ fn corrupt_copy_is_replaced_from_another_drive() {
     let rejection = expect_rejection(&found[2..], &params());
     let damaged = RecoveryRejection::Damaged { name: name(10, 2), damaged: drives(&[3]), missing: drives(&[1, 2]) };
     assert_eq!(rejection, damaged);
-    // With all drives present, it had only one copy and so was never acknowledged.
+    // With all drives present, recovery sees that group 2 had only one copy, so it was never acknowledged and can be dropped.
     assert_eq!(start(&found, &params()).kept.last, GroupNumber(1));
 }
 
@@ -277,7 +279,7 @@ fn log_without_write_quorum_is_read_only() {
     let found = [drive(1, &[&epoch], &groups)];
     let reading = expect_read_only(&found, &params());
     assert_eq!((reading.kept.last, reading.missing), (GroupNumber(2), drives(&[2, 3])));
-    // Two new drives do not help, because the old quorum still needs three.
+    // Two new drives do not make the log writable, because the next epoch must be written to three drives of the old drive set.
     let with_fresh = [found[0].clone(), DriveScan::empty(DriveId(7)), DriveScan::empty(DriveId(8))];
     let replaced = RecoveryDirectives { replaced: [DriveId(2), DriveId(3)].into(), ..RecoveryDirectives::default() };
     expect_read_only(&with_fresh, &RecoveryParams { directives: replaced, ..params() });
@@ -334,11 +336,13 @@ fn epoch_without_groups_is_dropped() {
     assert_eq!((plan.base, plan.kept.last), (Some(EpochId(10)), GroupNumber(2)));
     assert!(plan.epoch.descends_from(EpochId(11)) && !plan.epoch.includes(name(11, 2)));
     assert_eq!(plan.epoch.prior_quorums.len(), 1, "an epoch on one of six drives cannot have begun");
-    // If the attempt may have begun, the next epoch must also be written to the attempt's drive set.
+    // `attempt` is the epoch of an interrupted recovery. If enough drives have it that it may have begun, the next epoch must be
+    // written to a quorum of its drive set too.
     found[2].epochs.push(attempt.clone());
     let plan = start(&found[..5], &params());
     assert_eq!(plan.epoch.prior_quorums, [quorum(10, 3, &SIX), quorum(11, 3, &[1, 2, 3, 4, 5, 7])]);
-    // If too much of an attempt's drive set is missing, the attempt's outcome is unknown.
+    // If too many drives of an interrupted recovery's epoch are missing, it is unknown whether that epoch began, so recovery
+    // refuses to start.
     let elsewhere = child(12, &epoch, 1, &[1, 2, 3, 21, 22, 23]);
     found[0].epochs.push(elsewhere.clone());
     found[1].epochs.push(elsewhere.clone());
@@ -357,7 +361,7 @@ fn divergent_histories_are_rejected() {
     found[0].epochs.push(one.clone());
     found[0].groups.push(group(11, 3, 2));
     found[5].epochs.push(other);
-    // Without groups, epoch 12 is only an attempt, so the proven epoch 11 wins.
+    // Epoch 11 has a group, which proves that it began. Epoch 12 has none, so recovery continues from epoch 11.
     assert_eq!(start(&found, &params()).base, Some(EpochId(11)));
     found[5].groups.push(group(12, 3, 2));
     let epochs = vec![(EpochId(11), drives(&[1])), (EpochId(12), drives(&[6]))];

@@ -109,7 +109,8 @@ impl World {
                 self.random.shuffle(&mut present);
                 let unavailable = self.random.below(present.len() + 1);
                 present.truncate((present.len() - unavailable).max(1));
-                // Initialization requires all drives, since disjoint initializations could not detect each other.
+                // The first start needs all drives. Otherwise two disjoint sets of drives could each create a log, and neither
+                // would know of the other.
                 if !self.initialized || self.random.one_in(3) {
                     present = self.drives.keys().copied().collect();
                 }
@@ -137,7 +138,7 @@ impl World {
     fn may_damage(&self, drive: DriveId) -> bool {
         let mut affected = self.damaged.clone();
         affected.insert(drive);
-        // After initialization, tolerate one fewer fault than the smallest number of copies in any epoch.
+        // Allow faults only after initialization, and on fewer drives than the smallest number of copies that any epoch keeps.
         let copies = self.drives.values().flat_map(|d| &d.epochs).map(|epoch| epoch.quorum.copies).min();
         self.initialized && affected.len() < usize::from(copies.unwrap_or(1))
     }
@@ -275,7 +276,7 @@ impl World {
             if position >= crash_after {
                 return None;
             }
-            // The remaining drives may fail once the quorums are reached.
+            // Once all quorums have the epoch record, its write to the remaining drives may fail.
             let enough = plan
                 .epoch
                 .prior_quorums
@@ -313,7 +314,8 @@ impl World {
         Some(())
     }
 
-    /// Writes the empty group that proves the epoch and completes recovery.
+    /// Writes the epoch's first, empty group, which proves that the epoch began and completes recovery. Returns `None` on a
+    /// crash.
     fn first_group(&mut self, ready: &BTreeSet<DriveId>, epoch: &EpochRecord) -> Option<()> {
         let crashes = self.random.one_in(5);
         let name = GroupName { epoch: epoch.id, number: epoch.kept.next() };
@@ -522,7 +524,8 @@ impl World {
         }
     }
 
-    /// Only whole segments are removed, so some purged groups remain. The newest epoch record is never removed.
+    /// Removes the groups below `floor`, but leaves some at random, because the real log removes only whole segments. The newest
+    /// epoch record is never removed.
     fn purge(&mut self, ready: &[DriveId], epoch: &EpochRecord, floor: GroupNumber) {
         for drive in ready {
             let mut keep = DriveMask::EMPTY;

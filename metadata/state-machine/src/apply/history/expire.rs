@@ -97,7 +97,7 @@ impl Expiry<'_, '_, '_> {
         page.into_iter().map(|(key, row)| Ok((ChangeRow::parse_key(&key)?.1, row))).collect()
     }
 
-    /// This and the following methods return whether they have finished.
+    /// Expires the changes that are due, within the budget. Like `trim` and `sweep`, it returns whether it has finished.
     fn expire(&mut self, low_on_space: bool) -> Result<bool, Stop> {
         let clock = clock::read(self.rows)?;
         let site = standby::site(self.rows)?;
@@ -137,8 +137,8 @@ impl Expiry<'_, '_, '_> {
         Ok(false)
     }
 
-    /// Never stops within an atomic group, so that a reader of the oldest changes sees the whole group or none of it. An
-    /// unfinished expiry may have stopped within a group, so the changes of the entry where it stopped are kept.
+    /// Removes expired change rows. It never stops within an atomic group, so that a reader sees the whole group or none of it.
+    /// If expiry is unfinished, it may have stopped within a group, so the changes of that entry are kept.
     fn trim(&mut self, expiry_finished: bool) -> Result<bool, Stop> {
         let clock = clock::read(self.rows)?;
         let (mut group, mut count) = (None, 0);

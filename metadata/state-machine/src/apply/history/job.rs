@@ -200,15 +200,16 @@ pub(super) fn copy_version(
     let job = at_step(rows, context, (bucket, step))?;
     let JobKind::Fork { source } = job.kind else { return Err(malformed("the job is not a fork")) };
     let mut copy = || {
-        // An administrator may have purged it.
+        // The version can be missing although the index is pinned, because an administrator may have purged the key's history.
         let Some(row) = version_at(rows, (source, job.index), key, version)? else { return Ok(Action::None) };
         if !job.administrator {
             check_not_disposed(rows, (source, key), &row)?;
         }
-        // If the newest version was refused, an older one must not take its place.
+        // Find out whether this was the key's newest version. If the copy of the newest one was refused, an older one must not
+        // become the fork's current object.
         let is_newest = newest_at(rows, (source, job.index), key)?.is_some_and(|newest| newest.version == version);
-        // The fork may lack versioning although this is not a null version: later operations of the entry that created the fork
-        // may have enabled versioning on the source and written versions.
+        // A version that is not null needs versioning, which the fork can lack: it copied the source's setting when it was
+        // created, and later operations of the same entry may have enabled versioning on the source and written versions.
         if !row.null && rows.require::<BucketRow>(&bucket)?.versioning == Versioning::Off {
             bucket::set_versioning(rows, bucket, Versioning::Enabled)?;
         }
@@ -265,7 +266,8 @@ fn end(
         rows.put(&bucket, BucketRow { filling: None, ..(*row).clone() })?;
         start_default(rows, context, bucket)?;
     }
-    // Remove the replica markers, so that the sources that replicate to a rewound bucket compare it again.
+    // Remove the markers that replication sources have left in this bucket. Each source then notices that the contents may have
+    // changed, and compares them again.
     let markers = (bucket, ConfigKind::ReplicaMarkers);
     if rows.get::<BucketConfigRow>(&markers)?.is_some() {
         rows.remove::<BucketConfigRow>(&markers)?;

@@ -45,8 +45,8 @@ pub(crate) struct Recorder<'k> {
     pub(crate) stamp_time: Option<WallTime>,
 }
 
-/// Whether new history counts against quotas. It does not if it is recorded only for a standby, during a standby's round, or
-/// while rows that a round replaced keep it from expiring.
+/// Whether new history counts against quotas. It does not count if only a standby needs it, if a standby records it during a
+/// round, or while it cannot expire because rows that a round replaced must be kept.
 fn is_charged(history: &HistoryRow) -> bool {
     let has_readers = history.feed.is_some() || history.consumed.is_some() || history.listened.is_some();
     !history.keeps_received()
@@ -69,9 +69,11 @@ impl<'k> Recorder<'k> {
         self.history.is_some()
     }
 
-    /// Rejects any change but a removal once history has reached its limit or a quota. Must be called before any row is saved.
+    /// Rejects the change if the history has reached its limit or a quota. Call it for every change except a removal, before
+    /// `save`.
     pub(crate) fn admit(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
-        // Stopping at this limit leaves room in the ledger to record the removal of every version.
+        // The ledger can count well beyond this limit, so removals, which skip this check, can still be recorded without an
+        // overflow.
         if self.history.as_ref().is_some_and(|history| history.bytes() >= USAGE_BYTES_MAX) {
             return Err(Rejection::UsageLimitExceeded { of: "history of the bucket".into() }.into());
         }

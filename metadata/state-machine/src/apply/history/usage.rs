@@ -89,7 +89,7 @@ impl Totals {
         Ok(())
     }
 
-    /// Rejects the operation if a total has grown and exceeds its quota. Write the live-data and history ledgers first.
+    /// Rejects the operation if a total has grown and exceeds its quota. Call it after the write has updated the ledgers.
     pub(crate) fn check(self, rows: &mut Transaction<'_>) -> Result<(), Stop> {
         for (payer, before) in self.0 {
             let after = total(rows, payer)?;

@@ -9,7 +9,7 @@ use crate::row::Row;
 use crate::rows::foreign_id::{ForeignId, ForeignIdRow};
 
 impl ObjectUpdate<'_> {
-    /// The id of a new version at this position.
+    /// The foreign id of a new version. `None` for a null version, or if the bucket uses log positions as version ids.
     pub(super) fn new_foreign_id(&self, context: &Context<'_>, version: VersionId, null: bool) -> Option<ForeignId> {
         let prefix = self.id_prefix.filter(|_| !null)?;
         let imported = context.import.as_ref().and_then(|import| import.foreign_id.clone());

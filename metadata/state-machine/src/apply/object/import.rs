@@ -80,7 +80,7 @@ impl ObjectUpdate<'_> {
 pub(super) struct KeyChanges {
     migration: VersionId,
     before: MigrationKeyRow,
-    /// With the removals of this operation.
+    /// The lowest rank that may still be imported, updated for the versions that this operation removes.
     next_rank: u16,
     is_unversioned: bool,
 }
@@ -110,7 +110,8 @@ impl KeyChanges {
         let was_imported = self.before.changed_at.is_none_or(|at| row.version < at);
         if was_imported && context.import.is_none() {
             rows.put(&(bucket, key.clone(), row.version), RemovedImportRow::of(row))?;
-            // Use up all ranks, because an importer with an older listing may still be copying the same version under a rank.
+            // If the removed version has no rank, forbid all further imports by rank. An importer with an older listing of the
+            // source may still be copying this version under some rank, which would bring it back.
             if rank.is_none() {
                 self.next_rank = RANKS_MAX;
             }

@@ -15,14 +15,14 @@ use crate::rows::object::{Attributes, ObjectRow, VersionKind};
 fn open<'k>(rows: &mut Transaction<'_>, (bucket, key): (BucketId, &'k ObjectKey)) -> Result<ObjectUpdate<'k>, Stop> {
     let row = rows.require::<BucketRow>(&bucket)?;
     let object = ObjectUpdate::of(rows, (bucket, &row), key)?;
-    // The bucket's real versioning setting arrives only at the end of the round. The value used here only says whether there can
-    // be older versions.
+    // The primary sends the bucket's versioning setting only at the end of the round, so derive one from the ledger. Here it only
+    // decides whether to look for older versions.
     let versioning =
         if object.ledger.versions == object.ledger.objects { Versioning::Off } else { Versioning::Enabled };
     Ok(ObjectUpdate { versioning, ..object })
 }
 
-/// The caller has acquired the version's content.
+/// Adds a version that the primary has sent, after removing `replaced`. The caller must have taken a reference to its content.
 pub(crate) fn put(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

@@ -1,6 +1,6 @@
-//! The replication stamps that log entries of state machine version 11 give to object versions. This behavior must not change,
-//! because logs are replayed and a node of release 0.2.0 may apply the same entries. Later entries only keep a stamp that a 0.2.0
-//! source has sent, which distinguishes its replicas from the writes of clients (ADR 0141).
+//! Computes the replication stamps of object versions for log entries of state machine version 11. The results must not change,
+//! because logs are replayed and a node of release 0.2.0 may apply the same entries. From version 12, a version has a stamp only
+//! if a source on release 0.2.0 sent it, to tell it apart from a client's write (ADR 0141).
 
 use cairn_core::WallTime;
 
@@ -14,7 +14,7 @@ use crate::rows::object::ObjectRow;
 use crate::rows::replication::{Amendment, Origin, Stamp};
 
 impl ObjectUpdate<'_> {
-    /// The [`Origin`] of the replication stamp of a version that is added as the newest of its key.
+    /// The [`Origin`], which determines the replication stamp, of a version that is added as the newest of its key.
     pub(super) fn added_now(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Option<Origin>, Stop> {
         if !context.has_stamps() {
             return Ok(self.recorder.replica.map(Origin::Replica));
@@ -27,7 +27,7 @@ impl ObjectUpdate<'_> {
         })
     }
 
-    /// The origin of the `next` version when the newest one is removed.
+    /// The [`Origin`] of the version `next`, which becomes the newest because `removed` is deleted.
     pub(super) fn uncovered_now(
         &self,
         rows: &mut Transaction<'_>,
@@ -45,20 +45,22 @@ impl ObjectUpdate<'_> {
         self.changed_now(rows, context)
     }
 
-    /// The origin of a row that a client changes. Its stamp exceeds that of the key, even if another site's clock is ahead.
+    /// The [`Origin`] of a row that a client changes. The new stamp is later than the key's current one, even if that came from a
+    /// site whose clock is ahead.
     fn changed_now(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Option<Origin>, Stop> {
         let origin = match self.newest.as_ref().map(|newest| newest.origin) {
             Some(None) => return Ok(self.changed_after(&ClockRow::default(), context)),
             Some(Some(_)) => self.changed_after(&*clock::read(rows)?, context),
             None => self.changed_after(&ClockRow::default(), context),
         };
-        // Apply `earliest_time` even if the key has a row: an older replica may have arrived after all rows were removed.
+        // Apply `earliest_time` although the key may have a row. That row may be an old replica that arrived after the key was
+        // deleted here, and the new stamp must also be later than that delete.
         let Some(Origin::Changed(time)) = origin else { return Ok(origin) };
         Ok(Some(Origin::Changed(time.max(self.earliest_time(rows, context)?))))
     }
 
-    /// Call it when the key's last row is removed. Another site may still have that row, with a stamp ahead of the log's time,
-    /// and both this delete and the key's next version must outrank that stamp.
+    /// Call this when the key's last row is removed. Another site may still have that row, with a stamp later than the log's
+    /// time. Both this delete and the key's next version must get a later stamp, or that site would ignore them.
     pub(super) fn keep_last_stamp(&mut self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
         if !context.has_stamps() {
             return Ok(());
@@ -69,7 +71,8 @@ impl ObjectUpdate<'_> {
             (None, _) => context.time,
         };
         self.recorder.stamp_time = Some(time);
-        // Raise the bucket's stamp floor only to a time that targets accept, because other keys inherit the floor.
+        // The bucket's stamp floor is the minimum for the new stamps of all its keys, so raise it only to a time that targets
+        // accept.
         if is_acceptable(context, time) && time > self.earliest_time(rows, context)? {
             let bucket = rows.require::<BucketRow>(&self.bucket)?;
             let stamp_floor = Some(Stamp::new(time, context.version()));
@@ -88,7 +91,8 @@ impl ObjectUpdate<'_> {
 
     fn changed_after(&self, clock: &ClockRow, context: &Context<'_>) -> Option<Origin> {
         let earliest = match self.newest.as_ref().and_then(|it| Some((it.origin?, it.corrected_stamp(clock).time))) {
-            // An earlier local change may have the same time, because the greater position then orders the two.
+            // After an earlier local change, the new stamp may have the same time, because its higher log position makes it the
+            // later one.
             Some((Origin::Local(stamp), time)) if stamp.position < context.version() => time,
             Some((Origin::Replica(_) | Origin::Local(_), time)) => WallTime(time.0.saturating_add(1)),
             Some((Origin::Changed(_), time)) => time,

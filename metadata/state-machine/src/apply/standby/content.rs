@@ -70,7 +70,8 @@ fn acquire_range(
     Ok(())
 }
 
-/// The proposer's session takes over a manifest that another one has left unfinished.
+/// Appends a range or a part to a received manifest. If another session left the manifest unfinished, the proposer's takes it
+/// over.
 pub(super) fn append(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

@@ -152,8 +152,8 @@ fn set_round(rows: &mut Transaction<'_>, id: BucketId, round: Option<LogIndex>) 
     update_tracking(rows, id, |tracking| tracking.round = round)
 }
 
-/// Finds a version, and checks that its compliance lock lets `next` replace it. Governance retention and legal holds are left to
-/// the primary.
+/// Finds a version, and checks that its compliance lock allows `next` to replace it. Governance retention and legal holds are not
+/// checked, because the primary has enforced them.
 fn unlock(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
@@ -181,7 +181,8 @@ fn unlock(
     Ok(row)
 }
 
-/// Unlike a client, a failback can turn versioning and Object Lock off again.
+/// Applies the bucket settings that the other site has sent. Unlike a client's request, this may turn versioning and Object Lock
+/// off, as a failback can require.
 fn configure(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,

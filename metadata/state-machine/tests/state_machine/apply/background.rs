@@ -10,7 +10,8 @@ fn save(job: &str, bytes: usize) -> Operation {
     Operation::SaveJobCursor(job.into(), vec![7; bytes].into())
 }
 
-/// Exercises the rows of background jobs and alerts in a copy of `harness`, which may be in any state.
+/// Sets and clears the rows of background jobs and alerts in a copy of `harness`, checking each step. `harness` may be in any
+/// state.
 pub(super) fn exercise(harness: &Harness) -> Harness {
     let mut harness = harness.clone();
     assert_eq!(harness.one(REPAIR, Operation::TakeLease { lease: Lease::Repair, session: REPAIR }), Outcome::Done);

@@ -43,7 +43,7 @@ fn put_and_delete(harness: &mut Harness, bucket: BucketId) -> LogIndex {
     harness.index
 }
 
-/// Whether all garbage can be collected. Checks that readers of the rows predict the outcome.
+/// Whether the state machine lets all garbage be collected. Also checks that `due_until` predicts that result.
 fn is_collectable(harness: &Harness) -> bool {
     let mut harness = harness.clone();
     harness.make_garbage_due();
@@ -61,7 +61,8 @@ pub(super) fn begin_recovery(harness: &mut Harness, node: NodeId) -> LogIndex {
     harness.index
 }
 
-/// Checks that failed claims never evict the token of the backup's last claim file, and that a takeover voids earlier requests.
+/// Checks two rules for claims of the external backup: however many claims fail, the token of the last claim file stays recorded;
+/// and a change of owner invalidates earlier requests.
 fn claim_and_take_over(harness: &mut Harness) {
     set_external(harness, Some("/backup"));
     let configured = harness.index;

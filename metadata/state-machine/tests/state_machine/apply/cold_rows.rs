@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-/// After this many attempts all rows are supplied, which bounds the time for large entries.
+/// After this many attempts, the test supplies all rows at once, so that a large entry does not take too long.
 const ATTEMPTS_MAX: usize = 20;
 
-/// Supplies a row only if an earlier attempt has requested it. A scan fetches its whole range, as blocks do.
+/// A row source that fails to read a row until an earlier attempt has requested it. For a scan, the whole range is fetched at
+/// once.
 struct ColdRows<'a> {
     rows: &'a MapRows,
     fetched: BTreeSet<Vec<u8>>,
@@ -37,7 +38,7 @@ impl RowSource for ColdRows<'_> {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), RowError> {
-        // A range is identified by its end, so that the scans that continue it are served too.
+        // Identify a range only by its end, so that a later scan that continues from a further start counts as fetched too.
         self.check(&[b"scan to ", to.unwrap_or_default()].concat()).and_then(|()| self.rows.scan(from, to, visit))
     }
 }
@@ -108,7 +109,7 @@ fn late_duplicate_is_rejected_when_its_slot_was_cold() {
         operations: vec![delete(bucket, "a")],
         authors: None,
     };
-    // Both use the same slot.
+    // The request numbers 1030 and 6 map to the same one of the session's 1,024 deduplication slots.
     let outcomes = harness.entry(vec![proposal(1030, 10), proposal(6, 5)]);
     assert_eq!(rejection(&outcomes[1][0]), Some(&Rejection::OutsideWindow));
 }

@@ -229,7 +229,7 @@ fn gap_during_a_repairing_comparison_repeats_it() {
     assert_eq!((pass(&harness).id, pass(&harness).missing), (first, 101));
     assert_eq!(pass(&harness).differences.len(), DIFFERENCES_MAX);
     assert_eq!(harness.refusal(verify.clone()), Some(Rejection::ComparisonRunning));
-    // The first report ends the pass, so the second is stale and must be ignored.
+    // The first report ends the comparison. The second repeats its id, so it is stale and must be ignored.
     (0..2).for_each(|_| report(&mut harness, first, None, false));
     let second = pass(&harness);
     assert_eq!((second.id > first, second.repair, second.finished, second.compared), (true, true, None, 0));
@@ -358,7 +358,7 @@ fn completed_upload_is_a_replica_unless_it_is_superseded() {
 #[test]
 fn stamp_rises_within_one_millisecond_although_the_key_loses_its_row() {
     let (mut harness, bucket) = with_stamps();
-    // `b` has no earlier row, so its write behaves like a write of `a` after `a` was removed.
+    // The key `b` has no row yet, so its write stands in for a write of `a` after the row of `a` has been removed.
     let amend = tag(bucket, "a", VersionChoice::Newest, "tag");
     harness.succeed(vec![put_empty(bucket, "a"), amend, put_empty(bucket, "a"), put_empty(bucket, "b")]);
     let stamp = |name| harness.get::<ObjectRow>(&(bucket, key(name))).unwrap().stamp();
@@ -388,7 +388,7 @@ fn unexpected_marker_is_a_mismatch_until_a_later_comparison_finds_no_difference(
         harness.succeed(vec![replicate(bucket, "site"), announce_marker(bucket, token(5, 0))]);
         harness.succeed(vec![found_marker(bucket, Some(token(5, 0))), announce_marker(bucket, token(6, 0))]);
         harness.succeed(vec![found_marker(bucket, found)]);
-        // The first comparison began before the token was found, so only the second can clear the mismatch.
+        // The first comparison began before the mismatch was found, so only the second can clear the mismatch.
         for expected in [is_foreign, None] {
             let id = harness.consumer(bucket, "site").comparison.unwrap().id;
             let end = ComparisonStep { id, after: None, compared: 0, differences: Vec::new() };

@@ -108,7 +108,7 @@ fn longest_ids_fit_the_budgets_of_outcomes_and_of_expiry() {
     let Outcome::Put { version, .. } = import(&mut harness, (bucket, name), 1, &"b".repeat(1024)) else { panic!() };
     let retag = |number: usize| tag(bucket, name, VersionChoice::Exactly(version), &number.to_string());
     harness.succeed(vec![retag(1); 1100]);
-    // The feed outlasts history, so that one step finds both groups ready to be trimmed.
+    // Keep the change feed longer than the history, so that one step of expiry has to trim the change rows of both atomic groups.
     harness.accept(bucket, HistoryChange::SetFeed(Some(500)));
     for _ in 0..2 {
         harness.succeed(atomic::group(bucket, None, (0..GROUP_MEMBERS_MAX).map(retag).collect()));

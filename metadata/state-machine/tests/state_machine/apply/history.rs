@@ -178,7 +178,8 @@ fn owner_cannot_destroy_guaranteed_history() {
         assert!(needs_administrator(&harness.configure(bucket, weaker, false)), "{weaker:?}");
     }
     assert!(is_malformed(&harness.configure(bucket, Some(HistorySettings { window: 99, ..strong }), false)));
-    // The owner overwrites, exhausts the limits, deletes the bucket and fills the drives.
+    // The owner tries to destroy the history: it overwrites the object, exhausts the limits, deletes the bucket and fills the
+    // drives.
     harness.put(bucket, "a");
     let smallest = HistorySettings { window: 100, limit: Some(1), ..strong };
     assert_eq!(harness.configure(bucket, Some(smallest), false), Outcome::Done);

@@ -83,7 +83,7 @@ fn changes_of_one_operation_are_atomic() {
 fn entities_of_an_account_have_a_total_size() {
     let (mut harness, _) = Harness::bootstrapped();
     change(&mut harness, [create(TENANT, Entity::new(TENANT, "tenant", Detail::Account))]).unwrap();
-    // As if the account were nearly full. The checkers would reject these rows, so the harness is bypassed.
+    // Edit the row so that the account appears nearly full. The invariant checkers would reject that, so the test bypasses them.
     let nearly_full = EntityRow {
         bytes: cairn_state_machine::rows::identity::ACCOUNT_BYTES_MAX as u64 - 100,
         ..harness.get(&TENANT).unwrap()

@@ -148,7 +148,7 @@ fn ledger_of_deleted_user_ends_with_its_data() {
     put(&mut harness, ANN, bucket, "a", 60);
     assert_eq!(harness.one(GATEWAY, IdentityChange::Delete(ANN).into()), Outcome::Done);
     assert_eq!((harness.get::<LimitRow>(&ANN), usage(&harness, ANN)), (None, (60, 1)));
-    // Like a lifecycle rule, this delete has no guard.
+    // This delete has no guard and so names no user, like a delete by a lifecycle rule.
     harness.one(REPAIR, delete(bucket, "a"));
     assert_eq!(harness.get::<Usage>(&ANN), None);
 }

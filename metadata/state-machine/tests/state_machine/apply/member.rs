@@ -72,7 +72,7 @@ fn member_id_is_unique_log_index() {
     assert_eq!(harness.get::<VoterRow>(&first).unwrap().node, Some(OTHER));
     let second = add_member(&mut harness, OTHER);
     assert!(second > first);
-    // One entry has only one index.
+    // A member's id is the index of its entry, so one entry cannot add two members.
     let both =
         harness.propose(GATEWAY, vec![Operation::AddMember { node: OTHER }, Operation::AddMember { node: OTHER }]);
     assert!(matches!(both[0], Outcome::MemberAdded { .. }));

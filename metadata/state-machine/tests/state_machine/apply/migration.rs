@@ -57,7 +57,8 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![(0..6_usize).prop_map(Step::Import), proptest::sample::select(clients.to_vec())]
 }
 
-/// The model is the list of a key's versions, newest first: modification time, whether null, whether a delete marker.
+/// Runs `steps` and compares the key's versions with a model: a list, newest first, of each version's modification time, whether
+/// it is the null version, and whether it is a delete marker.
 fn run(versioning: Versioning, markers: &[bool], null: usize, steps: &[Step]) {
     let (mut harness, bucket) = with_history(1000, 1000);
     harness.one(GATEWAY, Operation::SetVersioning { id: bucket, versioning });

@@ -428,8 +428,8 @@ impl Model {
         }
     }
 
-    /// A quota admits exactly as many versions, markers, uploads and parts as the model has, and never rejects deleting
-    /// an object.
+    /// On a copy of the rows, checks that an object quota counts exactly the model's versions, delete markers, uploads and parts,
+    /// and that it never rejects a delete.
     fn try_limits(&self) {
         let (mut harness, bucket) = (self.harness.clone(), self.bucket);
         let limit = (self.keys.values().map(Vec::len).sum::<usize>() + self.uploads.count_with_parts() + 1) as u64;

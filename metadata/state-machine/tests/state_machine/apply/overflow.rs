@@ -63,7 +63,7 @@ impl Tenant {
         signed(&self.harness, ANN, put_with(self.bucket, name, length, self.content(length), Conditions::default()))
     }
 
-    /// Returns the first outcome, and asserts that a rejection has no effect.
+    /// Applies the operations and returns the first outcome. Asserts that a rejection changes no rows except those of sessions.
     fn run(&mut self, operations: Vec<Operation>) -> Outcome {
         let harness = &mut self.harness;
         harness.index.0 += 1;

@@ -70,7 +70,7 @@ impl Harness {
         PackChange::Offload(pack, extents, bucket, key("a"), version)
     }
 
-    /// Whether these bytes may be in a remote storage class, in which case copying them may be rejected.
+    /// Whether these bytes may be in a remote storage class. If so, the state machine may reject a copy of them.
     pub(super) fn may_be_remote(&self, ranges: &[ExtentRange]) -> bool {
         ranges
             .iter()
@@ -172,7 +172,7 @@ pub(super) fn exercise(harness: &mut Harness, action: Action, bits: u32) {
     assert_eq!(harness.change_packs([change]), if is_accepted { Outcome::Done } else { CONFLICT });
 }
 
-/// Frees the kept extents and removes all packs, which must be dead.
+/// Frees the deleted extents that are kept for a cut, and removes all packs. No pack may still hold a live extent.
 pub(super) fn remove_all(harness: &mut Harness) {
     for ((_, extent), _) in all::<CopyQueueRow>(&harness.rows) {
         assert_eq!(harness.change_packs([PackChange::Defer(vec![extent])]), Outcome::Done);

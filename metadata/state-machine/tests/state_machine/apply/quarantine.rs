@@ -10,7 +10,8 @@ use super::*;
 
 const UNKNOWN: SessionId = SessionId(0x77);
 
-/// Proposes to condemn a chunk, and checks that readers of the rows predict the outcome.
+/// Proposes to condemn a chunk, and returns whether the quarantine prevented that. Also checks that `quarantine_reason` predicts
+/// the result.
 pub(super) fn is_quarantined(harness: &mut Harness, session: SessionId, counter: u64) -> bool {
     let write = WriteId { session, counter };
     let predicted = quarantine_reason(&harness.rows, write).unwrap().is_some();
@@ -27,7 +28,7 @@ pub(super) fn register(harness: &mut Harness, id: SessionId) {
     );
 }
 
-/// Ends a session from outside, as the start after a crash does.
+/// Ends a session without its cooperation, as a node does with its old sessions when it starts after a crash.
 pub(super) fn expire(harness: &mut Harness, id: SessionId) -> SessionRow {
     let row = harness.get::<SessionRow>(&id).unwrap();
     assert_eq!(harness.without_session(Operation::EndSession { id, last_renewal: Some(row.renewed) }), Outcome::Done);

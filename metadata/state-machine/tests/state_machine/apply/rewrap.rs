@@ -1,4 +1,4 @@
-//! A rewrap replaces one wrapped data key, and loses every race.
+//! A rewrap replaces the wrapped data key of one version or upload. It is rejected if that target has changed in the meantime.
 
 use cairn_state_machine::operation::{Rewrap, RewrapTarget};
 use cairn_state_machine::rows::bucket::Versioning;

@@ -186,7 +186,8 @@ fn dropped_stripe_cannot_be_committed_again() {
     let again = batched(stripe, vec![put_in(bucket, "a", stripe, 0)]);
     assert_eq!(rejection(&harness.propose(GATEWAY, again.clone())[0]), Some(&Rejection::StaleWrite));
     assert!(harness.get::<SpentWriteRow>(&stripe.0).is_some());
-    // Once the write watermark passes the write, the spent-write row is unnecessary.
+    // The `SpentWriteRow` prevents a second commit of the write. Once the write watermark has passed the write, the watermark
+    // prevents that, and the row is removed.
     harness.renew(GATEWAY, stripe.0.counter + 1);
     assert!(harness.get::<SpentWriteRow>(&stripe.0).is_none());
     assert_eq!(rejection(&harness.propose(GATEWAY, again)[0]), Some(&Rejection::StaleWrite));
@@ -320,7 +321,7 @@ fn large_object_is_built_and_retired_in_steps() {
     assert!(is_malformed(&harness.one(GATEWAY, put(1))), "the size does not match the pages");
     assert!(matches!(harness.one(GATEWAY, put(3 * 6400)), Outcome::Put { .. }));
     assert_eq!(harness.get::<ManifestRow>(&manifest).unwrap().state, ManifestState::Referenced(1));
-    // A copy shares it; the first delete leaves it, the second retires it.
+    // A copy shares the manifest. Deleting one of the two objects keeps the manifest, and deleting the other retires it.
     let version = harness.get::<cairn_state_machine::rows::object::ObjectRow>(&(bucket, key("long"))).unwrap().version;
     let source = NewContent::Shared { bucket, key: key("long"), version, range: None, at: None };
     assert!(matches!(

@@ -165,7 +165,7 @@ fn largest_upload_is_processed_in_bounded_steps() {
     println!("upload and copies retired {of_copies:?}; deletion {deletion:?}, retired {retired:?}");
 }
 
-/// The largest possible page: eight extents per part, each in its own stripe on 32 drives.
+/// The test builds the largest possible manifest page: eight extents per part, each in its own stripe on 32 drives.
 #[test]
 fn largest_parts_page_is_added_in_one_step_and_retired_in_several() {
     let (mut harness, bucket) = Harness::bootstrapped();
@@ -198,7 +198,8 @@ fn largest_parts_page_is_added_in_one_step_and_retired_in_several() {
     let (mut added, manifest) = (Cost::default(), ManifestId(harness.write(GATEWAY)));
     added.run(&mut harness, parts_page(bucket, "a", upload, manifest, 0, &parts));
     harness.check();
-    // If the upload is retired first, retiring the page drops the stripes and must stop inside parts.
+    // If the upload is retired first, the page holds the last references. Retiring it then removes so many stripes that a step
+    // must be able to end in the middle of a part.
     let mut other = harness.clone();
     Cost::default().run(&mut other, abort(bucket, "a", upload));
     assert_eq!(retire_all(&mut other).operations, 1);
@@ -325,7 +326,8 @@ fn retirement_does_not_rescan_deleted_parts() {
     put(&mut harness, &bucket, BucketUploadsRow { uploads: 1, bytes, parts: count.into() });
     harness.check();
     harness.one(GATEWAY, abort(bucket, "a", upload));
-    // Run all steps in one entry, so that the deleted parts are still in the base rows.
+    // Run all steps in one entry, so that the stored rows still contain the parts that earlier steps have deleted. Later steps
+    // must not scan those again.
     let request = Some(harness.request(REPAIR));
     let operations = vec![Operation::RetireUpload { upload }; 12];
     let proposals = vec![Proposal { request, operations, authors: None }];

@@ -380,7 +380,8 @@ fn object_can_be_source_of_its_own_parts() {
         assert!(matches!(harness.one(GATEWAY, put), Outcome::PartPut { .. }));
         parts.push(CompletedPart { number, version: VersionId { index: harness.index, ordinal: 0 } });
     }
-    // A part replaced by the same data acquires its references before the old ones are released.
+    // Replace a part with the same data. The new part must take its references before the old part releases its own, or the
+    // extent could be freed.
     let again = put_part(bucket, "a", upload, 2, 60, share(0));
     assert!(matches!(harness.one(GATEWAY, again), Outcome::PartPut { .. }));
     parts[1].version.index = harness.index;

@@ -182,7 +182,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     changes.map(|(name, change)| (name, Operation::History(bucket, change))).into_iter().chain(others).collect()
 }
 
-/// The counters of a bucket's history are sums of these sizes, so a later release must derive the same ones.
+/// A bucket's history counters store sums of these sizes, so every later release must compute the same sizes.
 #[test]
 fn sizes_of_history_rows_are_stable() {
     let past = PastRow { until: LATER, removed: false, row: object(), payers: None };

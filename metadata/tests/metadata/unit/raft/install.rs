@@ -23,7 +23,7 @@ fn offer_round_trips_and_is_validated() {
     let offer = |record: &CheckpointRecord| SnapshotOffer::new(9, (1, NodeId(4)), vote, &record.to_bytes());
     let decoded = SnapshotOffer::from_body(&offer(&checkpoint(7)).to_body()).unwrap();
     assert_eq!(decoded, offer(&checkpoint(7)));
-    // The run set is at index 0, but the checkpoint is at 7.
+    // The offer's checkpoint is at index 7 but its run set is at index 0, so decoding it must fail.
     assert!(decoded.decode().is_err());
     for reply in [
         SnapshotOfferResponse::Fetching(SnapshotProgress { bytes_done: 7, ..SnapshotProgress::default() }),

@@ -44,7 +44,7 @@ fn cluster(chunks: u64) -> MapRows {
         let (node, label) = (NodeId(id / 10), String::new());
         put(&mut rows, &drive, DriveRow { node, weight: 1, state, since: NOW, changed: joined, label, class: None });
         put(&mut rows, &drive, DriveLedgerRow { garbage_chunks: chunks, ..DriveLedgerRow::default() });
-        // The last row is not due.
+        // Add one more garbage row, with a future index, which is not due yet.
         for counter in (0..chunks).chain([NOW.0 + 1]) {
             let write = WriteId { session: LEADER, counter };
             let chunk = ChunkName { stripe: StripeId(write), position: id as u8, write };

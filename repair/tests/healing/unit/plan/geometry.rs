@@ -83,7 +83,8 @@ fn stripes_narrow_after_an_hour_if_critical_and_otherwise_a_day() {
     let one = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 100)];
     assert_eq!(policy("4+2", &one, 100 + HOUR).decide(&stripe("4+2"), &[5], &[]), after(DAY - HOUR, false));
     assert_eq!(policy("4+2", &one, 100 + DAY).decide(&stripe("4+2"), &[5], &[]), to("3+2"));
-    // One of the five active drives is free, so one of the two missing positions is rebuilt in the meantime.
+    // One of the five active drives has no chunk of this stripe, so one of its two missing positions is rebuilt there while
+    // re-encoding waits.
     let holes = stripe_on("4+2", &[0, 1, 2, 3, 5, 9]);
     assert_eq!(policy("4+2", &one, 100).decide(&holes, &[4, 5], &[]), after(HOUR, true));
 }
@@ -137,7 +138,7 @@ fn stripes_widen_after_drives_are_stable() {
     // A seventh drive that was just added does not restart the delay.
     let more = [back.as_slice(), &[(Active, 600 + DAY)]].concat();
     assert_eq!(policy("4+2", &more, 600 + DAY).decide(&stripe("2+2"), &[], &[]), to("4+2"));
-    // With one of two drives back, the stripe widens by one.
+    // With one of the two lost drives back, the stripe gains one data chunk.
     let one = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Active, 500), (Lost, 400)];
     assert_eq!(policy("4+2", &one, 500 + DAY).decide(&stripe("2+2"), &[], &[]), to("3+2"));
     assert_eq!(policy("4+2", &one, 500 + DAY).decide(&stripe("3+2"), &[], &[]), StripeAction::Keep);
@@ -155,7 +156,7 @@ fn stripes_widen_after_drives_are_stable() {
 fn parity_is_never_reduced() {
     let two = [(Active, 0), (Active, 0), (Lost, 0), (Removed, 0), (Lost, 0), (Lost, 0)];
     assert_eq!(policy("4+2", &two, DAY).decide(&stripe("1+2"), &[2], &[]), StripeAction::NeedsDrive { rebuild: false });
-    // A stripe written under an earlier profile with a larger m.
+    // This stripe was written under an earlier profile with a larger m. It waits for a drive instead of losing parity.
     let three = [(Active, 0), (Active, 0), (Active, 0), (Lost, 0), (Lost, 0)];
     let older = stripe("2+3");
     assert_eq!(policy("2+1", &three, DAY).decide(&older, &[3, 4], &[]), StripeAction::NeedsDrive { rebuild: false });

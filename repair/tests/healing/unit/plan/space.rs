@@ -1,4 +1,4 @@
-//! The forecast is compared with what successive plans achieve.
+//! Compares the forecast of whether re-encoding has enough space with what successive plans achieve.
 
 use cairn_core::{DriveId, Geometry};
 use cairn_repair::plan::Plan;

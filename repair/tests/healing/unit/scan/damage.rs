@@ -31,7 +31,8 @@ fn damage_is_tracked_until_the_chunk_is_replaced() {
     positions[0].write = write(7);
     put(&mut rows, &positions);
     assert_eq!(damaged(&rows, 6), [(stripe, 2)], "one was rebuilt");
-    // Damage reported from rows that are newer than the local ones must be kept.
+    // This report comes from a node that has applied index 9. It must be kept, although the rows at index 8 do not name its chunk
+    // yet.
     assert!(damage.record((stripe, 1), found(8, 9)));
     assert_eq!(damaged(&rows, 8), [(stripe, 2)]);
     positions[1].write = write(8);

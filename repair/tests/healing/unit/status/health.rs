@@ -29,7 +29,7 @@ fn stripe_health_follows_from_unavailable_chunks() {
     unavailable.add_missing_chunk(row.chunk(id, 3).unwrap(), WallTime(60));
     assert_eq!(unavailable.health(id, &row), Health::Lost);
     assert_eq!(unavailable.oldest(), Some(WallTime(30)));
-    // A rebuilt position is a different chunk.
+    // Rebuilding a position gives it a new chunk, so the record of the missing chunk no longer applies.
     let mut moved = row.clone();
     moved.positions[3] = PlacedChunk { drive: DriveId(5), write: WriteId { session: SessionId(1), counter: 7 } };
     assert_eq!(unavailable.health(id, &moved), Health::Unreachable);

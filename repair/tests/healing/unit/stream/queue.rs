@@ -28,7 +28,7 @@ fn work_starts_on_the_first_page_and_each_margin_takes_one_sweep() {
             pages += 1;
         }
         assert!(queue.queued.len() <= QUEUE_LENGTH_MAX + 2 * PAGE);
-        // The workers are slower than the cursor.
+        // Complete only one stripe for each page that is read, as if the workers were slower than the scan of the rows.
         if let Some(stripe) = queue.first() {
             queue.remove_first();
             order.push(margin_of(stripe.0.counter));
@@ -37,7 +37,8 @@ fn work_starts_on_the_first_page_and_each_margin_takes_one_sweep() {
         assert!(!order.is_empty(), "the first page has work");
     }
     assert_eq!((order.len() as u64, pages), (stripes, 3 * 30));
-    // Less urgent stripes went first only to keep the workers busy while the cursor was still searching.
+    // The most urgent stripes were done first, except for the few others that kept the workers busy until the scan had found
+    // them.
     let last = |margin| order.iter().rposition(|found| *found == margin).unwrap();
     assert!(last(0) < 100 + 30 && last(1) < 10 * PAGE + 2 * 30, "{} {}", last(0), last(1));
 }

@@ -11,7 +11,8 @@ use super::{Assignment, DELETE_BATCH, Round};
 use crate::error::BackupError;
 use crate::name::{BaseName, DataPoint, FileName};
 
-/// The most packs that a point's file can list. A cut with more is skipped; the next cut's rows know those packs.
+/// The most packs that a restore point's file can list. A cut that needs more gets no restore point. The next cut need not list
+/// those packs, because they have rows by then.
 const POINT_PACKS_MAX: usize = 250_000;
 
 impl Round<'_> {
@@ -31,8 +32,8 @@ impl Round<'_> {
             && packs.len() <= POINT_PACKS_MAX
         {
             self.check_owner().await?;
-            // The uploader checked the older packs before the cut. After a later loss or change of settings that check is void,
-            // so the point is incomplete.
+            // The upload job checked that the older packs exist before it made the cut. If files were lost or the settings
+            // changed since, that check no longer holds, so the point is incomplete.
             let Assignment { row, copies, .. } = &*self.assignment;
             let is_complete = cut.is_complete && index > row.configured && Some(index) > copies.last_loss;
             if is_complete && !self.repository.has_packs(&packs).await? {
@@ -58,9 +59,9 @@ impl Round<'_> {
         })
     }
 
-    /// The index up to which the drives need not keep deleted data: that of the newest complete point. It is 0 until complete
-    /// points cover the whole window, because stripes are shared, so any garbage may hold data that was deleted before the first
-    /// point.
+    /// The log index up to which restore points make it unnecessary to keep deleted data on the drives: that of the newest
+    /// complete point. It is 0 until complete points cover the whole restore window. Until then any garbage chunk may be needed,
+    /// because a shared stripe can also hold data that was deleted before the first point.
     pub(super) fn covered_by_points(&self) -> LogIndex {
         let Assignment { copies, timeline, .. } = &*self.assignment;
         let mut points = self.catalog.points();
@@ -77,7 +78,8 @@ impl Round<'_> {
         copies.is_enabled && copies.complete_point(&self.assignment.row).is_some()
     }
 
-    /// The bases that the points and the cut need: for each unbroken range of the log, the base of its oldest point.
+    /// The bases that must be kept for the restore points and the pending cut: in each gapless range of the log, the base from
+    /// which its oldest point is restored.
     pub(super) fn pinned_bases(&self) -> Vec<BaseName> {
         let timeline = self.assignment.timeline;
         let points =
@@ -95,7 +97,7 @@ impl Round<'_> {
         bases
     }
 
-    /// Deletes the expired points. A point must have expired by the location's clock as well as the cluster's.
+    /// Deletes the restore points that have left the restore window, by both the cluster's clock and the location's clock.
     pub(super) async fn expire_points(&mut self) -> Result<(), BackupError> {
         let (window, start) = self.window();
         let due = self.catalog.expired_points(self.assignment.timeline, start, self.assignment.copies.is_enabled);

@@ -1,7 +1,8 @@
 //! Object Lock on the files of a backup, and reads of their earlier versions.
 //!
-//! An attacker in the cluster has the key and the credentials, and can thus forge or hide any file. What remains are the locked versions,
-//! and the times that the server has given them. The name of a pack is not known before it is written, so its oldest version is genuine.
+//! An attacker who controls the cluster has the key and the credentials, and can thus overwrite or hide any file. The attacker
+//! cannot change the locked versions, or the times that the server has given them. A pack's name cannot be known before the pack
+//! is written, so its oldest version is the genuine one.
 
 use std::time::Duration;
 
@@ -21,18 +22,18 @@ const CACHED_VERSIONS_MAX: usize = 16_384;
 const MODE: &str = "x-amz-object-lock-mode";
 const RETAIN_UNTIL: &str = "x-amz-object-lock-retain-until-date";
 
-/// For the check that versions cannot be backdated: a temporary file, and MinIO's header that sets a file's date.
+/// `require_server_dates` writes a temporary file of this name, and tries to backdate it with this header of MinIO.
 const DATE_CHECK_NAME: &str = "date-check";
 const CHOSEN_DATE: &str = "x-minio-source-mtime";
-/// 2001-09-09.
+/// 2001-09-09: the date to which that check tries to backdate its file.
 const DATE_CHECK_TIME: WallTime = WallTime(1_000_000_000_000);
 
 /// The versions of one file that are earlier than [`Protection::as_of`].
 struct Versions {
     name: String,
-    /// It may be a delete marker.
+    /// The newest version, which may be a delete marker.
     newest: Listed,
-    /// Never a delete marker.
+    /// The oldest version that is not a delete marker.
     oldest: Option<Listed>,
 }
 
@@ -71,7 +72,8 @@ impl S3Store {
         self.location.protection != Protection::default()
     }
 
-    /// Refuses writes if `as_of` is set. An attacker may have written there, and the shipper reuses files by name.
+    /// Refuses writes if the backup is read as of an earlier time. An attacker may have written files since then, and the backup
+    /// job would reuse any file that has the expected name.
     pub(super) fn require_writable(&self) -> Result<(), StoreError> {
         if self.location.protection.as_of.is_none() {
             return Ok(());
@@ -96,7 +98,7 @@ impl S3Store {
         Ok(time)
     }
 
-    /// A GET, because the response to a HEAD does not say why it failed.
+    /// Returns a file's headers. It uses a GET of one byte, because the response to a failed HEAD has no error code.
     async fn headers_of(&self, name: &str) -> Result<HeaderMap, StoreError> {
         let request = self.read_request(Method::GET, name).await?.headers([("range", "bytes=0-0".to_owned())]);
         Ok(self.exchange(request, Some(name)).await?.into_parts().0.headers)
@@ -160,7 +162,7 @@ impl S3Store {
         self.bucket.put_retention(&self.key(name), version, retention).await.map_err(|error| self.unavailable(error))
     }
 
-    /// `None` for the current version.
+    /// The S3 version id with which a file must be read, or `None` for its current version.
     pub(super) async fn version_to_read(&self, name: &str) -> Result<Option<String>, StoreError> {
         if self.location.protection.as_of.is_none() && !(self.is_protected() && name.starts_with(PACK_DIRECTORY)) {
             return Ok(None);
@@ -204,7 +206,8 @@ impl S3Store {
         Ok(self.version_page(&format!("{PACK_DIRECTORY}/"), after).await?.into_iter().filter_map(listed).collect())
     }
 
-    /// The next files that can be read, or none at the end. The caller's timeout bounds the number of requests.
+    /// Lists the next readable files after `after`, with their versions. The result is empty only at the end. It may take many
+    /// requests, which only the caller's timeout bounds.
     async fn version_page(&self, prefix: &str, after: Option<&str>) -> Result<Vec<Versions>, StoreError> {
         let mut marker = after.map(|name| VersionMarker { key: self.key(name), version: None });
         let mut files: Vec<Versions> = Vec::new();

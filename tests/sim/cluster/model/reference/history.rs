@@ -41,7 +41,7 @@ impl State {
         Some(Self { exists: true, configs, versions, ..Self::default() })
     }
 
-    /// This empty bucket, after it was deleted and brought back.
+    /// Returns the state of this empty bucket after it has been deleted and undeleted.
     pub fn undeleted(mut self) -> Self {
         self.configs.retain(|name, _| INHERITED_CONFIGS.contains(name) || *name == "object-lock");
         Self { uploads: Vec::new(), ..self }

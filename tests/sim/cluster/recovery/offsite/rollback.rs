@@ -12,7 +12,7 @@ const REMOTE_KEY: &str = "remote";
 pub fn simulate(seed: u64) -> Vec<String> {
     let scenario = async |world: &World| {
         let target = Target { is_rolled_back: true, ..Target::new(seed) };
-        // A file that is in flight during a rollback may arrive without its predecessors, as if they had been dropped.
+        // Tolerate missing metadata files: a file in flight during a rollback may arrive after the files that it needs are gone.
         target.has_dropped_metadata.set(true);
         let model = vec![(LogIndex(0)..LogIndex(u64::MAX), Objects::default())];
         let mut site = Site { world, target: &target, model };

@@ -148,7 +148,8 @@ async fn s3s_accepts_whatever_the_fast_path_accepts() {
         for text in all.filter(|text| is_accepted(text, context)) {
             let response = response::call(&s3s, Request::from_parts(head(&text).unwrap(), Body::empty())).await;
             let body = String::from_utf8_lossy(&response.body().bytes().unwrap_or_default()).into_owned();
-            // Both paths reject a path that is not UTF-8. Also, s3s reads its own clock, which may have advanced.
+            // s3s may refuse the request in two cases: its path is not UTF-8, which the fast path also rejects later; or its
+            // signature expires within a second, because s3s reads its own, later time.
             let is_exempt = body.contains("InvalidURI") || !is_accepted(&text, at(WallTime(clock.wall().0 + 1000)));
             assert!(response.status() == StatusCode::NOT_MODIFIED || is_exempt, "{text}\n{body}");
             accepted += 1;

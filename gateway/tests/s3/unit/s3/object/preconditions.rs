@@ -14,7 +14,7 @@ use s3s::dto::{ETag, ETagCondition as S3Condition, Timestamp, TimestampFormat};
 
 const TAG: &str = "25f9e794323b453885f5181f1b624d0b";
 
-/// Sun, 06 Nov 1994 08:49:37.500 GMT: the half second must not count.
+/// Sun, 06 Nov 1994 08:49:37.500 GMT. HTTP dates have whole seconds, so comparisons must ignore the half second.
 const MODIFIED: WallTime = WallTime(784_111_777_500);
 /// Two seconds later.
 const NOW: WallTime = WallTime(784_111_779_500);

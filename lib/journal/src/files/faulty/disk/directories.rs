@@ -19,7 +19,7 @@ impl Disk {
         }))
     }
 
-    /// Where a directory is now.
+    /// The current path of a directory, which may have been moved since it was opened.
     pub fn path_of(&self, dir: FileId) -> io::Result<&Path> {
         let found = self.dir_ids.iter().find(|(_, id)| **id == dir);
         found.map(|(path, _)| path.as_path()).ok_or_else(|| io::ErrorKind::NotFound.into())

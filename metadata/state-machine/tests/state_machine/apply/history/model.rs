@@ -15,7 +15,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Their order differs between the escaped and the plain encoding unless zero bytes are handled.
+/// The keys include a zero byte, to catch code that confuses the escaped and the plain encoding of a key.
 const KEYS: [&str; 4] = ["a", "a\0", "a/b", "\u{10FFFF}"];
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -41,7 +41,7 @@ enum Kind {
     Undelete,
 }
 
-/// `number` selects among the variants of the kind, and among existing versions and indexes.
+/// A client request. `number` selects among the variants of its `kind`, and among the existing versions and log indexes.
 #[derive(Debug, Clone, Copy)]
 struct Request {
     kind: Kind,
@@ -256,7 +256,8 @@ impl Model {
         }
     }
 
-    /// The horizon passes only what is older than the window, or under pressure older than the guaranteed age.
+    /// Checks that the horizon advances only past states that are older than the window or, if a limit or a lack of space forces
+    /// it, older than the guaranteed age.
     fn check_horizon(&self, bucket: BucketId, before: &Harness, effective: &[Option<&Operation>]) {
         let Some(HistoryRow { settings: Some(settings), horizon, .. }) = before.get(&bucket) else { return };
         let mut age = if settings.limit.is_some() { settings.guaranteed } else { settings.window };
@@ -278,7 +279,7 @@ impl Model {
         }
     }
 
-    /// The change rows of the entry lead from the previous objects to the current ones.
+    /// Checks that replaying the entry's change rows on the previous objects gives the current objects.
     fn check_feed(&self, bucket: BucketId, before: &Harness, effective: &[Option<&Operation>]) {
         let is_complete =
             |history: HistoryRow| history.records_changes() && history.feed_start() <= end_of(before.index);
@@ -310,8 +311,8 @@ impl Model {
         }
     }
 
-    /// Checks that scans, lookups and cursor seeks at `index` match `copy`. They use the present keys and those of `copy` as
-    /// bounds.
+    /// Checks that scans, lookups and cursor seeks in the history at `index` match `copy`, the rows that were saved at that
+    /// index. Their bounds are the current keys and the keys of `copy`.
     fn compare<R: Row>(&self, bucket: BucketId, index: LogIndex, copy: &MapRows, name: fn(R::Key) -> ObjectKey) {
         let past = PastRows(&self.harness.rows, AsOf { bucket, index, administrator: false });
         let is_defined = |key: &[u8]| !self.is_purged(bucket, &name(R::parse_key(key).unwrap()), index);

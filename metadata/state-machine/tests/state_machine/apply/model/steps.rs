@@ -6,7 +6,7 @@ use super::*;
 
 #[derive(Debug, Clone)]
 pub(super) enum Client {
-    /// Objects packed into one stripe: key, and the condition.
+    /// Puts objects that share one stripe. Each has the index of its key and the condition of its write.
     Pack(Vec<(usize, Condition)>),
     Inline(usize),
     Empty(usize),
@@ -60,18 +60,19 @@ pub(super) enum Background {
         drive: u64,
         to: DriveState,
     },
-    /// Changes the class of a key's nth version, or if the flag is set, only the name that it reports.
+    /// Moves a key's nth version to another storage class. If the flag is set, only the class name that the version reports
+    /// changes.
     Transition(usize, usize, bool),
     HalfWritten,
     /// A node is full while an object is written to this key.
     Full(usize),
-    /// Tries limits that the bucket and its owner have just reached, on a copy of the rows.
+    /// On a copy of the rows, sets limits that the bucket and its owner have just reached, and checks that they are enforced.
     Limits,
     /// Backs up and recovers a copy of the rows.
     Backup,
     Jobs,
     CorrectTime(Option<u64>),
-    /// An orphan of a new session, which either crashes or is unknown to the metadata.
+    /// Condemns an orphan of a new session. The session has crashed or, if `rolled_back`, is unknown to the metadata.
     Orphan {
         rolled_back: bool,
     },

@@ -9,7 +9,8 @@ use proptest::prelude::*;
 #[test]
 fn set_back_withdraws_only_the_false_step() {
     let mut row = ClockRow::default();
-    // Three corrections: a real pause of 100 ms, a false step of 9,000 ms, and 5 ms later a set-back of the date.
+    // Record three corrections: a real pause of 100 ms, a false forward jump of 9,000 ms, and 5 ms later a jump back to the true
+    // date.
     for (index, previous, date, since, step) in
         [(2, 500, 600, 0, Some(100)), (3, 1000, 10_000, 0, Some(9000)), (4, 10_000, 1005, 1005, None)]
     {
@@ -21,7 +22,7 @@ fn set_back_withdraws_only_the_false_step() {
 }
 
 proptest! {
-    /// Each entry moves the date and makes a correction, so that long logs also merge corrections.
+    /// Each entry moves the date and records a correction, so that in a long log the row has to merge old corrections.
     #[test]
     fn corrections_keep_the_order_and_merging_makes_no_date_earlier(
         entries in prop::collection::vec((-20i64..200, 0u64..400, prop::option::weighted(0.9, 0u64..300)), 1..100),

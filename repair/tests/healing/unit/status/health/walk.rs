@@ -99,7 +99,7 @@ fn fixture() -> MapRows {
 
 type Found = Vec<(u64, String, bool, Health)>;
 
-/// Runs a whole walk, passing it through its token after each step.
+/// Runs a whole walk. After each step, it encodes the walk as a continuation token and resumes from that token.
 fn walk_all(
     rows: &MapRows,
     unavailable: &Unavailable,
