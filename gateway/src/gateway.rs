@@ -170,13 +170,7 @@ pub struct GatewayDeps {
     pub entropy: Arc<dyn Entropy>,
 }
 
-impl core::fmt::Debug for GatewayDeps {
-    /// Omits the secret.
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        let Self { cluster, node, .. } = self;
-        f.debug_struct("GatewayDeps").field("cluster", cluster).field("node", node).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(GatewayDeps, cluster, node);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {

@@ -540,9 +540,8 @@ impl ScanResult {
             let listed = matches!(contents, RangeContents::Differing { .. });
             self.redundancy.ranges_compared += u64::from(listed || matches!(contents, RangeContents::Matching));
             self.redundancy.ranges_listed += u64::from(listed);
-            if let RangeContents::Differing { suspected, orphans, quarantine, .. } = contents {
+            if let RangeContents::Differing { orphans, quarantine, .. } = contents {
                 self.redundancy.quarantine.merge(quarantine);
-                self.redundancy.orphans_suspected += suspected;
                 orphans.into_iter().for_each(|chunk| self.plan.condemn(Orphan { chunk, drive: *drive }));
             }
         }

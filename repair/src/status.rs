@@ -66,10 +66,7 @@ pub struct Redundancy {
     pub positions_unreachable: u64,
     /// Drives in use that could not be listed.
     pub drives_unlisted: u64,
-    /// Unreferenced chunks: orphans or writes in flight. If there is a very large garbage backlog, only a partition of
-    /// the chunks is counted.
-    pub orphans_suspected: u64,
-    /// Unreferenced chunks that are kept until an operator purges them. They are not counted as suspected orphans.
+    /// Unreferenced chunks that are kept until an operator purges them.
     pub quarantine: Quarantine,
     /// Ranges of chunk names that were compared by hash.
     pub ranges_compared: u64,
@@ -125,15 +122,11 @@ pub struct RepairProgress {
     /// Stripes of the current plan that are still to be re-encoded.
     pub reshapes_planned: u64,
     pub stripes_reshaped: u64,
-    /// Extents moved by re-encoding.
-    pub extents_reshaped: u64,
-    pub bytes_reshaped: u64,
     pub stripes_compacted: u64,
     /// Bytes reclaimed by compaction.
     pub bytes_compacted: u64,
     /// Extents rewritten because their bucket's profile changed.
     pub extents_recoded: u64,
-    pub bytes_recoded: u64,
     /// Why failed drives are not being declared lost, if that is the case.
     pub hold_reason: Option<String>,
     /// `None` if no daemon runs.

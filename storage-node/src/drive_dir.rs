@@ -163,9 +163,6 @@ pub enum DirError {
     DataDrive(PathBuf),
     #[error("{} is a metadata drive and takes no chunks: list it in --metadata-drives, not with the other drives", .0.display())]
     MetadataDrive(PathBuf),
-    /// A different drive of this cluster is mounted at the path.
-    #[error("{path} holds {found:?}, not {expected:?}", path = path.display())]
-    OtherDrive { path: PathBuf, found: DriveId, expected: DriveId },
 }
 
 impl DirError {
@@ -200,7 +197,6 @@ pub struct DriveDir {
     /// Held while the member record is changed.
     record_lock: Mutex<()>,
     dropped: OnceLock<Fault>,
-    unknown: Vec<String>,
     /// Closing this file releases the lock.
     _lock: Arc<dyn File>,
 }
@@ -280,7 +276,7 @@ impl DriveDir {
         let root = files.open_dir(path).map_err(|error| io("open the directory", path, error))?;
         let lock = lock(&*root, path)?;
         Self::inspect(&*root, path)?.require_formattable(path)?;
-        let dir = Self::locked(files, root, path, identity, Vec::new(), lock)?;
+        let dir = Self::locked(files, root, path, identity, lock)?;
         write_atomically(&*dir.files, path, IDENTITY, identity.encode())?;
         Ok(dir)
     }
@@ -295,7 +291,7 @@ impl DriveDir {
             tracing::warn!(drive = %identity.drive, path = %path.display(), names = list(&unknown),
                 "ignoring unknown files in the drive directory");
         }
-        Self::locked(files, root, path, identity, unknown, lock)
+        Self::locked(files, root, path, identity, lock)
     }
 
     fn locked(
@@ -303,7 +299,6 @@ impl DriveDir {
         root: Arc<dyn FileSystem>,
         path: &Path,
         identity: DriveIdentity,
-        unknown: Vec<String>,
         lock: Arc<dyn File>,
     ) -> Result<Self, DirError> {
         let drive_files = DriveFiles::new(by_path, root, path, identity.drive, &lock)
@@ -319,7 +314,6 @@ impl DriveDir {
             generation: AtomicU64::new(0),
             record_lock: Mutex::default(),
             dropped: OnceLock::new(),
-            unknown,
             _lock: lock,
         })
     }
@@ -361,18 +355,13 @@ impl DriveDir {
         self.drive_files.check();
     }
 
-    /// Fails unless the drive belongs to `cluster` and, if `drive` is given, has that id.
-    pub fn require(&self, cluster: ClusterId, drive: Option<DriveId>) -> Result<(), DirError> {
+    /// Fails unless the drive belongs to `cluster`.
+    pub fn require(&self, cluster: ClusterId) -> Result<(), DirError> {
         let found = self.identity();
         if found.cluster != cluster {
             return Err(DirError::OtherCluster { path: self.path.clone(), found: found.cluster, expected: cluster });
         }
-        match drive {
-            Some(expected) if expected != found.drive => {
-                Err(DirError::OtherDrive { path: self.path.clone(), found: found.drive, expected })
-            }
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// Durably records that the cluster has been initialized. Idempotent.
@@ -484,10 +473,6 @@ impl DriveDir {
 
     pub fn path(&self) -> &Path {
         &self.path
-    }
-
-    pub fn unknown(&self) -> &[String] {
-        &self.unknown
     }
 
     pub fn chunks(&self) -> PathBuf {

@@ -31,8 +31,6 @@ pub struct OpenReport {
     pub recovery: RecoveryReport,
     /// Chunks that were durable but are now corrupt and must be repaired. At most 1,024 are listed.
     pub damaged: Vec<ChunkName>,
-    /// The number of records that are not chunks. They are left in place.
-    pub foreign_records: u64,
     /// The number of duplicate records that were removed. A lost hole punch or a retried put can leave them.
     pub duplicates: u64,
     /// Why the index was rebuilt, if it was.
@@ -209,7 +207,6 @@ fn try_reconcile(
     let report = OpenReport {
         recovery,
         damaged: reconciler.damaged,
-        foreign_records: reconciler.foreign_records,
         duplicates: reconciler.duplicates.len() as u64,
         index_rebuilt: None,
     };
@@ -226,7 +223,6 @@ struct Reconciler<'a> {
     live_bytes: u64,
     duplicates: Vec<(ChunkName, RecordLocation)>,
     damaged: Vec<ChunkName>,
-    foreign_records: u64,
     newer: Option<u8>,
     mismatch: Option<String>,
 }
@@ -241,7 +237,6 @@ impl<'a> Reconciler<'a> {
             live_bytes: 0,
             duplicates: Vec::new(),
             damaged: Vec::new(),
-            foreign_records: 0,
             newer: None,
             mismatch: None,
         }
@@ -303,10 +298,7 @@ impl RecoveryHandler for Reconciler<'_> {
     }
 
     fn found(&mut self, record: &RecordInfo) {
-        let Some(name) = verify::chunk_name(&record.name) else {
-            self.foreign_records += 1;
-            return;
-        };
+        let Some(name) = verify::chunk_name(&record.name) else { return };
         if self.mismatch.is_some() {
             return;
         }

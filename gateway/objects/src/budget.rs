@@ -18,7 +18,7 @@ mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_core::share::{Share, ShareAccount};
 use cairn_core::units::MIB;
 use tokio::sync::oneshot;
@@ -40,32 +40,28 @@ pub struct Reservation {
     id: u64,
 }
 
-impl core::fmt::Debug for Reservation {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        write!(f, "Reservation({})", self.id)
-    }
-}
+cairn_core::opaque_debug!(Reservation, id);
 
 impl Reservation {
     /// Releases all but `bytes`. A reservation never grows.
     pub fn shrink(&self, bytes: u64) {
-        lock(&self.state).shrink(self.id, bytes);
+        self.state.lock().shrink(self.id, bytes);
     }
 
     pub(crate) fn contention(&self) -> Contention {
-        lock(&self.state).contention(self.id)
+        self.state.lock().contention(self.id)
     }
 
     /// Sets whether the owning request may be cancelled to reclaim this memory. Pass false while the memory is about to be
     /// released anyway.
     pub(crate) fn set_evictable(&self, is_evictable: bool) {
-        lock(&self.state).set_evictable(self.id, is_evictable);
+        self.state.lock().set_evictable(self.id, is_evictable);
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        lock(&self.state).remove(self.id);
+        self.state.lock().remove(self.id);
     }
 }
 
@@ -76,10 +72,6 @@ pub struct OutOfMemory;
 
 /// The smallest budget. It holds two full extents with their parity, or one fully buffered request.
 pub const BUDGET_BYTES_MIN: u64 = 32 * MIB;
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock()
-}
 
 /// Describes a request for `bytes`, with the share and the transfer of the S3 request that this task is handling.
 fn claim(bytes: u64) -> Claim {
@@ -103,7 +95,7 @@ impl MemoryBudget {
     pub(crate) async fn reserve_within(&self, bytes: u64, timeout: Duration) -> Result<Reservation, OutOfMemory> {
         let mut claim = claim(bytes);
         let (reservation, granted) = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             claim.bytes = bytes.min(state.usage.entity_limit(claim.client));
             if let Some(pool) = state.available(&claim) {
                 return Ok(self.reservation(state.grant(claim, pool)));
@@ -120,7 +112,7 @@ impl MemoryBudget {
     /// Like [`Self::reserve`], but returns `None` instead of waiting.
     pub fn try_reserve(&self, bytes: u64) -> Option<Reservation> {
         let mut claim = claim(bytes);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         claim.bytes = bytes.min(state.usage.entity_limit(claim.client));
         state.available(&claim).map(|pool| self.reservation(state.grant(claim, pool)))
     }
@@ -129,7 +121,7 @@ impl MemoryBudget {
     /// so the caller may already hold a reservation.
     pub fn try_reserve_optional(&self, bytes: u64) -> Option<Reservation> {
         let claim = claim(bytes);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let fits = !state.is_contended(claim.client) && state.usage.fits(claim.client, bytes);
         let available = fits && state.usage.free - bytes >= state.usage.total / 2;
         available.then(|| self.reservation(state.grant(claim, Pool::Main)))
@@ -142,7 +134,7 @@ impl MemoryBudget {
     /// Cancels requests whose memory other clients are waiting for, and returns their number. Called once per `interval`.
     pub fn reclaim(&self, interval: Duration) -> u64 {
         let mut examined = Vec::new();
-        let victims = lock(&self.state).victims(interval, &mut examined);
+        let victims = self.state.lock().victims(interval, &mut examined);
         victims.iter().for_each(|victim| victim.cancel());
         victims.len() as u64
     }
@@ -153,26 +145,26 @@ impl MemoryBudget {
 
     /// The most bytes that the current request can reserve.
     pub(crate) fn share(&self) -> u64 {
-        lock(&self.state).usage.entity_limit(transfer::share())
+        self.state.lock().usage.entity_limit(transfer::share())
     }
 
     /// The number of free bytes. Only a hint, because it can change at any time.
     pub fn free(&self) -> u64 {
-        lock(&self.state).free()
+        self.state.lock().free()
     }
 
     /// Whether three quarters of the budget are free. Only a hint, like [`Self::free`].
     pub fn is_mostly_free(&self) -> bool {
-        let usage = &lock(&self.state).usage;
+        let usage = &self.state.lock().usage;
         usage.free >= usage.total / 4 * 3
     }
 
     pub(crate) fn has_waiters(&self) -> bool {
-        lock(&self.state).has_waiters()
+        self.state.lock().has_waiters()
     }
 
     pub fn reserved(&self) -> u64 {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.usage.total - state.free()
     }
 
@@ -180,7 +172,7 @@ impl MemoryBudget {
     /// `min..=max`.
     pub fn suggested_size(&self, shares: u64, min: u64, max: u64) -> u64 {
         let share = transfer::share();
-        let usage = &lock(&self.state).usage;
+        let usage = &self.state.lock().usage;
         let is_anonymous = share.account == ShareAccount::Anonymous;
         let free = if is_anonymous { usage.free.min(usage.entity_allowance(share)) } else { usage.free };
         let size = free / shares;

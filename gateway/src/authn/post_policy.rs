@@ -13,11 +13,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_core::WallTime;
 use cairn_core::units::PUT_BYTES_MAX;
-use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use s3s::{S3Error, S3Result, s3_error};
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::protocol::error::custom_error;
 use crate::protocol::form::Form;
 use crate::protocol::{checksum_headers, names};
 
@@ -38,10 +39,7 @@ pub struct PostPolicy {
 }
 
 fn invalid(message: &str) -> S3Error {
-    let code = S3ErrorCode::Custom("InvalidPolicyDocument".into());
-    let mut error = S3Error::with_message(code, format!("Invalid Policy: {message}"));
-    error.set_status_code(http::StatusCode::BAD_REQUEST);
-    error
+    custom_error(http::StatusCode::BAD_REQUEST, "InvalidPolicyDocument", format!("Invalid Policy: {message}"))
 }
 
 fn policy_violation(message: &str) -> S3Error {

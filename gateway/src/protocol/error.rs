@@ -377,10 +377,7 @@ impl From<BodyError> for S3Error {
             BodyError::Xml => s3_error!(MalformedXML),
             BodyError::Sha256 => {
                 let message = "The provided 'x-amz-content-sha256' header does not match what was computed.";
-                let mut error =
-                    S3Error::with_message(s3s::S3ErrorCode::Custom("XAmzContentSHA256Mismatch".into()), message);
-                error.set_status_code(http::StatusCode::BAD_REQUEST);
-                error
+                custom_error(StatusCode::BAD_REQUEST, "XAmzContentSHA256Mismatch", message.into())
             }
             BodyError::ChunkSignature => s3_error!(SignatureDoesNotMatch),
             BodyError::Framing => s3_error!(IncompleteBody, "The request body terminated unexpectedly"),
@@ -401,12 +398,9 @@ fn no_such_master_key(name: &str) -> S3Error {
 
 /// The body ended without the trailer declared in `x-amz-trailer`.
 fn missing_trailer() -> S3Error {
-    let mut error = S3Error::with_message(
-        S3ErrorCode::Custom("MalformedTrailerError".into()),
-        "The request contained trailing data that was not well-formed or did not conform to our published schema.",
-    );
-    error.set_status_code(http::StatusCode::BAD_REQUEST);
-    error
+    let message =
+        "The request contained trailing data that was not well-formed or did not conform to our published schema.";
+    custom_error(StatusCode::BAD_REQUEST, "MalformedTrailerError", message.into())
 }
 
 /// 507, because repeating the request does not help until space is freed.

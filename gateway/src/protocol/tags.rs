@@ -3,9 +3,10 @@
 //! Tags are stored sorted, so that equal sets are always returned in the same order.
 
 use s3s::dto::Tag;
-use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use s3s::{S3Result, s3_error};
 
 use crate::http::url_encoding;
+use crate::protocol::error::custom_error;
 
 pub const OBJECT_TAGS_MAX: usize = 10;
 
@@ -74,10 +75,8 @@ fn validate(mut tags: Tags, max: usize) -> S3Result<Tags> {
     // Like AWS, check the number of tags last, and report too many tags as `BadRequest` instead of `InvalidTag`.
     if tags.len() > max {
         let of = if max == OBJECT_TAGS_MAX { "Object tags" } else { "Bucket tag count" };
-        let code = S3ErrorCode::Custom("BadRequest".into());
-        let mut error = S3Error::with_message(code, format!("{of} cannot be greater than {max}"));
-        error.set_status_code(http::StatusCode::BAD_REQUEST);
-        return Err(error);
+        let message = format!("{of} cannot be greater than {max}");
+        return Err(custom_error(http::StatusCode::BAD_REQUEST, "BadRequest", message));
     }
     Ok(tags)
 }

@@ -15,9 +15,9 @@ use http::header::{
     ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, VARY,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
-use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Result, s3_error};
+use s3s::{Body, HttpResponse, S3Error, S3Result, s3_error};
 
-use crate::protocol::error::GatewayError;
+use crate::protocol::error::{GatewayError, custom_error};
 use crate::protocol::names;
 use crate::s3::bucket::cors::METHODS;
 use crate::web::WebContext;
@@ -103,11 +103,7 @@ pub async fn preflight(
     headers: &HeaderMap,
     default: Option<&CorsRule>,
 ) -> S3Result<HttpResponse> {
-    let bad = |message: &'static str| {
-        let mut error = S3Error::with_message(S3ErrorCode::Custom("BadRequest".into()), message);
-        error.set_status_code(StatusCode::BAD_REQUEST);
-        error
-    };
+    let bad = |message: &str| custom_error(StatusCode::BAD_REQUEST, "BadRequest", message.into());
     if headers.get(ORIGIN).is_none_or(HeaderValue::is_empty) {
         return Err(bad("Insufficient information. Origin request header needed."));
     }
@@ -150,9 +146,7 @@ pub async fn preflight(
 }
 
 pub fn forbidden(message: &'static str) -> S3Error {
-    let mut error = S3Error::with_message(S3ErrorCode::Custom("AccessForbidden".into()), message);
-    error.set_status_code(StatusCode::FORBIDDEN);
-    error
+    custom_error(StatusCode::FORBIDDEN, "AccessForbidden", message.into())
 }
 
 /// Adds CORS headers to a response. If the rules cannot be read, none are added and the browser blocks the response.

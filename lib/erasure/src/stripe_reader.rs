@@ -26,7 +26,7 @@ use cairn_core::{Buffers, ChunkError, ChunkName, ChunkSlice, DriveId, Drives, Ge
 
 use crate::pool::CodingPool;
 use crate::stripe_placement::{PositionFault, StripePlacement, format_faults};
-use crate::toc::{InvalidToc, TocEntry, read_toc_parts};
+use crate::toc::{InvalidToc, TocEntry, read_toc};
 use hedge::Outcome;
 use hedge_policy::HedgePolicy;
 use read_state::{ReadState, ReportedFaults};
@@ -163,10 +163,10 @@ impl StripeReader {
     pub async fn read_toc(&self, stripe: &StripePlacement) -> Result<Vec<TocEntry>, ReadTocError> {
         let end = stripe.shape.data_bytes();
         let tail = self.read(stripe, end.saturating_sub(TOC_GUESS_BYTES)..end).await?;
-        match read_toc_parts(stripe.id, &tail) {
+        match read_toc(stripe.id, &tail.concat()) {
             Err(InvalidToc::Truncated { bytes }) if bytes as u64 <= end => {
                 let tail = self.read(stripe, end - bytes as u64..end).await?;
-                Ok(read_toc_parts(stripe.id, &tail)?)
+                Ok(read_toc(stripe.id, &tail.concat())?)
             }
             read => Ok(read?),
         }

@@ -12,7 +12,6 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use cairn_core::units::{EXTENT_BYTES_MAX, OBJECT_KEY_BYTES_MAX, STRIPE_EXTENTS_MAX};
 use cairn_core::{BucketId, ExtentId, ObjectKey, StripeId, VersionId, WriteId};
 use minicbor::{Decode, Encode};
@@ -210,13 +209,6 @@ pub fn read_toc(stripe: StripeId, tail: &[u8]) -> Result<Vec<TocEntry>, InvalidT
         return Err(InvalidToc::Malformed("trailing bytes after the last entry"));
     }
     Ok(read)
-}
-
-pub(crate) fn read_toc_parts(stripe: StripeId, tail: &[Bytes]) -> Result<Vec<TocEntry>, InvalidToc> {
-    match tail {
-        [whole] => read_toc(stripe, whole),
-        parts => read_toc(stripe, &parts.concat()),
-    }
 }
 
 fn checksum(entries: &[u8], trailer: &[u8; TRAILER_BYTES]) -> [u8; CHECKSUM_BYTES] {

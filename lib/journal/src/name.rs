@@ -4,13 +4,13 @@
 //! and punches can verify that a location holds the expected record.
 
 use std::fmt;
-use std::hash::{Hash, Hasher};
 
 /// 1 to 64 bytes chosen by the owner, stored inline.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordName {
-    length: u8,
+    /// Padded with zeros and declared first, so that the derived order is that of [`Self::as_bytes`].
     bytes: [u8; RecordName::BYTES_MAX],
+    length: u8,
 }
 
 impl RecordName {
@@ -28,37 +28,11 @@ impl RecordName {
         }
         let mut bytes = [0; Self::BYTES_MAX];
         bytes[..name.len()].copy_from_slice(name);
-        Some(Self { length: name.len() as u8, bytes })
+        Some(Self { bytes, length: name.len() as u8 })
     }
 
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.length as usize]
-    }
-}
-
-impl PartialEq for RecordName {
-    fn eq(&self, other: &Self) -> bool {
-        self.as_bytes() == other.as_bytes()
-    }
-}
-
-impl Eq for RecordName {}
-
-impl PartialOrd for RecordName {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for RecordName {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.as_bytes().cmp(other.as_bytes())
-    }
-}
-
-impl Hash for RecordName {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.as_bytes().hash(state);
     }
 }
 

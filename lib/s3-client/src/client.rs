@@ -72,11 +72,7 @@ pub struct S3Access {
     pub ca_pem: Option<String>,
 }
 
-impl fmt::Debug for S3Access {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("S3Access").field("access_key", &self.access_key).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(S3Access, access_key);
 
 /// Replaces the network for S3 requests in a simulation. The client applies no timeout to it, so an implementation needs its own.
 pub trait S3Transport: fmt::Debug + Send + Sync {

@@ -19,11 +19,7 @@ pub struct Download {
     pub body: BoxStream<'static, Result<Bytes, S3Error>>,
 }
 
-impl std::fmt::Debug for Download {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Download").field("head", &self.head).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(Download, head);
 
 impl RemoteBucket {
     /// A response to HEAD has no error document, so a missing bucket may look like a missing key, and wrong credentials

@@ -50,9 +50,9 @@ pub(crate) struct Shared {
     pipeline: Mutex<Pipeline>,
     /// Indexed by the pipeline's drive positions. Positions are never reused; a released drive keeps a closed entry.
     drives: RwLock<Vec<Arc<OpenDrive>>>,
-    options: Options,
-    entropy: Arc<dyn Entropy>,
-    writer_mode: WriterMode,
+    pub options: Options,
+    pub entropy: Arc<dyn Entropy>,
+    pub writer_mode: WriterMode,
     /// Writes the witness file. `None` if there is no witness file, or if the log is read-only.
     pub recorder: Option<Arc<Recorder>>,
     /// Wakes the re-replication task.
@@ -66,9 +66,9 @@ pub(crate) struct Shared {
     /// Wakes the hedging task when a group is formed.
     group_formed: Arc<Notify>,
     /// Serializes segment reclamation.
-    reclaim_lock: tokio::sync::Mutex<()>,
+    pub reclaim_lock: tokio::sync::Mutex<()>,
     /// Serializes reconfiguration.
-    reconfigure_lock: tokio::sync::Mutex<()>,
+    pub reconfigure_lock: tokio::sync::Mutex<()>,
 }
 
 /// A drive of a running log. It is writable only if it has stored the current epoch record.
@@ -494,26 +494,6 @@ impl Shared {
 
     pub fn notify_progress(&self) {
         self.progress.notify_waiters();
-    }
-
-    pub const fn reconfigure_lock(&self) -> &tokio::sync::Mutex<()> {
-        &self.reconfigure_lock
-    }
-
-    pub const fn reclaim_lock(&self) -> &tokio::sync::Mutex<()> {
-        &self.reclaim_lock
-    }
-
-    pub const fn options(&self) -> &Options {
-        &self.options
-    }
-
-    pub const fn entropy(&self) -> &Arc<dyn Entropy> {
-        &self.entropy
-    }
-
-    pub const fn writer_mode(&self) -> WriterMode {
-        self.writer_mode
     }
 
     pub fn clock(&self) -> &dyn Clock {

@@ -97,7 +97,7 @@ pub(crate) async fn read_stored(
     for &(drive, location) in locations {
         let open_drive = shared.drive(drive);
         let Some(reader) = &open_drive.reader else { continue };
-        match read_from(shared.writer_mode(), reader, location, name).await {
+        match read_from(shared.writer_mode, reader, location, name).await {
             Ok(group) => return Ok(group),
             Err(reason) => {
                 report_damage(shared, name, (drive, location), &reason);

@@ -94,7 +94,7 @@ pub(crate) async fn reconfigure(
     shared: &Arc<Shared>,
     request: Reconfiguration,
 ) -> Result<Option<Arc<EpochRecord>>, ReconfigureError> {
-    let _guard = shared.reconfigure_lock().lock().await;
+    let _guard = shared.reconfigure_lock.lock().await;
     let Some(plan) = plan(shared, &request)? else { return Ok(None) };
     tracing::info!(drives = ?plan.quorum.drive_set, copies = plan.quorum.copies, "reconfiguring the operation log's drives");
     let mut joining = DriveMask::EMPTY;
@@ -109,7 +109,7 @@ pub(crate) async fn reconfigure(
         catch_up(shared, || goal(shared)).await?;
     }
     // Block segment reclamation, which could rewrite the record of the old epoch.
-    let _reclaims = shared.reclaim_lock().lock().await;
+    let _reclaims = shared.reclaim_lock.lock().await;
     let pause = Pause::begin(shared);
     shared.wait_until(|pipeline| pipeline.is_drained() || pipeline.stopped().is_some()).await;
     if plan.copy_required {
@@ -133,7 +133,7 @@ pub(crate) async fn reconfigure(
 
 /// See [`crate::OpLog::release_drives`].
 pub(crate) async fn release_drives(shared: &Arc<Shared>, drives: &BTreeSet<DriveId>) {
-    let _guard = shared.reconfigure_lock().lock().await;
+    let _guard = shared.reconfigure_lock.lock().await;
     for (position, drive) in shared.drives().into_iter().enumerate() {
         let is_member = shared.pipeline().epoch.quorum.contains(drive.id);
         if is_member || !drive.is_open() || !drives.contains(&drive.id) {
@@ -167,7 +167,7 @@ fn plan(shared: &Shared, request: &Reconfiguration) -> Result<Option<Plan>, Reco
         copies_wanted: request.copies_wanted,
     };
     let too_few = ReconfigureError::TooFewDrives { what: "new drive set", healthy: 0, copies: 1 };
-    let quorum = selection.quorum(Some(&base), EpochId(shared.entropy().next_u64())).ok_or(too_few)?;
+    let quorum = selection.quorum(Some(&base), EpochId(shared.entropy.next_u64())).ok_or(too_few)?;
     if quorum.drive_set == base.drive_set && quorum.copies == base.copies {
         return Ok(None);
     }
@@ -210,13 +210,13 @@ async fn open_joining_drive(shared: &Arc<Shared>, drive: LogDrive) -> Result<usi
     if shared.drives_len() >= DRIVES_MAX {
         return Err(ReconfigureError::TooMany("drives"));
     }
-    let (options, entropy) = (shared.options().clone(), shared.entropy().clone());
+    let (options, entropy) = (shared.options.clone(), shared.entropy.clone());
     let open_journal = move || {
         let (mut log, scan) = DriveLog::scan(drive, &options, &entropy)?;
         log.ensure_journal().map_err(ScanError::Failed)?;
         Ok((log, scan))
     };
-    let opened = match shared.writer_mode() {
+    let opened = match shared.writer_mode {
         WriterMode::Task => open_journal(),
         WriterMode::Thread => match tokio::task::spawn_blocking(open_journal).await {
             Ok(opened) => opened,
@@ -243,7 +243,7 @@ async fn open_joining_drive(shared: &Arc<Shared>, drive: LogDrive) -> Result<usi
     let highest = locations.highest(|name| epoch.includes(name));
     let newest = highest.keys().copied().max().unwrap_or(0);
     let reader = Some(journal.reader().clone());
-    let handle = JournalHandle::start(journal, shared.writer_mode(), &format!("log-{id}"), JournalHandle::QUEUE_BYTES);
+    let handle = JournalHandle::start(journal, shared.writer_mode, &format!("log-{id}"), JournalHandle::QUEUE_BYTES);
     let handle =
         handle.map_err(|source| ReconfigureError::Drive(DriveFailure { drive: id, source: Arc::new(source) }))?;
     let position = shared.admit(

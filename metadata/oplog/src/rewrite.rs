@@ -25,7 +25,7 @@ pub(crate) async fn advance(shared: &Arc<Shared>, drive: usize, handle: &Journal
     shared.idle().wake();
     // The lock blocks epoch changes. The steps therefore have a timeout, so that a hung drive cannot long delay the change that
     // removes it.
-    let _reclaims = shared.reclaim_lock().lock().await;
+    let _reclaims = shared.reclaim_lock.lock().await;
     let steps = async {
         while step(shared, drive, handle).await? {}
         Ok(())

@@ -98,7 +98,7 @@ async fn verify_next(
     after: GroupNumber,
     counts: &mut BTreeMap<usize, Counts>,
 ) -> Option<GroupNumber> {
-    let writer_mode = log.upgrade()?.writer_mode();
+    let writer_mode = log.upgrade()?.writer_mode;
     let (name, locations) = log.upgrade()?.pipeline().next_to_scrub(after)?;
     for (position, location) in locations {
         let Some(reader) = log.upgrade()?.drive(position).reader.clone() else { continue };
@@ -118,7 +118,7 @@ async fn verify_next(
 
 /// Verifies the lists of records in a drive's segments, and its epoch records.
 async fn verify_structure(log: &Weak<Shared>, drive: usize) -> Option<()> {
-    let writer_mode = log.upgrade()?.writer_mode();
+    let writer_mode = log.upgrade()?.writer_mode;
     let reader = log.upgrade()?.drive(drive).reader.clone()?;
     let (epoch, epoch_segment) = log.upgrade().map(|shared| {
         let pipeline = shared.pipeline();

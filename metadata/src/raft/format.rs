@@ -262,7 +262,7 @@ pub struct PurgePoint {
 }
 
 /// The state, other than the rows, that a restart needs to resume from a set of runs.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct AppliedState {
     #[n(0)]
@@ -288,21 +288,6 @@ pub struct AppliedState {
     /// The first entry of each of the latest terms, oldest first, so that histories can be compared after the log is purged.
     #[n(10)]
     pub term_starts: Option<Vec<Position>>,
-}
-
-impl Default for AppliedState {
-    fn default() -> Self {
-        Self {
-            last: None,
-            membership: None,
-            effects_hash: [0; 32],
-            time: WallTime(0),
-            log_bytes: 0,
-            confirmed: None,
-            last_change: None,
-            term_starts: None,
-        }
-    }
 }
 
 impl AppliedState {

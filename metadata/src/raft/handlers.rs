@@ -2,7 +2,6 @@
 //! including the id that this node had before it lost its log.
 
 use bytes::Bytes;
-use openraft::errors::RaftError;
 use tokio::time::Instant;
 
 use super::Raft;
@@ -26,7 +25,7 @@ impl Raft {
         if request.prev_log_id.is_some_and(|previous| self.guard.has_older_entry(term, previous.into())) {
             return Ok(AppendReply::Conflict.to_body());
         }
-        let response = self.raft.append_entries(request).await.map_err(stopped)?;
+        let response = self.raft.append_entries(request).await.map_err(rejected)?;
         let reply = AppendReply::from(response);
         if !matches!(reply, AppendReply::HigherVote(_)) {
             *self.last_leader_contact.lock() = Some(Instant::now());
@@ -44,7 +43,7 @@ impl Raft {
         }
         let request = message.request();
         let response = if is_pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
-        Ok(VoteReply::from(response.map_err(stopped)?).to_body())
+        Ok(VoteReply::from(response.map_err(rejected)?).to_body())
     }
 
     pub(crate) async fn handle_transfer(&self, body: &Bytes) -> Result<Bytes, PeerError> {
@@ -62,8 +61,4 @@ impl Raft {
             Err(PeerError::Rejected(format!("the request is for member {to}, but this is member {}", self.id)))
         }
     }
-}
-
-fn stopped<E: std::error::Error>(error: RaftError<super::type_config::TypeConfig, E>) -> PeerError {
-    PeerError::Rejected(error.to_string())
 }

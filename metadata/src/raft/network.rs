@@ -73,30 +73,15 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = MemberClient;
 
     async fn new_client(&mut self, target: u64, node: &Voter) -> MemberClient {
-        let Self { histories, transfers, applied, log, .. } = self.clone();
-        MemberClient {
-            own: (self.id, self.node),
-            target,
-            node: *node,
-            histories,
-            transfers,
-            applied,
-            log,
-            has_sent_entries: false,
-            stalled_requests: 0,
-        }
+        MemberClient { network: self.clone(), target, node: *node, has_sent_entries: false, stalled_requests: 0 }
     }
 }
 
 #[derive(Debug)]
 pub(super) struct MemberClient {
-    own: (u64, NodeId),
+    network: Network,
     target: u64,
     node: Voter,
-    histories: Arc<HistoryComparer>,
-    transfers: Arc<Transfers>,
-    applied: Arc<Applied>,
-    log: OpLog,
     /// Whether this client has ever sent entries. openraft uses separate clients for replication and for heartbeats, and only the
     /// former can get stuck.
     has_sent_entries: bool,
@@ -109,7 +94,7 @@ struct Outgoing<'a>(&'a MemberClient);
 
 impl Drop for Outgoing<'_> {
     fn drop(&mut self) {
-        self.0.transfers.outgoing().remove(&self.0.target);
+        self.0.network.transfers.outgoing().remove(&self.0.target);
     }
 }
 
@@ -128,7 +113,7 @@ impl MemberClient {
             let error = match self.call(PeerCall::Install, body.clone(), RPCTypes::InstallSnapshot, timeout).await {
                 Ok(SnapshotOfferResponse::Installed(vote)) => return Ok(vote),
                 Ok(SnapshotOfferResponse::Fetching(progress)) => {
-                    self.transfers.outgoing().insert(member, progress);
+                    self.network.transfers.outgoing().insert(member, progress);
                     if best.is_none_or(|(bytes, _)| progress.bytes_done > bytes) {
                         best = Some((progress.bytes_done, Instant::now()));
                     }
@@ -143,7 +128,7 @@ impl MemberClient {
                 tracing::warn!(member, %error, "a snapshot transfer has stalled; releasing its runs");
                 return Err(error);
             }
-            if started.elapsed() >= LOW_SPACE_OFFER_TIME && self.applied.is_low_on_space() {
+            if started.elapsed() >= LOW_SPACE_OFFER_TIME && self.network.applied.is_low_on_space() {
                 return Err(failed("the leader has no space to keep the offered runs"));
             }
             tokio::time::sleep(if error.is_some() { BACKOFF_MAX } else { SNAPSHOT_POLL_INTERVAL }).await;
@@ -157,10 +142,10 @@ impl MemberClient {
         action: RPCTypes,
         timeout: Duration,
     ) -> Result<R, RPCError<TypeConfig>> {
-        let reply = self.histories.call(self.target, self.node.node, call, body, timeout);
+        let reply = self.network.histories.call(self.target, self.node.node, call, body, timeout);
         let reply = match tokio::time::timeout(timeout, reply).await {
             Ok(reply) => reply,
-            Err(_) => return Err(Timeout { action, id: self.own.0, target: self.target, timeout }.into()),
+            Err(_) => return Err(Timeout { action, id: self.network.id, target: self.target, timeout }.into()),
         };
         let read = reply.and_then(|body| R::from_body(&body).map_err(|error| PeerError::Rejected(error.to_string())));
         // Treat a rejection as unreachable too, so that Raft backs off: an immediate retry would be rejected again.
@@ -184,7 +169,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         // purge. Failing one request makes openraft restart the stream.
         let is_stalled = rpc.entries.is_empty()
             && rpc.prev_log_id < rpc.leader_commit
-            && (self.has_sent_entries || self.log.unreadable_up_to().is_some());
+            && (self.has_sent_entries || self.network.log.unreadable_up_to().is_some());
         self.stalled_requests = if is_stalled { self.stalled_requests + 1 } else { 0 };
         if self.stalled_requests > STALLED_REQUESTS_MAX {
             self.stalled_requests = 0;
@@ -234,7 +219,9 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         // The pin lasts as long as the offer, so that compaction cannot remove runs that the member has yet to fetch.
         let RunSetSnapshot { checkpoint, runs: _pinned } = snapshot.snapshot;
-        let body = SnapshotOffer::new(self.target, self.own, StoredVote::from(&vote), &checkpoint).to_body();
+        let body =
+            SnapshotOffer::new(self.target, (self.network.id, self.network.node), StoredVote::from(&vote), &checkpoint)
+                .to_body();
         let offering = self.offer(body, option.soft_ttl());
         tokio::select! {
             biased;

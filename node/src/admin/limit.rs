@@ -1,20 +1,18 @@
 //! Reads and sets rate limits and storage quotas. The gateways enforce the rates, and the state machine enforces the quotas.
 
 use core::num::NonZeroU64;
-use core::ops::ControlFlow;
 
 use cairn_admin_api::api::limit::{LimitKind, Limits, LimitsPage, LimitsRequest, ListLimitsRequest, SetLimitsRequest};
 use cairn_core::units::KIB;
 use cairn_core::{BucketId, BucketName};
 use cairn_iam::entity::{self, Stored};
 use cairn_metadata::{Client, View, query};
-use cairn_state_machine::row::table_end;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage};
 use cairn_state_machine::rows::identity::{EntityId, EntityKind};
 use cairn_state_machine::rows::limit::{HistoryUsageRow, LimitRow, LimitScope, RateLimit};
 use cairn_state_machine::rows::owner::{EVERY_OWNER, OwnerRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
-use cairn_state_machine::{Operation, Row, RowSource, Table};
+use cairn_state_machine::{Operation, Row};
 
 use super::bucket;
 use crate::api_error::{Result, commit, invalid, not_found};
@@ -66,16 +64,9 @@ pub(super) async fn list(client: Client, request: ListLimitsRequest) -> Result<L
 }
 
 fn list_entities(view: &View, after: &str) -> Result<LimitsPage> {
-    let from = match after {
-        "" => vec![Table::Limit as u8],
-        id => [LimitRow::lookup_key(&EntityId(id.parse().map_err(|_| invalid("invalid `after`"))?)), vec![0]].concat(),
-    };
-    let mut keys = Vec::new();
-    view.scan(&from, Some(&table_end(Table::Limit)), &mut |key, _| {
-        keys.push(LimitRow::parse_key(key));
-        if keys.len() < PAGE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
-    let ids = keys.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let after = (!after.is_empty()).then(|| after.parse().map(EntityId)).transpose();
+    let after = after.map_err(|_| invalid("invalid `after`"))?;
+    let ids: Vec<EntityId> = LimitRow::page(view, after.as_ref(), PAGE_MAX)?.into_iter().map(|(id, _)| id).collect();
     let next = ids.get(PAGE_MAX - 1).map_or_else(|| OWNER_CURSOR.to_owned(), EntityId::to_string);
     let limits = ids.into_iter().map(|id| of_entity(view, &entity::require(view, id)?)).collect::<Result<_>>()?;
     Ok(LimitsPage { limits, next: Some(next) })
@@ -83,16 +74,10 @@ fn list_entities(view: &View, after: &str) -> Result<LimitsPage> {
 
 /// Lists the accounts that have only a bucket limit. With an empty `after`, it starts after the row of [`EVERY_OWNER`].
 fn list_owners(view: &View, after: &str) -> Result<LimitsPage> {
-    let from = [OwnerRow::lookup_key(&after.to_owned()), vec![0]].concat();
-    let mut keys = Vec::new();
-    view.scan(&from, Some(&table_end(Table::Owner)), &mut |key, _| {
-        keys.push(OwnerRow::parse_key(key));
-        if keys.len() < PAGE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
-    let owners = keys.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let owners = OwnerRow::page(view, Some(&after.to_owned()), PAGE_MAX)?;
     let mut limits = Vec::new();
-    for owner in &owners {
-        if OwnerRow::get(view, owner)?.is_some_and(|row| row.bucket_limit.is_some())
+    for (owner, row) in &owners {
+        if row.bucket_limit.is_some()
             && let Ok(id) = owner.parse::<EntityId>()
             && LimitRow::get(view, &id)?.is_none()
             && let Some(account) = entity::get(view, id)?
@@ -100,8 +85,9 @@ fn list_owners(view: &View, after: &str) -> Result<LimitsPage> {
             limits.push(of_entity(view, &account)?);
         }
     }
-    let next =
-        owners.get(PAGE_MAX - 1).map_or_else(|| BUCKET_CURSOR.to_owned(), |owner| format!("{OWNER_CURSOR}{owner}"));
+    let next = owners
+        .get(PAGE_MAX - 1)
+        .map_or_else(|| BUCKET_CURSOR.to_owned(), |(owner, _)| format!("{OWNER_CURSOR}{owner}"));
     Ok(LimitsPage { limits, next: Some(next) })
 }
 

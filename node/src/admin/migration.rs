@@ -1,6 +1,5 @@
 //! Handlers that plan, start, list, prune and end migrations.
 
-use core::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ use cairn_state_machine::rows::migration::{
     Volume,
 };
 use cairn_state_machine::rows::takeover::{PruneRow, PruneState};
-use cairn_state_machine::{Operation, Outcome, Rejection, Row, Table};
+use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use http::Method;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -249,14 +248,10 @@ async fn apply(client: &Client, (id, name): (BucketId, String), change: Migratio
 }
 
 pub(super) async fn list(client: Client, _: Empty) -> Result<Vec<Migration>> {
-    let (view, mut rows) = (client.read().await?, Vec::new());
-    MigrationRow::scan(&view, &[Table::Migration as u8], |id, row| {
-        rows.push((id, row));
-        ControlFlow::Continue(())
-    })?;
+    let view = client.read().await?;
     let paused_jobs = PausedJobsRow::read(&view)?;
     let mut migrations = Vec::new();
-    for (id, row) in rows {
+    for (id, row) in MigrationRow::all(&view)? {
         let pruning = PruneRow::get(&view, &id)?;
         migrations.extend(
             BucketRow::get(&view, &id)?.map(|bucket| describe(bucket.name.as_str(), row, pruning, &paused_jobs)),

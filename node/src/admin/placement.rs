@@ -18,7 +18,7 @@ use cairn_metadata::query::{self, LocatedPlace};
 use cairn_placement::{Layout, Topology};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::object::ObjectRow;
-use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::profile::ProfileRow;
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::rows::topology::{DriveRow, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource};
@@ -105,7 +105,7 @@ fn locate(
                 extents.push(extent);
                 chunks.push(locations);
             }
-            let profile = profile(rows, attributes.profile)?;
+            let profile = ProfileRow::require(rows, &attributes.profile)?;
             object = Some(PlacedObject {
                 bucket: bucket.to_string(),
                 key: key.as_str().to_owned(),
@@ -127,10 +127,6 @@ fn version(rows: &impl RowSource, bucket: &BucketName, key: &ObjectKey, version:
     let found = query::version(rows, id, key, choice)?;
     let note = row.migration.map_or("", |_| " on the drives, but the bucket's migration may not have copied it yet");
     found.ok_or_else(|| not_found(format!("there is no {bucket}/{}{note}", key.as_str())))
-}
-
-fn profile(rows: &impl RowSource, id: ProfileId) -> Result<ProfileRow, RowError> {
-    ProfileRow::get(rows, &id)?.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&id)))
 }
 
 struct Locator<'a, R> {
@@ -155,8 +151,7 @@ impl<R: RowSource> Locator<'_, R> {
         let (stripe, locations) = match stripe {
             None => (None, Vec::new()),
             Some((stripe, within)) => {
-                let row = StripeRow::get(self.rows, &stripe)?;
-                let row = row.ok_or_else(|| RowError::missing::<StripeRow>(&StripeRow::key(&stripe)))?;
+                let row = StripeRow::require(self.rows, &stripe)?;
                 let positions = (0u8..).zip(&row.positions);
                 let locations = positions
                     .map(|(position, placed)| (placed.drive, ChunkName { stripe, position, write: placed.write }));
@@ -218,8 +213,7 @@ impl<R: RowSource> Locator<'_, R> {
     }
 
     fn drive(&self, drive: DriveId) -> Result<(String, DriveState, NodeId), RowError> {
-        let row = DriveRow::get(self.rows, &drive)?;
-        let row = row.ok_or_else(|| RowError::missing::<DriveRow>(&DriveRow::key(&drive)))?;
+        let row = DriveRow::require(self.rows, &drive)?;
         Ok((self.names.drive(drive), drive_state(row.state), row.node))
     }
 }

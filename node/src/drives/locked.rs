@@ -204,7 +204,7 @@ impl LockedDrives {
         let NodeDirs { dirs, mut unusable, mut blank } = NodeDirs::inspect(env, paths)?;
         let mut seen = BTreeSet::new();
         for dir in &dirs {
-            dir.require(cluster, None)?;
+            dir.require(cluster)?;
             if !seen.insert(dir.identity().drive) {
                 return Err(anyhow!("{} is a copy of another drive", dir.path().display()).into());
             }
@@ -382,7 +382,7 @@ pub async fn retry_while_locked<T>(open: impl Fn() -> Result<T, LockError>) -> a
 
 /// The node id of a standalone server: that of its drives, which must belong to this cluster, or a new one.
 fn standalone_node(env: &Environment, dirs: &[Arc<DriveDir>], cluster: ClusterId) -> Result<NodeId, DirError> {
-    dirs.iter().try_for_each(|dir| dir.require(cluster, None))?;
+    dirs.iter().try_for_each(|dir| dir.require(cluster))?;
     let known = dirs.iter().max_by_key(|dir| dir.identity().state == Formation::Formed);
     Ok(known.map_or_else(|| NodeId(env.entropy.next_u64().max(1)), |dir| dir.identity().node))
 }

@@ -100,7 +100,7 @@ impl MetadataDrives {
             let problem = |problem: &str| Slot { dir: None, problem: Some(with_remedy(problem, path)) };
             let slot = match opened {
                 Ok(dir) => {
-                    dir.require(owner.cluster, None)?;
+                    dir.require(owner.cluster)?;
                     if dir.identity().node != owner.node {
                         return Err(MetadataDriveError::OtherNode(path.clone()));
                     }

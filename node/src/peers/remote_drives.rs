@@ -104,16 +104,6 @@ impl RemoteDrives {
     }
 }
 
-fn update_addresses(pool: &Pool, members: &Members) {
-    for member in members.with_liveness(Liveness::Alive) {
-        if let Some(profile) = &member.info
-            && pool.address(member.node) != Some(profile.address)
-        {
-            pool.set_address(member.node, profile.address);
-        }
-    }
-}
-
 /// Feeds addresses from gossip to the pool. It does not use the metadata, because Raft needs the addresses first.
 pub async fn track_addresses(pool: Arc<Pool>, mut members: watch::Receiver<Arc<Members>>, stop: CancellationToken) {
     let mut previous: BTreeMap<NodeId, (Liveness, u64)> = BTreeMap::new();
@@ -121,15 +111,15 @@ pub async fn track_addresses(pool: Arc<Pool>, mut members: watch::Receiver<Arc<M
         let current = members.borrow_and_update().clone();
         for member in current.0.values() {
             let state = (member.liveness, member.generation);
+            let has_changed = previous.insert(member.node, state) != Some(state);
             // Setting the address also ends the reconnection backoff of a node that has returned.
-            if previous.insert(member.node, state) != Some(state)
-                && member.liveness == Liveness::Alive
+            if member.liveness == Liveness::Alive
                 && let Some(profile) = &member.info
+                && (has_changed || pool.address(member.node) != Some(profile.address))
             {
                 pool.set_address(member.node, profile.address);
             }
         }
-        update_addresses(&pool, &current);
         tokio::select! {
             biased;
             () = stop.cancelled() => return,

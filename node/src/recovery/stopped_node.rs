@@ -7,19 +7,17 @@ use std::sync::Arc;
 use cairn_core::{ClusterId, LogIndex};
 use cairn_jobs::error_chain;
 use cairn_journal::FileSystem;
-use cairn_storage_node::{
-    DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, MemberRecord, RESTORE_MARKER,
-};
+use cairn_storage_node::{DirError, DriveClass, DriveDir, DriveIdentity, Formation, MemberRecord, RESTORE_MARKER};
 
 use super::freed::Freed;
 use super::{RecoveryOptions, Refusal};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::join_token::SharedSecret;
-use crate::drives::generation;
 use crate::drives::locked::{LockedDrives, majority_node};
 use crate::drives::markers::log::LogMarker;
 use crate::drives::markers::unfinished_restore;
+use crate::drives::{generation, remembered};
 use crate::environment::Environment;
 use crate::metadata_store::MetadataStore;
 use crate::peers::recovery::{self as rpc, LogState};
@@ -59,11 +57,7 @@ impl StoppedNode {
         to_scan: &[PathBuf],
         replaces_metadata: bool,
     ) -> anyhow::Result<Self> {
-        let identity = |path: &Path| match DriveDir::inspect(&*env.files, path) {
-            Ok(DirState::Drive { identity, .. }) => Some(identity),
-            // Reported when the directory is opened.
-            _ => None,
-        };
+        let identity = |path: &Path| remembered::identity(&*env.files, path);
         let formed =
             |path: &Path| identity(path).filter(|it| it.state == Formation::Formed && it.class == DriveClass::Data);
         let mut own = options.dirs.clone();
@@ -97,7 +91,7 @@ impl StoppedNode {
             }
             match DriveDir::open(env.files.clone(), path) {
                 Ok(dir) => {
-                    dir.require(cluster, None)?;
+                    dir.require(cluster)?;
                     others.push(Arc::new(dir));
                 }
                 Err(error @ DirError::Locked(_)) => return Err(error.into()),

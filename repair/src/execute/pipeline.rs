@@ -123,8 +123,6 @@ fn record_progress(context: &RewriteContext, job: RepairJobKind, rewrite: &Rewri
             status.update(|progress| {
                 progress.reshapes_planned = progress.reshapes_planned.saturating_sub(rewrite.selections.len() as u64);
                 progress.stripes_reshaped += done.stripes;
-                progress.extents_reshaped += done.extents;
-                progress.bytes_reshaped += done.bytes;
             });
         }
         RepairJobKind::Compact => {
@@ -135,10 +133,7 @@ fn record_progress(context: &RewriteContext, job: RepairJobKind, rewrite: &Rewri
             });
         }
         // Only update the totals. A job that walks a bucket reports its own progress, in versions.
-        _ => status.update(|progress| {
-            progress.extents_recoded += done.extents;
-            progress.bytes_recoded += done.bytes;
-        }),
+        _ => status.update(|progress| progress.extents_recoded += done.extents),
     }
 }
 

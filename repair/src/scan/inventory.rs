@@ -44,8 +44,6 @@ pub(super) enum RangeContents {
     Lost,
     Differing {
         missing: BTreeSet<ChunkName>,
-        /// Number of chunks that are neither referenced nor garbage.
-        suspected: u64,
         /// The chunks that are neither referenced nor garbage, up to the capacity of a plan.
         orphans: Vec<ChunkName>,
         /// Unreferenced chunks that are quarantined, and therefore not among the orphans.
@@ -133,7 +131,7 @@ async fn compare(
         return Ok(RangeContents::Matching);
     }
     let mut missing: BTreeSet<ChunkName> = expected.into_iter().collect();
-    let (mut suspected, mut orphans, mut quarantine) = (0, Vec::new(), Quarantine::default());
+    let (mut orphans, mut quarantine) = (Vec::new(), Quarantine::default());
     let mut after = range.after;
     loop {
         let page = with_timeout(timeout, store, store.list(after, PAGE)).await?;
@@ -142,12 +140,10 @@ async fn compare(
             if !missing.remove(&stat.name)
                 && garbage.is_orphan_candidate(store.drive(), &stat.name)
                 && !quarantine.count(rows, stat.name.write, stat.stored_bytes)?
-            {
-                suspected += 1;
                 // Keep one more than fits, so that the plan is marked as truncated.
-                if orphans.len() <= PLAN_ORPHANS_MAX {
-                    orphans.push(stat.name);
-                }
+                && orphans.len() <= PLAN_ORPHANS_MAX
+            {
+                orphans.push(stat.name);
             }
         }
         if let Some(sink) = sink {
@@ -155,7 +151,7 @@ async fn compare(
         }
         after = page.last().map(|stat| stat.name);
         if page.len() < PAGE || range.until.is_some_and(|until| after > Some(until)) {
-            return Ok(RangeContents::Differing { missing, suspected, orphans, quarantine });
+            return Ok(RangeContents::Differing { missing, orphans, quarantine });
         }
     }
 }

@@ -50,7 +50,6 @@ fn formatted_drive_can_be_marked_formed_and_reopened() {
         assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Missing);
         let dir = DriveDir::format(files.clone(), &path, identity(1, 7)).unwrap();
         assert_eq!(dir.identity(), identity(1, 7));
-        dir.require(ClusterId(1), Some(DriveId(7))).unwrap();
         dir.mark_formed().unwrap();
         dir.mark_formed().unwrap();
         drop(dir);
@@ -143,17 +142,13 @@ fn lock_excludes_second_open() {
 }
 
 #[test]
-fn wrong_drive_or_cluster_is_rejected() {
+fn wrong_cluster_is_rejected() {
     over_both(|files, base| {
         let dir = DriveDir::format(files.clone(), &base.join("drive"), identity(1, 1)).unwrap();
-        dir.require(ClusterId(1), None).unwrap();
+        dir.require(ClusterId(1)).unwrap();
         assert!(matches!(
-            dir.require(ClusterId(2), Some(DriveId(1))),
+            dir.require(ClusterId(2)),
             Err(DirError::OtherCluster { found: ClusterId(1), expected: ClusterId(2), .. })
-        ));
-        assert!(matches!(
-            dir.require(ClusterId(1), Some(DriveId(9))),
-            Err(DirError::OtherDrive { found: DriveId(1), expected: DriveId(9), .. })
         ));
     });
 }
@@ -166,7 +161,8 @@ fn unknown_files_are_reported_and_preserved() {
         put_file(&*files, &path.join("notes"), b"mine");
         put_file(&*files, &path.join("drive.json.new"), b"left by a crash");
         let dir = DriveDir::open(files.clone(), &path).unwrap();
-        assert_eq!(dir.unknown(), ["notes"]);
+        let state = DriveDir::inspect(&*files, &path).unwrap();
+        assert!(matches!(state, DirState::Drive { unknown, .. } if unknown == ["notes"]));
         dir.mark_formed().unwrap();
         assert!(names(&*files, &path).contains(&"notes".to_owned()));
     });

@@ -20,7 +20,7 @@ use std::panic::catch_unwind;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::Mutex;
 use cairn_erasure::CodingPool;
 use cairn_md5::{BLOCK_BYTES, Block, Md5, advance, lanes};
 use tokio::sync::oneshot;
@@ -104,13 +104,13 @@ impl LaneScheduler {
     }
 
     pub fn register(&self) -> ScheduledStream {
-        lock(&self.shared).streams += 1;
+        self.shared.lock().streams += 1;
         ScheduledStream(self.clone())
     }
 
     fn start_worker_if_ready(&self) {
         {
-            let mut queue = lock(&self.shared);
+            let mut queue = self.shared.lock();
             // Exceed `workers` if the queued jobs alone would fill all lanes, because the running workers are then saturated.
             let should_start = (queue.running < queue.workers && queue.is_ready(&[])) || queue.jobs.len() >= lanes();
             if queue.jobs.is_empty() || !should_start {
@@ -134,7 +134,7 @@ impl ScheduledStream {
     /// start at once. Panics if the worker panicked.
     pub async fn update(&self, md5: Md5, bytes: Bytes, needed: CancellationToken) -> Md5 {
         let (reply, mut receiver) = oneshot::channel();
-        lock(&self.0.shared).jobs.push_back(HashRequest { md5, bytes, offset: 0, needed: needed.clone(), reply });
+        self.0.shared.lock().jobs.push_back(HashRequest { md5, bytes, offset: 0, needed: needed.clone(), reply });
         self.0.start_worker_if_ready();
         let result = tokio::select! {
             biased;
@@ -151,12 +151,8 @@ impl ScheduledStream {
 
 impl Drop for ScheduledStream {
     fn drop(&mut self) {
-        lock(&self.0.shared).streams -= 1;
+        self.0.shared.lock().streams -= 1;
     }
-}
-
-fn lock(shared: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
-    shared.lock()
 }
 
 /// Runs a worker, restarting it after a panic. This terminates because each panic removes at least one job.
@@ -169,7 +165,7 @@ fn hash_batches(shared: &Mutex<Queue>) {
     let mut lanes: Vec<HashRequest> = Vec::with_capacity(lanes());
     loop {
         {
-            let mut queue = lock(shared);
+            let mut queue = shared.lock();
             if !queue.is_ready(&lanes) {
                 lanes.drain(..).rev().for_each(|job| queue.jobs.push_front(job));
             }
@@ -223,7 +219,7 @@ mod tests {
     /// Waits for all workers to exit, which happens shortly after their last result.
     async fn wait_until_idle(scheduler: &LaneScheduler) {
         let ended = async {
-            while lock(&scheduler.shared).running > 0 {
+            while scheduler.shared.lock().running > 0 {
                 tokio::task::yield_now().await;
             }
         };
@@ -324,7 +320,7 @@ mod tests {
             streams.iter().map(|stream| stream.update(Md5::default(), bytes.clone(), CancellationToken::new()));
         let mut updates = Box::pin(futures::future::join_all(updates));
         assert!(futures::poll!(&mut updates).is_pending());
-        assert_eq!(lock(&scheduler.shared).running, 4);
+        assert_eq!(scheduler.shared.lock().running, 4);
         for md5 in updates.await {
             assert_eq!(md5.finish(), reference(&bytes));
         }
@@ -342,10 +338,10 @@ mod tests {
             tokio::spawn(async move { stream.update(Md5::default(), bytes, needed).await })
         };
         let waits = async |count| {
-            while lock(&scheduler.shared).jobs.len() < count {
+            while scheduler.shared.lock().jobs.len() < count {
                 tokio::task::yield_now().await;
             }
-            assert_eq!(lock(&scheduler.shared).running, 0, "no worker has started");
+            assert_eq!(scheduler.shared.lock().running, 0, "no worker has started");
         };
         let done = async |update: JoinHandle<Md5>| {
             assert_eq!(timeout(TIMEOUT, update).await.unwrap().unwrap().finish(), reference(&bytes));

@@ -81,11 +81,7 @@ impl StreamHasher {
     }
 }
 
-impl core::fmt::Debug for StreamHasher {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        write!(f, "StreamHasher({:?})", self.kind)
-    }
-}
+cairn_core::opaque_debug!(StreamHasher, kind);
 
 #[cfg(test)]
 mod tests {

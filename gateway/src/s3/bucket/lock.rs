@@ -6,11 +6,11 @@ use s3s::dto::{
     DefaultRetention as S3Retention, GetObjectLockConfigurationOutput, ObjectLockConfiguration, ObjectLockEnabled,
     ObjectLockRule, PutObjectLockConfigurationInput,
 };
-use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use s3s::{S3Error, S3Result, s3_error};
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
-use crate::protocol::error::GatewayError;
+use crate::protocol::error::{GatewayError, custom_error};
 use crate::s3::object::lock::{mode_to_s3, parse_mode};
 
 pub fn get(decision: &Decision) -> Result<GetObjectLockConfigurationOutput, GatewayError> {
@@ -69,7 +69,5 @@ pub fn from_s3(configuration: Option<ObjectLockConfiguration>) -> S3Result<Bucke
 
 fn invalid_period() -> S3Error {
     let message = "Default retention period must be at least one day and at most a hundred years.";
-    let mut error = S3Error::with_message(S3ErrorCode::Custom("InvalidRetentionPeriod".into()), message);
-    error.set_status_code(http::StatusCode::BAD_REQUEST);
-    error
+    custom_error(http::StatusCode::BAD_REQUEST, "InvalidRetentionPeriod", message.into())
 }

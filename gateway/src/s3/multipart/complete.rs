@@ -29,7 +29,7 @@ use cairn_state_machine::rows::upload::UploadRow;
 use cairn_state_machine::{Outcome, Rejection};
 use http::{HeaderMap, header};
 use s3s::dto::{
-    ChecksumType, CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedMultipartUpload, PartNumber,
+    ChecksumType, CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedMultipartUpload,
     ServerSideEncryption,
 };
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
@@ -41,7 +41,7 @@ use crate::http::url_encoding;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::names;
 use crate::s3::multipart::{checksum, no_such_upload, upload_ref};
-use crate::s3::object::{preconditions, replica};
+use crate::s3::object::{part, preconditions, replica};
 use crate::s3::sse::request::{CUSTOMER_KEY_HEADERS, customer_key, validate_repeated};
 use crate::s3::sse::response::customer_key_headers;
 
@@ -72,15 +72,8 @@ impl RequestedPart {
         if checksum.as_ref().is_some_and(|(_, text)| BASE64.decode(text).is_err()) {
             return Err(s3_error!(InvalidArgument, "The checksum of part {number} is not valid base64."));
         }
-        Ok(Self { number: parse_part_number(number)?, md5: tag.map(|tag| tag.md5), checksum })
+        Ok(Self { number: part::parse_number(number)?, md5: tag.map(|tag| tag.md5), checksum })
     }
-}
-
-fn parse_part_number(sent: PartNumber) -> S3Result<u16> {
-    let number = u16::try_from(sent).ok().filter(|number| (1..=PARTS_MAX).contains(number));
-    number.ok_or_else(|| {
-        s3_error!(InvalidArgument, "Part number must be an integer between 1 and {PARTS_MAX}, inclusive")
-    })
 }
 
 /// Parses the list of parts and checks its order.

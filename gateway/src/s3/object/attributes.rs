@@ -9,8 +9,9 @@ use s3s::dto::{
     CopyObjectInput, CreateMultipartUploadInput, ObjectLockLegalHoldStatus, ObjectLockMode, PutObjectInput,
     StorageClass, Timestamp,
 };
-use s3s::{S3Error, S3ErrorCode, s3_error};
+use s3s::{S3Error, s3_error};
 
+use crate::protocol::error::custom_error;
 use crate::protocol::tags::{self, Tags};
 use crate::s3::object::lock;
 
@@ -139,11 +140,8 @@ fn validate_redirect(location: Option<&str>) -> Result<(), S3Error> {
     if location.is_none_or(|to| ["/", "http://", "https://"].iter().any(|begin| to.starts_with(begin))) {
         return Ok(());
     }
-    let code = S3ErrorCode::Custom("InvalidRedirectLocation".into());
     let message = "The website redirect location must have a prefix of 'http://' or 'https://' or '/'.";
-    let mut error = S3Error::with_message(code, message);
-    error.set_status_code(http::StatusCode::BAD_REQUEST);
-    Err(error)
+    Err(custom_error(http::StatusCode::BAD_REQUEST, "InvalidRedirectLocation", message.into()))
 }
 
 fn bytes_of(pairs: &[(String, String)]) -> usize {

@@ -9,12 +9,12 @@ use s3s::dto::{
     GetObjectLegalHoldOutput, GetObjectRetentionOutput, ObjectLockLegalHold, ObjectLockLegalHoldStatus,
     ObjectLockRetention, ObjectLockRetentionMode, PutObjectLegalHoldInput, PutObjectRetentionInput, Timestamp,
 };
-use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use s3s::{S3Error, S3Result, s3_error};
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
 use crate::context::Context;
-use crate::protocol::error::{GatewayError, missing_lock_configuration, unexpected};
+use crate::protocol::error::{GatewayError, custom_error, missing_lock_configuration, unexpected};
 use crate::protocol::names;
 
 pub fn parse_mode(name: Option<&str>) -> S3Result<RetentionMode> {
@@ -110,9 +110,7 @@ pub fn get_legal_hold(decision: &Decision) -> Result<GetObjectLegalHoldOutput, G
 
 fn no_lock_error() -> S3Error {
     let message = "The specified object does not have a ObjectLock configuration";
-    let mut error = S3Error::with_message(S3ErrorCode::Custom("NoSuchObjectLockConfiguration".into()), message);
-    error.set_status_code(http::StatusCode::NOT_FOUND);
-    error
+    custom_error(http::StatusCode::NOT_FOUND, "NoSuchObjectLockConfiguration", message.into())
 }
 
 fn lock_of(decision: &Decision) -> Result<VersionLock, GatewayError> {

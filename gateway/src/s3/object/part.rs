@@ -6,9 +6,9 @@ use cairn_metadata::query;
 use cairn_objects::ObjectVersion;
 use cairn_objects::encryption::digests::DigestView;
 use cairn_state_machine::rows::object::Checksum;
-use s3s::{S3Error, S3ErrorCode, s3_error};
+use s3s::{S3Error, S3Result, s3_error};
 
-use crate::protocol::error::GatewayError;
+use crate::protocol::error::{GatewayError, custom_error};
 
 pub const PART_NUMBER_MAX: u16 = 10_000;
 
@@ -20,10 +20,10 @@ pub struct Part {
     pub parts_count: Option<u16>,
 }
 
-pub fn parse_number(sent: i32) -> Result<u16, GatewayError> {
+pub fn parse_number(sent: i32) -> S3Result<u16> {
     let number = u16::try_from(sent).ok().filter(|number| (1..=PART_NUMBER_MAX).contains(number));
     number.ok_or_else(|| {
-        s3_error!(InvalidArgument, "Part number must be an integer between 1 and {PART_NUMBER_MAX}, inclusive").into()
+        s3_error!(InvalidArgument, "Part number must be an integer between 1 and {PART_NUMBER_MAX}, inclusive")
     })
 }
 
@@ -50,8 +50,6 @@ pub fn range_conflict() -> GatewayError {
 }
 
 pub fn not_satisfiable() -> S3Error {
-    let code = S3ErrorCode::Custom("InvalidPartNumber".into());
-    let mut error = S3Error::with_message(code, "The requested partnumber is not satisfiable");
-    error.set_status_code(http::StatusCode::RANGE_NOT_SATISFIABLE);
-    error
+    let message = "The requested partnumber is not satisfiable";
+    custom_error(http::StatusCode::RANGE_NOT_SATISFIABLE, "InvalidPartNumber", message.into())
 }

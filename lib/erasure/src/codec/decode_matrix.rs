@@ -68,8 +68,8 @@ fn compute_row(geometry: Geometry, survivors: &[u8], wanted: u8) -> DecodeRow {
         survivors.iter().zip(weights).filter(|(_, weight)| *weight != 0).map(|(&at, w)| (at, field.log(w))).collect();
     // Adjacent survivors of equal weight need no multiplication between them.
     weighted.sort_by_key(|&(at, log)| (log, at));
-    // Horner form: each step multiplies by the quotient of its weight and the next one, because a*w + b*v + c*u is ((a * w/v + b)
-    // * v/u + c) * u.
+    // Horner form: each step multiplies by the quotient of its weight and the next one, because a*w + b*v + c*u is
+    // ((a * w/v + b) * v/u + c) * u.
     let following = weighted.iter().skip(1).map(|&(_, log)| log).chain([0]);
     let steps = weighted.iter().zip(following).map(|(&(at, log), next)| (at, field.quotient_log(log, next))).collect();
     DecodeRow { steps }

@@ -116,7 +116,7 @@ impl Recorder {
             }
             drop(writing);
         };
-        match shared.writer_mode() {
+        match shared.writer_mode {
             WriterMode::Task => write(),
             WriterMode::Thread => {
                 // Propagate a panic. Ignore any other error, which means that the runtime is shutting down.

@@ -5,7 +5,6 @@ use cairn_core::{BucketId, ObjectKey};
 use super::history::describe_settings;
 use super::{DriveMove, Location, NewContent, Operation, ProfileChange, VersionChoice};
 use crate::row::hex;
-use crate::rows::config::BucketConfig;
 use crate::rows::manifest::ManifestId;
 use crate::rows::upload::UploadId;
 
@@ -122,7 +121,7 @@ impl Operation {
             Self::SetVersioning { id, versioning } => for_bucket("SetVersioning", id, format!("to={versioning:?}")),
             Self::LockBucket { id, lock } => for_bucket("LockBucket", id, format!("{lock:?}")),
             Self::PutBucketConfig { id, config } => {
-                for_bucket("PutBucketConfig", id, format!("kind={}", config_kind(config)))
+                for_bucket("PutBucketConfig", id, format!("kind={:?}", config.kind()))
             }
             Self::PutReplicaMarker(id, marker, _) => {
                 for_bucket("PutReplicaMarker", id, format!("token={}", marker.token))
@@ -305,9 +304,4 @@ fn content_kind(content: &NewContent) -> &'static str {
         NewContent::Manifest(_) => "manifest",
         _ => "shared",
     }
-}
-
-/// Only the kind is shown, because a configuration can be long.
-fn config_kind(config: &BucketConfig) -> String {
-    format!("{:?}", config.kind())
 }

@@ -35,12 +35,6 @@ impl Row for PausedJobsRow {
     const TABLE: Table = Table::PausedJobs;
     type Key = ();
 
-    fn write_key(_: &(), _: &mut Vec<u8>) {}
-
-    fn read_key(bytes: &[u8]) -> Option<()> {
-        bytes.is_empty().then_some(())
-    }
-
     fn weight(&self) -> usize {
         96 + self.names.len() * (JOB_NAME_BYTES_MAX + 2)
     }
@@ -59,14 +53,6 @@ pub struct JobCursorRow {
 impl Row for JobCursorRow {
     const TABLE: Table = Table::JobCursor;
     type Key = String;
-
-    fn write_key(key: &String, out: &mut Vec<u8>) {
-        out.extend_from_slice(key.as_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<String> {
-        String::from_utf8(bytes.to_vec()).ok()
-    }
 
     fn weight(&self) -> usize {
         96 + self.cursor.len()

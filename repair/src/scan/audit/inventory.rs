@@ -16,7 +16,7 @@ use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
-use crate::scan::inventory::last_name;
+use crate::scan::inventory::{Range, last_name};
 use crate::scan::probe::is_dead;
 use crate::scan::quarantine::Quarantine;
 
@@ -58,13 +58,6 @@ pub(super) struct Comparer<'a> {
     quarantine: BTreeMap<DriveId, Quarantine>,
     missing: Vec<(DriveId, ChunkName)>,
     after: Option<StripeId>,
-}
-
-/// The names in `(after, until]`. `None` is unbounded.
-#[derive(Debug, Clone, Copy)]
-struct Range {
-    after: Option<ChunkName>,
-    until: Option<ChunkName>,
 }
 
 impl<'a> Comparer<'a> {
