@@ -355,8 +355,7 @@ endpoints! {
     GET_TRACE: GET "trace", trace::TraceRequest => OK trace::TracePage, SHORT, "cairn:GetTrace";
     /// Counts requests for two seconds, and lists the running ones. Callers without permission for this action see only their own requests.
     GET_CLIENTS: GET "usage/clients", clients::ClientsRequest => OK clients::Clients, SHORT, "cairn:GetTrace";
-    /// Returns a page of a scan of the used space in the buckets whose history the caller may list. Without permission for this
-    /// action, the names of other users are hidden.
+    /// Returns a page of a scan of the used space in the buckets whose history the caller may list. Without permission for this action, the names of other users are hidden.
     GET_SPACE: GET "usage/space", space::SpaceRequest => OK space::SpacePage, SHORT, "cairn:GetSpace";
     /// Returns the settings, drives, recent log lines and metrics of one node, without secrets and object names.
     GET_REPORT: GET "report", report::ReportRequest => OK report::ReportFiles, SHORT, "cairn:GetReport";
