@@ -84,7 +84,11 @@ impl Scan {
             Some(name) if self.scope.caller.principal.is_root() => {
                 self.rows(bucket::find(&self.scope.view, name)?.0, None, &from.1)?
             }
-            Some(name) => self.rows(self.scope.listable_bucket(name, &self.request.prefix)?.0, None, &from.1)?,
+            Some(name) => {
+                let (id, row) = self.scope.listable_bucket(name, &self.request.prefix)?;
+                self.scope.authorize_listing_uploads(&row, &self.request.prefix)?;
+                self.rows(id, None, &from.1)?
+            }
             None => self.buckets(from)?,
         };
         self.page.next = next.map(|(bucket, row)| format!("{}.{}", bucket.0, hex::encode(row)));
@@ -141,8 +145,9 @@ impl Scan {
     }
 
     fn may_list(&self, row: &BucketRow, is_deleted: bool) -> bool {
+        let listing = || self.scope.authorize_listing(row, "").and(self.scope.authorize_listing_uploads(row, ""));
         self.scope.caller.authorize_bucket(READ_HISTORY, row).is_ok()
-            && if is_deleted { self.is_account_root() } else { self.scope.authorize_listing(row, "").is_ok() }
+            && if is_deleted { self.is_account_root() } else { listing().is_ok() }
     }
 
     fn is_account_root(&self) -> bool {

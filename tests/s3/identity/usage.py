@@ -68,6 +68,10 @@ def test_tenants_see_only_their_own_space():
     monitor = new_user(allow("cairn:Get*"))
     assert du("", monitor) == du("--by user", monitor) == {}, "the cursor of any scan would disclose keys"
     assert run(f"du {bucket}", monitor).returncode == run(f"du {other}/secret/", monitor).returncode == 1
+    reader = allow(["cairn:ReadHistory", "s3:ListBucket"])
+    assert list(du(other, new_user(reader))) == ["secret/"]
+    restricted = new_user(reader, {**allow("s3:ListBucketMultipartUploads"), "Effect": "Deny"})
+    assert du("", restricted) == {} and run(f"du {other}", restricted).returncode == 1, "it would see the keys of uploads"
 
 
 def test_top_shows_a_download_that_began_earlier_only_to_its_user_and_operators():

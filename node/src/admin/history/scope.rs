@@ -168,11 +168,21 @@ impl Scope {
 
     /// As for a listing through an alias: `s3:ListBucket` must be allowed, and `s3:ListBucketVersions` must not be denied.
     pub fn authorize_listing(&self, row: &BucketRow, prefix: &str) -> Result<()> {
+        self.authorize_prefix(row, prefix, &[("s3:ListBucket", true), ("s3:ListBucketVersions", false)])
+    }
+
+    /// Refuses to show the keys of unfinished uploads if a policy denies listing them.
+    pub fn authorize_listing_uploads(&self, row: &BucketRow, prefix: &str) -> Result<()> {
+        self.authorize_prefix(row, prefix, &[("s3:ListBucketMultipartUploads", false)])
+    }
+
+    /// Each action comes with whether it must be allowed, or must merely not be denied.
+    fn authorize_prefix(&self, row: &BucketRow, prefix: &str, actions: &[(&str, bool)]) -> Result<()> {
         let principal = &self.caller.principal;
         let resource = &format!("{S3_ARN_PREFIX}{}", row.name);
         let mut context = self.caller.context.clone();
         context.add("s3:prefix", prefix);
-        for (action, needs_allow) in [("s3:ListBucket", true), ("s3:ListBucketVersions", false)] {
+        for (action, needs_allow) in actions.iter().copied() {
             let verdict =
                 cairn_gateway::explain(&self.view, principal, (action, resource), &context).map_err(unavailable)?;
             if verdict.is_explicit_deny() || (needs_allow && !verdict.allowed) {
