@@ -47,11 +47,7 @@ pub enum ClusterFileError {
         "{path} belongs to cluster {found}, but the drives belong to cluster {expected}. Restore the right file, or move this \
          one away to continue without the existing access keys"
     )]
-    OtherCluster {
-        path: PathBuf,
-        found: ClusterId,
-        expected: ClusterId,
-    },
+    OtherCluster { path: PathBuf, found: ClusterId, expected: ClusterId },
     #[error(
         "the configured cluster secret is not the one in {path}, with which this cluster was created: correct the setting, or \
          remove it"

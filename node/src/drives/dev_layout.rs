@@ -42,11 +42,7 @@ pub enum DevLayoutError {
         "{} of {total} drives are missing, but at most {tolerated} may be: {}. Restore them; nothing was changed",
         missing.len(), list(missing)
     )]
-    TooManyMissing {
-        missing: Vec<PathBuf>,
-        total: u16,
-        tolerated: usize,
-    },
+    TooManyMissing { missing: Vec<PathBuf>, total: u16, tolerated: usize },
     /// A cluster existed here, but all its drives are missing.
     #[error(
         "{credentials} exists, but all drives are missing: restore the drives, or remove that file to create a \

@@ -57,7 +57,7 @@ pub struct RootKeySources {
 #[derive(Debug)]
 pub struct RootKey {
     pub credentials: Credentials,
-    /// Set if the secret in the settings was ignored. The text is worded to follow the node's name.
+    /// Set if the key in the settings has not replaced all other root keys. The text is worded to follow the node's name.
     pub warning: Option<String>,
 }
 
@@ -90,7 +90,7 @@ async fn choose(
     env: &Environment,
     store: &MetadataStore,
     secret_cipher: SecretCipher,
-    RootKeySources { from_env, saved, is_joining, is_secret_unconfirmed }: RootKeySources,
+    RootKeySources { mut from_env, saved, is_joining, is_secret_unconfirmed }: RootKeySources,
 ) -> anyhow::Result<Option<RootKey>> {
     let client = store.node.client(SessionKind::Gateway).await?;
     let view = client.read().await?;
@@ -98,19 +98,17 @@ async fn choose(
     if known.is_empty() && is_secret_unconfirmed {
         return Ok(None);
     }
-    let from_env = match from_env {
-        Some(key) if !known.is_empty() && is_disabled(&view, &secret_cipher, &key)? => {
-            tracing::warn!(
-                access_key = key.access_key,
-                "ignoring CAIRN_ROOT_ACCESS_KEY: this root key was disabled or removed"
-            );
-            None
+    let (site, mut warning) = (Site::read(&view)?.filter(|site| site.pairing == Pairing::Paired), None);
+    if let Some(key) = from_env.as_ref().filter(|key| !known.is_empty() && !known.contains(key)) {
+        let effect = Effect::of(site, AccessKeyRow::get(&view, &key.access_key)?.as_ref());
+        warning = effect.warning(&key.access_key);
+        // Start anyway, because this site may be the only one that is left.
+        if effect == Effect::Ignored || is_disabled(&view, &secret_cipher, key)? {
+            tracing::warn!(access_key = key.access_key, "ignoring CAIRN_ROOT_ACCESS_KEY: this root key is outdated");
+            from_env = None;
         }
-        other => other,
-    };
-    let has_fixed_secret = from_env.as_ref().map_or(Ok(false), |key| has_fixed_secret(&view, &key.access_key))?;
+    }
     drop(view);
-    let mut warning = None;
     let credentials = match (from_env, known.first(), saved) {
         (Some(key), ..) | (None, _, Some(key)) if known.contains(&key) => key,
         // Do not let a joining node replace the root key: a mistake in its settings would lock out all clients.
@@ -118,16 +116,7 @@ async fn choose(
             "the configured root key is not a root key of the cluster that this node joins: give it the same key as the \
              other nodes, or none"
         ),
-        // Start anyway, because this site may be the only one that is left.
-        (Some(Credentials { ref access_key, .. }), Some(newest), _) if has_fixed_secret => {
-            tracing::warn!(access_key, "ignoring the configured root secret: a paired site needs a key with a new id");
-            warning = Some(format!(
-                "ignores its configured secret for the root key {access_key}, so any earlier secret of that key still works. \
-                 A site with a standby cannot change the secret of a key: restart the node with a new CAIRN_ROOT_ACCESS_KEY"
-            ));
-            known.iter().find(|key| key.access_key == *access_key).unwrap_or(newest).clone()
-        }
-        (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, known).await?,
+        (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, site, key, known).await?,
         (None, Some(key), _) => key.clone(),
         (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
     };
@@ -135,23 +124,53 @@ async fn choose(
     Ok(Some(RootKey { credentials, warning }))
 }
 
-/// Whether the id is that of a root key that a pair of sites shares, or has shared. The secret of such a key never changes,
-/// because the other site may have the old secret in its settings, and would put it back after a switch.
-fn has_fixed_secret(rows: &impl RowSource, id: &String) -> anyhow::Result<bool> {
-    Ok(is_paired(rows)? && AccessKeyRow::get(rows, id)?.is_some_and(|row| row.is_root() && row.is_site_key.is_none()))
+/// What a configured root key does if it is not in force yet. `docs/design/standby.md` has the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    ReplacesAll,
+    /// It is stored as a site key, and no other key changes.
+    SiteKeyOnly,
+    Ignored,
 }
 
-fn is_paired(rows: &impl RowSource) -> anyhow::Result<bool> {
-    Ok(Site::read(rows)?.is_some_and(|site| site.pairing == Pairing::Paired))
+impl Effect {
+    /// `paired` is the site, if it is paired. `existing` is the row with the key's id, even if that key was removed.
+    fn of(paired: Option<Site>, existing: Option<&AccessKeyRow>) -> Self {
+        match (paired, existing.filter(|row| row.is_root())) {
+            (None, _) => Self::ReplacesAll,
+            (Some(site), None) if site.is_primary() => Self::ReplacesAll,
+            // A standby cannot change the keys that it copies from the primary.
+            (Some(_), None) => Self::SiteKeyOnly,
+            (Some(_), Some(row)) if row.is_site_key.is_some() && row.active => Self::SiteKeyOnly,
+            // The settings of a node may be outdated, above all at the other site, and must not bring a revoked secret back.
+            (Some(_), Some(_)) => Self::Ignored,
+        }
+    }
+
+    /// The operator may have configured the key in order to revoke a stolen one, and must learn if that has not happened.
+    fn warning(self, id: &str) -> Option<String> {
+        let result = match self {
+            Self::ReplacesAll => return None,
+            Self::SiteKeyOnly => {
+                format!("has stored its configured root key {id} as a site key, and revoked no other key")
+            }
+            Self::Ignored => format!("ignores its configured root key {id}, which has another secret or was revoked"),
+        };
+        Some(format!(
+            "{result}. To replace all root keys of paired sites, start a node of the primary with a CAIRN_ROOT_ACCESS_KEY that was \
+             never used, and then give that key to all nodes"
+        ))
+    }
 }
 
-/// Makes `key` the only root key that this cluster secret can decrypt.
+/// Stores `key`, and removes the other `known` root keys unless its [`Effect`] is to set only a site key.
 async fn replace(
     env: &Environment,
     client: &Client,
     secret_cipher: &SecretCipher,
+    paired: Option<Site>,
     key: Credentials,
-    known: Vec<Credentials>,
+    mut known: Vec<Credentials>,
 ) -> anyhow::Result<Credentials> {
     // Refuse a user's access key before proposing anything. The proposal below would remove the old root keys even if the new one
     // were rejected.
@@ -159,50 +178,40 @@ async fn replace(
     if existing.as_ref().is_some_and(|row| !row.is_root()) {
         anyhow::bail!("{} is the access key of a user: configure another one as the root key", key.access_key);
     }
-    let is_site_key = existing.is_some_and(|row| row.is_site_key.is_some() && row.active);
-    if is_site_key || Site::write_refusal(&client.read_stale())?.is_some() {
-        return put_site_key(env, client, secret_cipher, key).await;
-    }
-    let site_key = Credentials::site_key(&client.read_stale(), secret_cipher)?;
-    let known = Vec::from_iter(known.into_iter().filter(|key| Some(key) != site_key.as_ref()));
-    if known.is_empty() {
-        tracing::warn!(access_key = key.access_key, "no root key can be decrypted with this cluster file: setting one");
-    } else {
-        let replaced: Vec<_> = known.iter().map(|key| &key.access_key).collect();
-        tracing::warn!(access_key = key.access_key, ?replaced, "the configured root key replaces all root keys");
-    }
     if client.read_only().is_some() {
         anyhow::bail!(
             "the root key cannot be set while the operation log is read-only: restore the missing drives, or start with \
              the original cluster.json and root key, or continue with --without"
         );
     }
-    let encrypted = secret_cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?;
-    let put = Operation::PutRootKey { id: key.access_key.clone(), encrypted_secret: ByteVec::from(encrypted) };
+    let id = key.access_key.clone();
+    if known.is_empty() {
+        tracing::warn!(access_key = id, "no root key can be decrypted with this cluster file: setting one");
+    }
+    // Keep the newest site key, without which the pair and its received history could not be administered.
+    let site_key = Credentials::site_key(&client.read_stale(), secret_cipher)?;
+    let replaces_all = Effect::of(paired, existing.as_ref()) == Effect::ReplacesAll;
+    known.retain(|other| replaces_all && Some(other) != site_key.as_ref());
+    if !known.is_empty() {
+        let replaced: Vec<_> = known.iter().map(|key| &key.access_key).collect();
+        tracing::warn!(access_key = id, ?replaced, "the configured root key replaces all root keys");
+    }
+    let encrypted_secret = ByteVec::from(secret_cipher.encrypt(&id, &key.secret_key, &*env.entropy)?);
+    let is_site_key = existing.is_some_and(|row| row.is_site_key.is_some());
+    let put = if is_site_key || paired.is_some_and(|site| !site.is_primary()) {
+        Operation::Standby(Box::new(StandbyChange::PutSiteKey(id, encrypted_secret)))
+    } else {
+        Operation::PutRootKey { id, encrypted_secret }
+    };
+    // A paired site retires the old keys instead of removing them, so that it still knows their ids and ignores them in settings.
+    let remove = if paired.is_some() { IdentityChange::RetireKey } else { IdentityChange::RemoveKey };
     let others = known.into_iter().filter(|other| other.access_key != key.access_key);
-    // In a pair of sites, retire the old keys instead of removing them. A retired key is ignored in a node's settings, so it
-    // cannot come back as a site key after the sites switch roles.
-    let remove = if is_paired(&client.read_stale())? { IdentityChange::RetireKey } else { IdentityChange::RemoveKey };
     let removals = others.map(|other| Operation::from(remove(other.access_key)));
     for outcome in client.propose(std::iter::once(put).chain(removals).collect()).await? {
         if let Outcome::Rejected(rejection) = outcome {
             anyhow::bail!("the root key cannot be replaced: {rejection}");
         }
     }
-    Ok(key)
-}
-
-/// Adds a site key, or changes its secret. A new root key at a standby becomes a site key, because the standby's other root keys
-/// are copies of the primary's. An operator can thus always regain control.
-async fn put_site_key(
-    env: &Environment,
-    client: &Client,
-    cipher: &SecretCipher,
-    key: Credentials,
-) -> anyhow::Result<Credentials> {
-    let encrypted = cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?;
-    let change = StandbyChange::PutSiteKey(key.access_key.clone(), encrypted.into());
-    crate::api_error::commit(client, vec![Operation::Standby(Box::new(change))]).await?;
     Ok(key)
 }
 

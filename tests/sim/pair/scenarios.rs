@@ -12,10 +12,11 @@ use cairn_journal::files::faulty::FaultPlan;
 use cairn_metadata::query::Moment;
 use cairn_objects::MasterKeys;
 use cairn_standby::protocol::{NO_REQUEST, PairKey, Request, Response, Update};
-use cairn_state_machine::Row;
+use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::row::{read_cbor, write_cbor};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::history::HistoryRow;
+use cairn_state_machine::{Outcome, Row};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -40,6 +41,10 @@ async fn ok(client: &Client, line: &str, headers: &[(&str, &str)], body: impl In
 
 async fn wait(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
+}
+
+async fn advises(client: &Client, text: &str) -> bool {
+    admin(client, "status", Value::Null).await.unwrap()["advice"].to_string().contains(text)
 }
 
 #[track_caller]
@@ -444,14 +449,14 @@ fn outdated_settings_do_not_bring_back_a_root_key_of_a_paired_site() {
         let site_key = site.key.clone();
         // The last two keys have the id of the key that `new_id` has replaced.
         let starts =
-            [(&new_secret, 403, true), (&new_id, 200, false), (&pair.root, 403, false), (&new_secret, 403, true)];
+            [(&new_secret, 403, true), (&new_id, 200, false), (&pair.root, 403, true), (&new_secret, 403, true)];
         for (key, expected, is_reported) in starts {
             site.cut_power().await;
             site.key = key.clone();
             site.start().await;
             assert_eq!(s3(&site.own(), "GET /first/a", &[], "").await.0, expected);
-            let status = admin(&Client { credentials: site_key.clone(), ..site.own() }, "status", Value::Null).await;
-            assert_eq!(status.unwrap()["advice"].to_string().contains("ignores its configured secret"), is_reported);
+            let client = Client { credentials: site_key.clone(), ..site.own() };
+            assert_eq!(advises(&client, "ignores its configured root key").await, is_reported);
         }
     });
 }
@@ -466,9 +471,54 @@ fn new_secret_for_a_site_key_changes_no_other_key() {
             site.key.secret_key.push('x');
             site.start().await;
             assert_eq!(get(&Client { credentials: old, ..site.own() }, "/").await, Err(403));
+            assert!(advises(&site.own(), "revoked no other key").await);
             pair.run(at, "settings", json!({})).await.unwrap();
             get(&pair.client(at), "/first/a").await.unwrap();
         }
+    });
+}
+
+#[test]
+fn new_root_key_at_a_standby_is_reported_as_revoking_nothing() {
+    story(async |pair| {
+        let site = &mut pair.sites[B];
+        site.cut_power().await;
+        site.key.access_key.push('X');
+        site.start().await;
+        assert!(advises(&site.own(), "start a node of the primary").await);
+    });
+}
+
+#[test]
+fn reset_with_the_id_of_a_site_key_revokes_the_shared_key_after_the_pairing() {
+    story(async |pair| {
+        pair.fail_over().await;
+        pair.run(B, "remove", json!({})).await.unwrap();
+        let site = &mut pair.sites[B];
+        site.cut_power().await;
+        site.key.secret_key.push('x');
+        site.start().await;
+        assert_eq!(get(&pair.client(B), "/").await, Err(403));
+        pair.run(B, "settings", json!({})).await.unwrap();
+    });
+}
+
+#[test]
+fn outdated_secret_of_a_removed_site_key_is_ignored() {
+    story(async |pair| {
+        pair.run(B, "promote", json!({})).await.unwrap();
+        let (client, outdated) = (pair.client(B), pair.sites[B].key.clone());
+        let site = &mut pair.sites[B];
+        site.cut_power().await;
+        site.key.secret_key.push('x');
+        site.start().await;
+        let remove = IdentityChange::RetireKey(outdated.access_key.clone());
+        assert_eq!(site.log().propose(vec![remove.into()]).await.unwrap(), [Outcome::Done]);
+        site.cut_power().await;
+        site.key = outdated;
+        site.start().await;
+        assert_eq!(get(&site.own(), "/").await, Err(403));
+        assert!(advises(&Client { credentials: client.credentials, ..site.own() }, "ignores its configured").await);
     });
 }
 
