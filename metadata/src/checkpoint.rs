@@ -267,6 +267,8 @@ impl Checkpointer {
         }
         let purge_up_to = plan.purge_up_to();
         store.write_checkpoint(&guard, &state, plan.purge_points).await?;
+        let durable = store.latest_checkpoint.runs().set().index();
+        assert!(purge_up_to.is_none_or(|it| it.index <= durable.0), "only entries that a checkpoint covers are purged");
         drop(guard);
         store.flushed.notify_one();
         self.purge(purge_up_to).await;

@@ -168,9 +168,15 @@ impl StripePlacer {
             let (ring, usable) = layout.targets(profile, requested, self.topology.usable(&layout), impaired);
             let geometry = fit_geometry(requested, usable.count())
                 .map_err(|few| if full.is_empty() { few } else { PlaceError::Full })?;
+            assert!(geometry.tolerance() >= requested.tolerance(), "a narrower stripe survives as many losses");
             self.last_geometry.lock().insert(profile, geometry);
             match self.write_stripe((profile, geometry), block_size, pending, &ring, &usable).await {
-                Ok(placed) => return Ok(placed),
+                Ok(placed) => {
+                    let is_allowed = |it| layout.is_active(it) && !failed.contains(&it) && !full.contains(&it);
+                    let are_allowed = placed.chunks().map(|(drive, _)| drive).all(is_allowed);
+                    assert!(are_allowed, "a stripe uses only active drives that have not refused it");
+                    return Ok(placed);
+                }
                 Err(error) => {
                     let WriteStripeError::TooFewDrives { faults, .. } = &error;
                     if !error.is_full() {
@@ -237,6 +243,7 @@ impl StripePlacer {
         let is_usable = |drive: DriveId| usable.contains(drive);
         let targets = Targets { ring, usable: &is_usable };
         let written = self.writer.write(&encoded, targets, &mut || ticket.next_id()).await?;
+        assert_eq!(encoded.extents.len(), pending.len(), "a stripe holds every extent that it was written for");
         let extents = encoded.extents.into_iter().zip(pending.iter().map(|extent| extent.frames.clone())).collect();
         Ok(UncommittedStripe { ticket, places: written.places, extents, profile })
     }
@@ -271,6 +278,7 @@ impl StripePlacer {
         for _ in 0..ATTEMPTS_MAX {
             for (stripe, make_operation) in stripes.iter_mut().zip(&mut proposal) {
                 self.move_off_inactive_drives(stripe).await?;
+                stripe.assert_committable();
                 // Rebuild the `CreateStripe` operation, because chunks of the stripe may have moved to other drives.
                 *make_operation = stripe.make_operation();
             }
@@ -372,6 +380,15 @@ impl UncommittedStripe {
             place: NewPlace::Stripe { stripe, offset: extent.offset },
             frames: frames.clone(),
         })
+    }
+
+    fn assert_committable(&self) {
+        let StripePlacement { shape, positions, .. } = &self.places;
+        let drives: BTreeSet<DriveId> = positions.iter().map(|place| place.drive).collect();
+        assert_eq!(drives.len(), shape.geometry.positions(), "every position of a stripe is on a drive of its own");
+        let first = self.ticket.id();
+        let is_protected = |write: WriteId| write.session == first.session && write.counter >= first.counter;
+        assert!(positions.iter().all(|it| is_protected(it.write)), "a stripe's ticket protects all its chunks");
     }
 
     fn make_operation(&self) -> Operation {

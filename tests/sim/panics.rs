@@ -10,6 +10,7 @@ thread_local! {
 
 pub fn start_recording() {
     static HOOKED: Once = Once::new();
+    cairn_core::checks::enable_expensive();
     HOOKED.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {

@@ -17,6 +17,7 @@
 //! - [`idle`]: slower polling on an idle standalone server
 //! - [`lock`]: locks that stay usable after a panic
 //! - [`task`]: what happens when a long-lived task panics
+//! - [`checks`]: the switch for expensive assertions
 //! - [`latency`]: latency histograms
 //! - [`request`], [`spans`]: what a request carries through the layers; the timed steps of a traced request
 //! - `buffers`: a pool of large buffers
@@ -27,6 +28,7 @@ pub mod admission;
 pub mod backoff;
 mod buffers;
 pub mod capacity;
+pub mod checks;
 pub mod chunk;
 pub mod chunk_store;
 mod cipher;

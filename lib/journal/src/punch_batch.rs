@@ -157,5 +157,8 @@ fn batch_from_footer(
         Some(group) => first = group,
         None => {}
     }
-    Ok((first < last).then(|| PunchBatch { locations: listed[first..=last].iter().map(place_of).collect() }))
+    let locations: Vec<_> = listed[first..=last].iter().map(place_of).collect();
+    assert!(locations.contains(&location), "a batch contains the record that it was found for");
+    assert!(locations.iter().all(|it| candidates.contains_key(it)), "a hole covers only records that may be deleted");
+    Ok((first < last).then_some(PunchBatch { locations }))
 }

@@ -21,6 +21,7 @@ mod index_file;
 mod lifecycle;
 mod punch_batches;
 mod shared_blocks;
+mod threads;
 mod versions;
 
 pub(crate) const OWNER: OwnerKind = OwnerKind(*b"test\0\0\0\0");
@@ -34,6 +35,7 @@ pub(crate) fn disk(seed: u64) -> FaultyFs {
 }
 
 pub(crate) fn options(seed: u64, segment_bytes: u64) -> Options {
+    cairn_core::checks::enable_expensive();
     let clock = ManualClock::at(WallTime(1_000));
     Options { segment_bytes, open_files_max: 3, ..Options::new(OWNER, clock, SeededEntropy::new(seed)) }
 }

@@ -24,8 +24,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::Clock;
 use cairn_core::fault::Fault;
+use cairn_core::{Clock, checks};
 
 use crate::error::JournalError;
 use crate::files::{Allocation, File, is_full};
@@ -199,6 +199,11 @@ impl Writer {
         &*self.options.clock
     }
 
+    /// Whether the record is in a group that has been synced.
+    pub fn is_durable(&self, location: RecordLocation) -> bool {
+        DurableEnd { segment: location.segment, offset: location.end() } <= self.durable
+    }
+
     /// Writes and syncs one group of at least one record from the front of the queue, and returns the locations. If the
     /// allocation, the write or the sync fails, these records have left the queue and may or may not be stored. Other errors
     /// leave the queue unchanged.
@@ -266,10 +271,17 @@ impl Writer {
         while let Some(&ordinal) = self.punched.first() {
             self.sync_punches(ordinal)?;
         }
-        if let Some(index) = &mut self.index {
-            index.settle(&index.unsettled());
-        }
+        self.settle(&self.index.as_ref().map_or_else(Vec::new, IndexFile::unsettled));
         Ok(())
+    }
+
+    /// See [`IndexFile::settle`].
+    fn settle(&mut self, ordinals: &[u32]) {
+        let is_synced = |ordinal: &u32| !self.punched.contains(ordinal);
+        assert!(ordinals.iter().all(is_synced), "punches are synced before the index file records them");
+        if let Some(index) = &mut self.index {
+            index.settle(ordinals);
+        }
     }
 
     fn sync_punches(&mut self, ordinal: u32) -> Result<(), JournalError> {
@@ -293,9 +305,8 @@ impl Writer {
     fn list_as_changed(&mut self, ordinal: u32) -> Result<(), JournalError> {
         let oldest = self.index.as_ref().map_or_else(Vec::new, |index| index.to_settle_before(ordinal));
         oldest.iter().try_for_each(|&old| self.sync_punches(old))?;
-        let Some(index) = &mut self.index else { return Ok(()) };
-        index.settle(&oldest);
-        index.list_as_changed(ordinal)
+        self.settle(&oldest);
+        self.index.as_mut().map_or(Ok(()), |index| index.list_as_changed(ordinal))
     }
 
     /// See [`crate::Journal::inspect_at_next_start`].
@@ -360,6 +371,8 @@ impl Writer {
             found => found?,
         };
         let (ordinal, blocks) = (segment.key.ordinal, batch.blocks());
+        assert!(segment.counts().sealed, "a batch is punched only in a sealed segment");
+        assert!(batch.locations().iter().all(|it| !is_small(it.length)), "a batch has no record that shares a block");
         let length = blocks.end - blocks.start;
         self.list_as_changed(ordinal)?;
         self.punched.insert(ordinal);
@@ -510,7 +523,7 @@ impl Writer {
             Group { offset: active.end, first_sequence: self.next_sequence, durable: self.durable, clean, entries };
         parts[0] = Bytes::from(group.encode(&key));
         assert_eq!(group.end(), end, "a group ends where its last record's last block does");
-        assert!(end <= active.length(), "the group fits in its segment");
+        self.assert_writable(&group, &parts);
         let large = group.entries.iter().filter(|entry| !is_small(entry.length));
         self.allocate_extents(large.flat_map(|entry| [entry.offset, entry.end()]).chain([end]))?;
         let active = self.active.as_mut().expect("the segment is still active");
@@ -549,6 +562,25 @@ impl Writer {
         Ok(locations)
     }
 
+    /// Asserts the conditions for writing a group, whose encoded form is `parts`.
+    fn assert_writable(&self, group: &Group, parts: &[Bytes]) {
+        let active = self.active.as_ref().expect("the segment is still active");
+        let (key, end) = (active.segment.key, group.end());
+        assert!(self.poisoned.is_none(), "nothing is written after a failed write or sync");
+        assert!(end <= active.length(), "the group fits in its segment");
+        let is_first = group.offset == BLOCK_BYTES && self.durable.segment < key.ordinal;
+        let is_next = self.durable == DurableEnd { segment: key.ordinal, offset: group.offset };
+        assert!(is_first || is_next, "a group starts a new segment, or starts at the durable end");
+        let bytes: usize = parts.iter().map(Bytes::len).sum();
+        assert_eq!(group.offset + bytes as u64, end, "the data of a group is as long as its header says");
+        let is_synced = self.punched.is_empty() && self.removed.is_empty();
+        assert!(!group.clean || is_synced, "all deletes are synced before the clean shutdown marker");
+        if checks::is_expensive_enabled() {
+            let decoded = Group::decode(&parts[0], key.ordinal, group.offset, active.length());
+            assert_eq!(decoded, Decoded::Valid((key, group.clone())), "recovery can decode every group header");
+        }
+    }
+
     /// Where segments are not preallocated, allocates the space for the next write, as one filesystem extent up to each offset in
     /// `ends`. Running out of space here, unlike in the write, does not poison the journal. Separate extents also let btrfs free
     /// a record's space when it is punched.
@@ -581,6 +613,7 @@ impl Writer {
     }
 
     fn create_segment(&mut self, segment_bytes: u64) -> Result<(), JournalError> {
+        assert!(self.active.is_none(), "a segment is sealed before the next one is created");
         let ordinal = self.next_ordinal;
         self.next_ordinal = ordinal.checked_add(1).expect("segment ordinals do not overflow");
         let path = self.segments.path(ordinal);
@@ -647,6 +680,9 @@ impl Writer {
         )?;
         let Some(active) = self.active.take() else { return Ok(()) };
         let key = active.segment.key;
+        // The count can be lower than the list, because a record that is found damaged stays listed.
+        let listed = active.entries.iter().filter(|entry| entry.kind == EntryKind::Record).count() as u64;
+        assert!(active.segment.counts().live_records <= listed, "the footer lists every live record");
         // Sync punches first. If the footer survived a crash and they did not, it would list an existing record as
         // deleted.
         if self.punched.remove(&key.ordinal)
@@ -664,7 +700,7 @@ impl Writer {
             counts.end = length;
             counts.sealed = true;
         });
-        if active.entries.iter().all(|entry| entry.kind != EntryKind::Record) {
+        if listed == 0 {
             self.remove_segments(&[key.ordinal])?;
         } else if let Some(index) = &mut self.index
             && !active.in_doubt

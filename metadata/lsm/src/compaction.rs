@@ -56,6 +56,7 @@ impl LsmStore {
                     return Ok(false);
                 }
                 shared.commit(directories, |draft| {
+                    draft.assert_extends(&tree);
                     draft.merges.retain(|other| other.oldest > merge.newest || other.newest < merge.oldest);
                     draft.merges.insert(draft.merges.partition_point(|other| other.oldest > merge.newest), *merge);
                     draft.replace(changed);
@@ -66,7 +67,10 @@ impl LsmStore {
                 let step = purge::step(shared, &tree, purge, directories)?;
                 let has_changed = step.changed.is_some();
                 if let Some(level) = step.changed {
-                    shared.commit(directories, |draft| draft.replace(vec![level]))?;
+                    shared.commit(directories, |draft| {
+                        draft.assert_extends(&tree);
+                        draft.replace(vec![level]);
+                    })?;
                 }
                 shared.purges.lock().advance(purge, step.next);
                 Ok(has_changed)

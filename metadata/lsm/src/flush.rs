@@ -94,6 +94,7 @@ fn write_runs(
     let applied = frozen.memtable.stats().digest;
     let mut writer = RunWriter::new(shared, directories, older.index(), frozen.index);
     let mut runs = Vec::new();
+    let mut added = 0;
     let mut found = EntryDigest::default();
     let mut page: Vec<Version> = Vec::with_capacity(VERSIONS_PER_PAGE);
     let mut last: Option<Version> = None;
@@ -116,6 +117,7 @@ fn write_runs(
                     runs.extend(writer.finish()?);
                 }
                 writer.add(&version.key, version.value.as_ref())?;
+                added += 1;
             }
             last = Some(version);
         }
@@ -128,5 +130,7 @@ fn write_runs(
         return Err(LsmError::MemtableCorrupt { applied, found });
     }
     runs.extend(writer.finish()?);
+    let written: u64 = runs.iter().map(|part| part.run.name().entries).sum();
+    assert_eq!(written, added, "the new level has every row that the flush kept");
     Ok(runs)
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::LogIndex;
+use cairn_core::{LogIndex, checks};
 
 use crate::error::LsmError;
 use crate::level::{Level, LevelRun};
@@ -65,13 +65,30 @@ fn describe(draft: &Draft, manifest: Option<&Manifest>) -> RunSet {
 
 /// Turns `draft` into the tree that follows `old`. If a new manifest is needed, writes it durably first.
 pub(crate) fn complete(shared: &Shared, old: &Tree, draft: Draft, directories: &[PathBuf]) -> Result<Tree, LsmError> {
+    // `resolve` would reject a checkpoint that violates one of the first two conditions.
+    assert!(draft.levels.len() <= LEVELS_MAX, "the number of levels is within its limit");
+    let ids = std::iter::once(draft.index).chain(draft.levels.iter().map(|level| level.id));
+    assert!(ids.is_sorted_by(|newer, older| newer > older), "levels are newest first, and begin before the index");
+    assert!(draft.levels.iter().all(|level| !level.runs.is_empty()), "no level is empty");
     let mut manifest = old.manifest.clone().filter(|_| !draft.levels.is_empty());
     let mut set = describe(&draft, manifest.as_deref());
     if set.encode().len() > shared.options.sizes.run_set_bytes && !draft.levels.is_empty() {
         manifest = Some(Arc::new(write(shared, &draft, directories)?));
         set = describe(&draft, manifest.as_deref());
     }
+    if checks::is_expensive_enabled() {
+        assert!(is_described(&draft, &set, manifest.as_deref()), "a run set and its manifest describe their tree");
+    }
     Ok(Tree { levels: draft.levels, manifest, set })
+}
+
+/// Whether opening `set` would find exactly the runs of `draft`, each in its place.
+fn is_described(draft: &Draft, set: &RunSet, manifest: Option<&Manifest>) -> bool {
+    let mut places = manifest.map(|manifest| manifest.places.clone()).unwrap_or_default();
+    let has_removed = set.removed.iter().all(|id| places.remove(id).is_some());
+    places.extend(set.changed.iter().map(|it| (it.run.id, (it.level, Bytes::copy_from_slice(&it.first)))));
+    let expected = parts(draft).map(|(level, part)| (part.run.name().id, (level, part.first.clone())));
+    has_removed && places == expected.collect::<BTreeMap<_, _>>()
 }
 
 fn write(shared: &Shared, draft: &Draft, directories: &[PathBuf]) -> Result<Manifest, LsmError> {

@@ -42,6 +42,7 @@ impl LsmStore {
     /// of the latest durable checkpoint, which a restart would open. Other files are left alone.
     pub fn remove_obsolete_runs(&self, acknowledged: &PinnedRuns, directories: &[PathBuf]) -> RemovedRuns {
         let current = self.shared.tree();
+        assert!(acknowledged.0.index() <= current.index(), "the latest checkpoint is not ahead of the tree");
         let named: BTreeSet<RunId> = current.runs().chain(acknowledged.0.runs()).map(|run| run.name().id).collect();
         let mut result = RemovedRuns::default();
         for directory in directories {

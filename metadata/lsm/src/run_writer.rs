@@ -91,6 +91,8 @@ impl<'a> RunWriter<'a> {
         let mut read_back = builder.finish()?;
         read_back.step(u64::MAX)?;
         let (name, copies) = read_back.into_parts();
+        let is_pending = self.shared.pending_runs.lock().contains(&name.id);
+        assert!(is_pending, "a new run is protected from removal until it is in use");
         let run = Run::verified(&self.shared.context, name, copies);
         // The run is now registered as in use, which keeps its files from being removed, so it need not stay pending.
         drop(pending);

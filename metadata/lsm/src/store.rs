@@ -128,8 +128,11 @@ impl Shared {
         let old = self.tree();
         let mut draft = old.draft();
         change(&mut draft);
+        assert!(draft.index >= old.index(), "the index of the tree never moves back");
         let tree = Arc::new(manifest::complete(self, &old, draft, directories)?);
-        self.publish(|Published { sources, .. }| {
+        self.publish(|Published { index, sources }| {
+            assert!(Arc::ptr_eq(&sources.tree, &old), "a tree replaces the one from which it was derived");
+            assert!(tree.index() <= *index, "the runs contain only applied log indexes");
             let frozen = sources.frozen.clone().filter(|frozen| frozen.index > tree.index());
             Sources { frozen, tree, ..Sources::clone(sources) }
         });

@@ -64,6 +64,13 @@ pub(crate) fn may_contain(levels: &[Arc<Level>], key: &[u8]) -> bool {
 }
 
 impl Draft {
+    /// Asserts that the draft still has the levels that a compaction has read. A flush may have added newer ones.
+    pub fn assert_extends(&self, read: &Tree) {
+        let mut levels = self.levels.iter().rev();
+        let is_kept = |level| levels.next().is_some_and(|current| Arc::ptr_eq(current, level));
+        assert!(read.levels.iter().rev().all(is_kept), "the inputs of a compaction do not change during a step");
+    }
+
     /// Replaces the levels with the same ids, and forgets empty levels and finished merges.
     pub fn replace(&mut self, changed: Vec<Arc<Level>>) {
         for level in changed {

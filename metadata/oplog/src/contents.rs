@@ -50,6 +50,8 @@ impl Contents {
             RecordHead::Checkpoint { payload } => self.checkpoint = Some(payload.0.clone()),
             RecordHead::Purge { up_to_index, payload } => self.purge(*up_to_index, payload.0.clone()),
         }
+        let ends_at_next = self.last_index().is_none_or(|last| Some(last + 1) == self.next_index);
+        assert!(ends_at_next, "the next index follows the last live entry");
         Ok(())
     }
 
@@ -131,6 +133,12 @@ impl Contents {
         }
         let (_, span) = self.spans.range(..=index).next_back()?;
         (index - span.first_index < span.count).then_some(*span)
+    }
+
+    /// Whether the live entries have no gap, and their groups are in order. Scans all of them.
+    pub fn is_consecutive(&self) -> bool {
+        let mut pairs = self.spans.values().zip(self.spans.values().skip(1));
+        pairs.all(|(span, next)| span.first_index + span.count == next.first_index && span.group <= next.group)
     }
 
     /// The first group that contains a live entry.

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::{DriveId, EpochId, MonotonicTime};
+use cairn_core::{DriveId, EpochId, MonotonicTime, checks};
 use cairn_journal::{Append, JournalError, RecordLocation};
 
 use crate::cache::EntryCache;
@@ -405,12 +405,20 @@ impl Pipeline {
         self.counters.records += heads.len() as u64;
         let acknowledged = self.tracker.acknowledged();
         let epoch = self.epoch.id;
+        assert!(!self.paused, "no group is formed during an epoch change");
+        assert!(self.floor <= acknowledged.next(), "the floor passes only acknowledged groups");
+        assert!(self.is_live_from(self.floor), "the floor passes no group with a live entry");
         let head = GroupHead { epoch, number, acknowledged, floor: self.floor, records: heads };
         let lowest_index = requests.iter().filter_map(|request| request.lowest_index).min();
         let (body, callbacks): (Vec<Vec<Bytes>>, Vec<Callback>) =
             requests.into_iter().map(|request| (request.body, request.callback)).unzip();
         let name = StoredName::Group(head.name()).encode();
-        let append = Append::new(name, head.encode(), coalesce(body.into_iter().flatten().collect()));
+        let (encoded, body) = (head.encode(), coalesce(body.into_iter().flatten().collect()));
+        if checks::is_expensive_enabled() {
+            assert_eq!(GroupHead::decode(&encoded).as_ref(), Ok(&head), "recovery can decode every group header");
+            assert!(head.verify(&body.concat()), "a group's body matches the hashes in its header");
+        }
+        let append = Append::new(name, encoded, body);
         self.last_formed = number;
         self.in_flight.push_back(InFlightGroup {
             number,
@@ -430,6 +438,11 @@ impl Pipeline {
             }
             Err(too_few) => self.stop(too_few, effects),
         }
+    }
+
+    /// Whether all live entries are in this group or in later ones.
+    fn is_live_from(&self, floor: GroupNumber) -> bool {
+        self.contents.first_group().is_none_or(|first| first >= floor)
     }
 
     fn take_requests(&mut self) -> Vec<Queued> {
@@ -550,6 +563,10 @@ impl Pipeline {
         let acknowledged = self.tracker.acknowledged();
         while self.in_flight.front().is_some_and(|oldest| oldest.number <= acknowledged) {
             let group = self.in_flight.pop_front().expect("the queue is not empty");
+            let holders = self.stored[&group.number].locations.iter().map(|(drive, _)| *drive);
+            let members: DriveMask = holders.filter(|&drive| self.epoch.quorum.contains(self.drives[drive])).collect();
+            assert!(members.len() >= self.epoch.quorum.copies_len(), "r members have synced an acknowledged group");
+            assert!(group.floor >= self.floor_acknowledged, "the floor never moves back");
             self.floor_acknowledged = group.floor;
             effects.progressed = true;
             if !self.failed.is_empty() && self.is_under_replicated(group.number) {
@@ -596,6 +613,12 @@ impl Pipeline {
     pub fn reclaim(&mut self) -> Vec<Reclaim> {
         let floor = self.floor_acknowledged;
         self.stored = self.stored.split_off(&floor);
+        assert!(self.is_live_from(floor), "no group with a live entry is reclaimed");
+        if checks::is_expensive_enabled() {
+            let mut retained = (floor.0..=self.tracker.acknowledged().0).map(GroupNumber);
+            assert!(retained.all(|it| self.stored.contains_key(&it)), "every group from the floor on stays known");
+            assert!(self.contents.is_consecutive(), "the live entries are consecutive, in the order of their groups");
+        }
         if self.under_replicated > 0 {
             self.count_under_replicated();
         }

@@ -68,8 +68,9 @@ fn lookup(shared: &Shared, index: u64, end: u64) -> Result<Found, OpLogError> {
     if !cached.is_empty() {
         return Ok(Found::Cached(cached));
     }
-    // Entries that are not yet durable are always cached, so this one is on disk.
-    pipeline.locate(index).map(Found::Stored).ok_or(OpLogError::NotFound { index })
+    let located = pipeline.locate(index).ok_or(OpLogError::NotFound { index })?;
+    assert!(located.name.number <= pipeline.tracker.acknowledged(), "an entry stays cached until it is durable");
+    Ok(Found::Stored(located))
 }
 
 fn extract_entries(group: &StoredGroup, located: &EntryLocation, index: u64, end: u64) -> Vec<Bytes> {

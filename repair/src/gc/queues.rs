@@ -103,7 +103,8 @@ impl GarbageQueues {
     }
 
     pub fn scan(&mut self, rows: &impl RowSource, from: &[u8], first: DriveId) -> Result<(), RowError> {
-        let end = first_key(cairn_state_machine::due_until(rows)?);
+        let until = cairn_state_machine::due_until(rows)?;
+        let end = first_key(until);
         let mut sharing: BTreeMap<_, _> =
             self.0.iter_mut().filter(|(_, queue)| queue.has_more && *queue.cursor >= *from).collect();
         let (mut scanned, mut stopped) = (0, None);
@@ -118,7 +119,9 @@ impl GarbageQueues {
             scanned += 1;
             if let Some(queue) = sharing.get_mut(&row.drive).filter(|queue| *key >= *queue.cursor) {
                 if queue.waiting.len() < QUEUE_CHUNKS_MAX {
-                    queue.waiting.push((GarbageRow::parse_key(key)?, row.bytes));
+                    let garbage = GarbageRow::parse_key(key)?;
+                    assert!(garbage.index < until, "only garbage that is due is queued");
+                    queue.waiting.push((garbage, row.bytes));
                     queue.cursor = [key, &[0]].concat();
                 } else {
                     sharing.remove(&row.drive);
@@ -139,6 +142,7 @@ impl GarbageQueues {
         let ready = self.0.iter_mut().filter(|(_, queue)| !queue.is_busy && !queue.needs_scan());
         let ready = ready.filter(|(_, queue)| !queue.waiting.is_empty());
         let (drive, queue) = ready.min_by_key(|(_, queue)| queue.waiting[0].0)?;
+        assert!(queue.waiting.is_sorted_by_key(|(key, _)| key.index), "garbage is collected oldest first");
         queue.is_busy = true;
         Some((*drive, queue.waiting.drain(..queue.waiting.len().min(BATCH_CHUNKS)).collect()))
     }

@@ -104,6 +104,7 @@ impl GcWorker {
         let (started, mut is_working) = (Instant::now(), true);
         while is_working && !left.is_empty() && started.elapsed() < self.config.drive_timeout {
             let chunk = left[0].0.chunk;
+            assert!(left.iter().all(|(key, _)| key.index < until), "only garbage that is still due is deleted");
             match self.delete(drive, chunk, &left[1..]).await {
                 Ok(others) => {
                     deleted.extend(left.extract_if(.., |(key, _)| key.chunk == chunk || others.contains(&key.chunk)));
@@ -115,6 +116,7 @@ impl GcWorker {
                 }
             }
         }
+        assert_eq!(deleted.len() + left.len(), batch.len(), "each garbage row is either removed or kept for a retry");
         if !deleted.is_empty() {
             let garbage: Vec<GarbageKey> = deleted.iter().map(|(key, _)| *key).collect();
             let outcome = self.deps.client.propose(vec![Operation::GarbageCollected { garbage }]).await?.pop();

@@ -1,4 +1,6 @@
-//! Selects third-party features for tests, and makes criterion an optional dev-dependency. See the README.
+//! Selects third-party features for tests, makes criterion an optional dev-dependency, and runs stress tests. See the README.
+
+pub mod stress;
 
 #[cfg(feature = "criterion")]
 pub use criterion;

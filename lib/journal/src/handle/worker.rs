@@ -9,6 +9,7 @@ use cairn_core::clock::MonotonicTime;
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::lock::{Mutex, MutexGuard};
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::SharedResult;
@@ -102,9 +103,22 @@ impl Busy {
     }
 }
 
+struct Queue(UnboundedReceiver<Command>);
+
+impl Drop for Queue {
+    /// Waits for the sends that other threads have begun. Their commands would otherwise stay in the channel until the last handle
+    /// is dropped, and their callers would hang.
+    fn drop(&mut self) {
+        self.0.close();
+        while !matches!(self.0.try_recv(), Err(TryRecvError::Disconnected)) {
+            std::thread::yield_now();
+        }
+    }
+}
+
 pub(super) struct Worker {
     journal: Journal,
-    queue: UnboundedReceiver<Command>,
+    queue: Queue,
     permits: Arc<Semaphore>,
     poisoned: Arc<OnceLock<Fault>>,
     busy: Arc<Busy>,
@@ -170,7 +184,7 @@ impl Worker {
         let guard = PanicGuard(poisoned.clone());
         Self {
             journal,
-            queue,
+            queue: Queue(queue),
             permits,
             poisoned,
             busy,
@@ -182,7 +196,7 @@ impl Worker {
 
     pub fn run_blocking(mut self) {
         self.can_linger = true;
-        while let Some(first) = self.queue.blocking_recv() {
+        while let Some(first) = self.queue.0.blocking_recv() {
             let batch = self.write_batch(first);
             if let ControlFlow::Break(done) = self.finish_batch(batch) {
                 return self.close(done);
@@ -191,7 +205,7 @@ impl Worker {
     }
 
     pub async fn run(mut self) {
-        while let Some(first) = self.queue.recv().await {
+        while let Some(first) = self.queue.0.recv().await {
             *self.busy.since() = Some(self.now());
             let batch = self.journal.reader().clone().simulate(|| self.write_batch(first)).await;
             if let ControlFlow::Break(done) = self.finish_batch(batch) {
@@ -225,6 +239,8 @@ impl Worker {
     fn finish_batch(&mut self, batch: Batch) -> ControlFlow<oneshot::Sender<SharedResult<()>>> {
         let Batch { waiting, results, controls, closing, .. } = batch;
         assert_eq!(waiting.len(), results.len(), "every append has a result");
+        let is_durable = |location: &RecordLocation| self.journal.writer.is_durable(*location);
+        assert!(results.iter().flatten().all(is_durable), "only records before the durable end are acknowledged");
         // If the write poisoned the journal, publish that first, so that a caller that sees the error can also see its cause.
         self.publish_poison();
         waiting.into_iter().zip(results).for_each(|(done, result)| done.complete(result));
@@ -238,7 +254,7 @@ impl Worker {
 
     fn drain(&mut self, batch: &mut Batch) {
         while !batch.is_full()
-            && let Ok(command) = self.queue.try_recv()
+            && let Ok(command) = self.queue.0.try_recv()
         {
             batch.add(command);
         }
@@ -276,7 +292,7 @@ impl Worker {
     /// complete with `Closed`.
     fn close(mut self, done: oneshot::Sender<SharedResult<()>>) {
         self.permits.close();
-        self.queue.close();
+        self.queue.0.close();
         let result = self.journal.close().map_err(Arc::new);
         // The send fails if the caller was cancelled.
         drop(done.send(result));

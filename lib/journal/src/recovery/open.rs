@@ -404,6 +404,7 @@ impl Opener<'_> {
             Finding::Damaged(damage) => damage.kind == DamageKind::Torn,
         });
         if nothing_kept && !plan.unreadable {
+            assert_eq!(counts.live_records, 0, "recovery removes no segment that has an intact record");
             self.report(&plan.findings);
             self.recovery.truncated_bytes += plan.truncated_bytes;
             return self.remove(key.ordinal);

@@ -209,6 +209,7 @@ impl RunBuilder {
             data_blocks: self.data_blocks,
         };
         assert_eq!(name.file_bytes, trailer.footer_at + trailer.footer_bytes + TRAILER_BYTES as u64);
+        assert_eq!(self.synced_bytes, name.file_bytes, "a run is synced completely before it is read back");
         Ok(ReadBack::new(name, self.outputs.into_iter().map(|output| output.copy).collect()))
     }
 }
@@ -263,6 +264,7 @@ impl ReadBack {
     }
 
     pub fn into_parts(self) -> (RunRef, Vec<RunCopy>) {
+        assert_eq!(self.copy, self.copies.len(), "every copy of a run is read back before the run is used");
         (self.name, self.copies)
     }
 }

@@ -173,6 +173,9 @@ impl Pipeline {
         let acknowledged = self.tracker.acknowledged();
         assert_eq!(acknowledged, epoch.kept, "all groups of the previous epoch are kept");
         assert_eq!(acknowledged, self.last_formed, "no further group was formed");
+        let has_record = |drive| self.position(drive).is_some_and(|position| synced.contains_key(&position));
+        let is_stored = epoch.prior_quorums.iter().chain([&epoch.quorum]).all(|quorum| quorum.is_met(has_record));
+        assert!(is_stored, "the old and the new quorum sync an epoch before it begins");
         for (&drive, location) in &synced {
             self.segments[drive].record_epoch(location.segment);
         }

@@ -53,6 +53,7 @@ impl ForeignDrive {
 
 impl Fixture {
     pub fn new(seed: u64, count: u64) -> Self {
+        cairn_core::checks::enable_expensive();
         let (clock, entropy) = (ManualClock::at(WallTime(1)), SeededEntropy::new(seed));
         let options = options(clock.clone());
         let mut fixture = Self { disks: Vec::new(), foreign: None, entropy, options, clock, seed, drives_created: 0 };

@@ -56,7 +56,9 @@ impl WriteTracker {
     }
 
     pub fn begin_write(&mut self) -> u64 {
+        let watermark = self.watermark();
         let counter = self.next_counter();
+        assert!(counter >= watermark, "no write begins below the write watermark");
         self.tickets.insert(counter);
         counter
     }
@@ -109,7 +111,8 @@ impl ViewTracker {
     /// Call before proposing `published` as the read watermark. From now on, no view may be opened below it.
     pub fn commit_to(&mut self, published: LogIndex) {
         assert!(self.views.first_key_value().is_none_or(|(&oldest, _)| oldest >= published));
-        self.floor = self.floor.max(published);
+        assert!(published >= self.floor, "the read watermark never moves back");
+        self.floor = published;
     }
 
     pub fn outstanding(&self) -> usize {

@@ -31,6 +31,7 @@ pub struct Machine {
 
 impl Machine {
     pub fn new(seed: u64) -> Self {
+        cairn_core::checks::enable_expensive();
         let files = FaultyFs::new(seed, FaultPlan::default());
         for directory in directories() {
             files.shared().create_dir_all(&directory).unwrap();
