@@ -182,6 +182,8 @@ impl MemoryBudget {
 
 #[cfg(test)]
 mod tests {
+    mod threads;
+
     use futures::FutureExt;
 
     use super::*;

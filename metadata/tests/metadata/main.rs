@@ -24,6 +24,7 @@ mod query;
 mod sessions;
 mod shedding;
 mod speculation;
+mod threads;
 mod transfer;
 mod unit;
 mod upgrade;
