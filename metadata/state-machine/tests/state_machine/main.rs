@@ -6,5 +6,6 @@ mod apply;
 mod audit;
 mod check;
 mod formats;
+mod garbage_collection;
 mod roles;
 mod unit;
