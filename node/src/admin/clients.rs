@@ -12,6 +12,7 @@ use cairn_admin_api::api::clients::{
 use cairn_admin_api::api::jobs::MissingNode;
 use cairn_admin_api::endpoints::{GET_CLIENTS, PREFIX};
 use cairn_admin_api::{ApiError, ErrorCode};
+use cairn_core::share::Share;
 use cairn_gateway::RecordedCaller;
 use cairn_iam::PrincipalKind;
 use cairn_identity::Caller;
@@ -50,6 +51,8 @@ enum Visible {
 pub(super) struct Sample {
     by: ClientGroup,
     visible: Visible,
+    /// The ids of the caller's account and user, which are charged for the sample.
+    share: (u64, u64),
 }
 
 impl Sample {
@@ -93,7 +96,9 @@ fn keep_busiest(clients: &mut Clients) {
 /// Samples this node's requests for a few seconds. The flag is set if the trace buffer dropped some of them.
 pub(super) async fn sample_locally(tracer: &Tracer, sample: &Sample) -> Result<(Clients, bool)> {
     let slots = if sample.visible == Visible::All { &tracer.operator_samples } else { &tracer.other_samples };
-    let _slot = slots.try_acquire().map_err(|_| unavailable("too many callers are watching the requests"))?;
+    let _slot = slots
+        .try_acquire(Share::new(sample.share.0, sample.share.1))
+        .ok_or_else(|| unavailable("too many callers are watching the requests"))?;
     let running = tracer.running.get().ok_or_else(|| unavailable("the node is starting"))?;
     let mut position = tracer.buffer.read(None).from;
     let earlier = BTreeMap::from_iter(running.list().map(|request| (request.id.number, request.bytes)));
@@ -152,7 +157,8 @@ pub(super) async fn get(tracer: Arc<Tracer>, caller: Caller, ClientsRequest { by
             return Err(AdminError(ApiError::new(ErrorCode::AccessDenied, reason)));
         }
     };
-    let (tracer, sample) = (&*tracer, &Sample { by, visible });
+    let share = (principal.account().map_or(0, |account| account.0), principal.share().entity);
+    let (tracer, sample) = (&*tracer, &Sample { by, visible, share });
     let samples = tracer.gateways()?.into_iter().map(|(node, row)| async move {
         let result = match tracer.cluster.as_ref().filter(|cluster| cluster.local.node != node) {
             Some(cluster) => forward::call(&cluster.pool, node, CLIENTS, sample, NODE_TIMEOUT).await,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::api::space::{RANKED_MAX, SpaceEntry, SpacePage, SpaceRequest, SpaceUsage};
 use cairn_admin_api::endpoints::GET_SPACE;
+use cairn_core::share::FairSemaphore;
 use cairn_core::units::OBJECT_KEY_BYTES_MAX;
 use cairn_core::{BucketId, ObjectKey};
 use cairn_iam::history::READ_HISTORY;
@@ -22,7 +23,6 @@ use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
 use cairn_state_machine::rows::upload::{BucketUploadsRow, UploadLedgerRow, UploadRow};
 use cairn_state_machine::{Cursor, Row, RowError, Table};
-use tokio::sync::Mutex;
 
 use super::history::scope::{Deps, Scope};
 use super::{bucket, user_names};
@@ -35,10 +35,15 @@ const PAGE_BUCKETS: usize = 200;
 const TABLES: [Table; 4] = [Table::Object, Table::OlderVersion, Table::Past, Table::Upload];
 
 /// Allows one page scan at a time for operators, and one for all other callers together.
-#[derive(Default)]
 pub(super) struct Turns {
-    operators: Arc<Mutex<()>>,
-    others: Arc<Mutex<()>>,
+    operators: FairSemaphore,
+    others: FairSemaphore,
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self { operators: FairSemaphore::new(1), others: FairSemaphore::new(1) }
+    }
 }
 
 /// Where a page begins: a bucket, and a row key in it. An empty row key means the start of the bucket.
@@ -59,7 +64,8 @@ pub(super) async fn get((deps, turns): (Deps, Arc<Turns>), caller: Caller, reque
         return Err(invalid("a prefix needs a bucket, and cannot be longer than a key"));
     }
     let has_action = |caller: &Caller| caller.authorize_cluster(GET_SPACE.route.action).is_ok();
-    let turn = if has_action(&caller) { &turns.operators } else { &turns.others }.clone().lock_owned().await;
+    let turns = if has_action(&caller) { &turns.operators } else { &turns.others };
+    let turn = turns.acquire(caller.principal.share(), 1).await;
     let scope = deps.open(&caller).await?;
     let scope = Scope { view: scope.view.into_rows_only(), ..scope };
     let is_operator = has_action(&scope.caller);

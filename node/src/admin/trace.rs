@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::trace::{StatusFilter, TraceNode, TracePage, TraceRecord, TraceRequest};
 use cairn_cluster::Liveness;
+use cairn_core::share::FairSemaphore;
 use cairn_core::{Clock, NodeId};
 use cairn_gateway::RequestRecord;
 use cairn_gateway::RunningRequests;
@@ -16,7 +17,6 @@ use cairn_metadata::Client;
 use cairn_state_machine::rows::topology::NodeRow;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -53,8 +53,8 @@ pub struct Tracer {
     pub(super) clock: Arc<dyn Clock>,
     /// Set once the gateway exists.
     pub running: OnceLock<Arc<RunningRequests>>,
-    pub(super) operator_samples: Semaphore,
-    pub(super) other_samples: Semaphore,
+    pub(super) operator_samples: FairSemaphore,
+    pub(super) other_samples: FairSemaphore,
 }
 
 /// A read of one node's buffer.
@@ -114,8 +114,8 @@ impl Tracer {
             cluster,
             clock: deps.status.clock.clone(),
             running: OnceLock::new(),
-            operator_samples: Semaphore::new(SAMPLES_MAX),
-            other_samples: Semaphore::new(SAMPLES_MAX),
+            operator_samples: FairSemaphore::new(SAMPLES_MAX),
+            other_samples: FairSemaphore::new(SAMPLES_MAX).with_reserve(),
         }
     }
 
