@@ -13,8 +13,8 @@ use cairn_admin_api::format::bytes;
 use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
 use cairn_backup::{BackupError, Catalog, LABEL_NAME, Repository, pack_name};
-use cairn_core::LogIndex;
-use cairn_metadata::View;
+use cairn_core::{BucketName, LogIndex};
+use cairn_metadata::{View, query};
 use cairn_offsite::RelocationCheck;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{
@@ -23,6 +23,7 @@ use cairn_state_machine::rows::backup::{
 use cairn_state_machine::rows::pack::{CopyLedgerRow, PackRow};
 use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::standby::{Pairing, Site};
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use futures::future::join_all;
 
@@ -360,10 +361,20 @@ async fn require_no_recovery(service: &BackupService) -> Result<()> {
 async fn require_other_cluster(service: &BackupService, bucket: &S3Location) -> Result<()> {
     let store = S3Store::new(&service.access.context, bucket).map_err(invalid)?;
     let Some(node) = store.responding_node().await.map_err(conflict)? else { return Ok(()) };
-    match service.nodes.list().await?.iter().any(|own| own.id == node.to_string()) {
-        true => Err(invalid(format_args!("{bucket} is in this cluster, so the backup would be lost together with it"))),
-        false => Ok(()),
+    if service.nodes.list().await?.iter().any(|own| own.id == node.to_string()) {
+        return Err(invalid(format_args!("{bucket} is in this cluster, so the backup would be lost together with it")));
     }
+    // The ids of the other site's nodes are unknown, but both sites have the same buckets.
+    let view = service.nodes.client.read().await?;
+    let is_paired = Site::read(&view)?.is_some_and(|site| site.pairing == Pairing::Paired);
+    let local = BucketName::new(bucket.bucket()).ok().map(|name| query::bucket_by_name(&view, &name)).transpose()?;
+    if is_paired && local.flatten().is_some() {
+        return Err(invalid(format_args!(
+            "{bucket} seems to be at the paired site, which would copy the backup back until both sites are full. Use a third site, \
+             and a bucket whose name this site does not have"
+        )));
+    }
+    Ok(())
 }
 
 async fn require_outside(access: &BackupAccess, dir: &Path) -> Result<(), StoreError> {

@@ -313,6 +313,23 @@ async fn sites_that_back_each_other_up_are_told_what_to_exclude() {
     assert!(stored() < before + body(1).len() as u64, "the packs are still copied back and forth");
 }
 
+#[tokio::test]
+async fn standby_cannot_back_up_into_its_primary() {
+    let home = tempfile::tempdir().unwrap();
+    let [primary, standby] = ["one", "two"].map(|name| launch(&home.path().join(name)).start());
+    primary.s3().make_bucket("backups").await.ok();
+    let invitation = primary.cli(&["standby", "allow", standby.endpoint(), "--json"]).0;
+    let invitation: serde_json::Value = serde_json::from_str(&invitation).unwrap();
+    let follow = || standby.cli(&["standby", "follow", invitation["token"].as_str().unwrap()]).1;
+    let enable = format!("enable s3://backups --key-file key --s3-endpoint {}", primary.endpoint());
+    expect(run_with(standby.dir(), &enable, Some(&primary)), 0, "");
+    assert_eq!(follow(), 1);
+    expect(run(&standby, "disable --yes"), 0, "");
+    assert_eq!(follow(), 0);
+    wait_for("the bucket is copied", || standby.cli(&["bucket", "show", "backups"]).1 == 0);
+    expect(run_with(standby.dir(), &enable, Some(&primary)), 1, "seems to be at the paired site");
+}
+
 #[test]
 fn full_location_names_a_way_out_that_works() {
     if long_or_selected() {

@@ -157,7 +157,7 @@ pub fn advice(backup: &BackupStatus) -> Option<String> {
     let nested = backup.nested_backups.first().map(|bucket| {
         format!(
             "Bucket {bucket} holds the backup of another Cairn. If the two sites back each other up, both fill up: run \
-             `cairn backup exclude {bucket}`. To keep copying it, run `cairn backup include {bucket}`"
+             `cairn backup exclude {bucket}`, or on paired sites move the backup to a third. To keep copying it, run `cairn backup include {bucket}`"
         )
     });
     [

@@ -104,6 +104,10 @@ impl Location {
 }
 
 impl S3Location {
+    pub fn bucket(&self) -> &str {
+        &self.bucket
+    }
+
     fn parse(bucket_and_prefix: &str, access: S3Access) -> Result<Self, LocationError> {
         let is_name = |text: &str| {
             text.starts_with(|c: char| c.is_ascii_alphanumeric())
