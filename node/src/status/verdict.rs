@@ -30,7 +30,8 @@ use crate::drives::report::StorageReport;
 use crate::drives::witness::WitnessProblem;
 
 const LOST_ROWS_REMEDY: &str = "Keep all drives attached. Do not delete or upload the affected objects, because that stops the server. If \
-    the error persists, stop the server, and run `cairn recover --scan` with its drives and its --state.";
+    a disk has failed or was replaced, it may have an intact copy (docs/how-to/disk-errors.md). If the error persists, \
+    stop the server, and run `cairn recover --scan` with its drives and its --state.";
 
 pub(super) struct Observations<'a> {
     /// The nodes and drives after all probes, and the counts of the last reconciliation scan.

@@ -11,12 +11,16 @@ use crate::api::node::{Liveness, Node};
 use crate::api::quarantine::Quarantine;
 use crate::api::standby::StandbyRole;
 use crate::api::status::{ClusterStatus, ExcludedDrive};
-use crate::api::verdict::FindingKind;
+use crate::api::verdict::{FindingKind, SafetyLevel};
 use crate::format::{bytes, counted};
 
 pub const ADD_DRIVE: &str = "`cairn drive add DIR` (DIR is an empty directory on a new disk)";
 
 pub const RESUME_REPAIR: &str = "Repair is paused: run `cairn repair resume`.";
+
+/// A server opens the files of a drive for writing, so it does not read a disk that is mounted read-only.
+const READ_FAILED_DISK: &str = "The disk of a failed drive may have the missing data. If it can still be read, attach it and restart \
+    its server. If it is read-only or fails writes, first copy the drive's directory to a good disk, and mount that at the same path.";
 
 /// What an operator should do about the problems in `status`. Remedies for causes come before those for their consequences.
 pub fn remedies(status: &ClusterStatus) -> Vec<String> {
@@ -38,6 +42,8 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     if let Some(remedy) = finding(FindingKind::ReadOnly).and_then(|it| it.remedy.clone()) {
         return vec![remedy];
     }
+    // This comes first, because the remedies that follow give the data up.
+    remedies.extend(may_have_unread_data(status).then(|| READ_FAILED_DISK.to_owned()));
     remedies.extend(verdict.findings.iter().filter(|it| !it.level.is_healthy()).filter_map(|it| it.remedy.clone()));
     remedies.dedup();
     remedies.extend(
@@ -48,21 +54,12 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let ClusterStatus { data, repair, .. } = status;
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
     add(
-        data.stripes_lost > 0
-            && status
-                .drives
-                .iter()
-                .any(|it| it.state == DriveState::Lost && it.chunks > 0 && !it.stranded && is_on_live_node(status, it))
-            && status.drives.iter().all(|it| it.fault_kind() != Some(FaultKind::Detached)),
-        "If the disk of a lost drive can still be read, attach it and restart its server: it may have the missing data.",
-    );
-    add(
         data.stripes_lost + data.stripes_unreachable > 0,
         "`cairn unreadable` lists the objects that cannot be read. If no missing drive can return, upload them again from a replica or another copy, or delete them.",
     );
     add(
         data.stripes_lost > 0 && status.standby.as_ref().is_some_and(|site| site.role == StandbyRole::Standby),
-        "A standby does not fetch lost data again: upload those objects at the primary, or set up a new standby.",
+        "A standby does not fetch lost data again. Set up a new standby, or upload those objects again at the primary. With versioning, also save the listed versions, and delete them there. Then run `cairn bucket purge-history BUCKET KEY` here, which discards all history of that key.",
     );
     add(
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0 && !offers_a_drive,
@@ -78,7 +75,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
             false => String::new(),
         };
         remedies.push(format!(
-            "Too few drives remain to rebuild the widest stripes: add a drive with {ADD_DRIVE}{replace}. Otherwise they are re-encoded later, by default after a day."
+            "Too few drives remain to rebuild the widest stripes: add a drive with {ADD_DRIVE}{replace}. Otherwise they are re-encoded later."
         ));
     }
     remedies.extend(status.drives.iter().filter(|drive| drive.stranded).map(for_stranded));
@@ -89,6 +86,21 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     }
     remedies.extend(for_lapses(status));
     remedies
+}
+
+/// Whether data or metadata is lost while a running node has a failed drive, whose disk may still have it.
+fn may_have_unread_data(status: &ClusterStatus) -> bool {
+    let findings = status.verdict().findings;
+    let has_lost_rows =
+        findings.iter().any(|it| it.kind == FindingKind::MetadataDegraded && it.level == SafetyLevel::Lost);
+    let may_have_it = |drive: &Drive| match drive.state {
+        DriveState::Lost => has_lost_rows || (status.data.stripes_lost > 0 && drive.chunks > 0),
+        // A standalone server with too many failed drives may refuse to start again, so it must not be told to restart.
+        _ => drive.has_failed() && (has_lost_rows || (status.data.stripes_unreachable > 0 && drive.address.is_some())),
+    };
+    // A restart would close the files of a detached drive for good.
+    status.drives.iter().any(|drive| may_have_it(drive) && is_on_live_node(status, drive))
+        && status.drives.iter().all(|drive| drive.fault_kind() != Some(FaultKind::Detached))
 }
 
 /// The remedies for the protections that have lapsed.
@@ -238,9 +250,9 @@ pub fn for_stranded(drive: &Drive) -> String {
     let Drive { label, id, .. } = drive;
     let situation = match drive.state {
         DriveState::Lost => {
-            "may have the only intact copy of unreadable objects: if its disk can still be read, attach it again and restart its server. Otherwise delete"
+            "may have the only intact copy of unreadable objects: if its disk can still be read, attach it or a writable copy, and restart its server. Otherwise delete"
         }
-        _ => "has only parts of unreadable objects left, which cannot be moved. Delete",
+        _ => "has only parts of unreadable objects left, which cannot be moved. Try to download them. Then delete",
     };
     format!(
         "{label} {situation} those objects or upload them again, or remove the drive regardless with `cairn drive abandon {id}`."

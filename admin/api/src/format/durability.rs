@@ -19,7 +19,7 @@ pub fn healing(status: &ClusterStatus, durability: &Durability) -> String {
         }
         Healing::Rebuild => format!("automatic: the next drive to fail is rebuilt on the others after {delay}"),
         Healing::Reencode => format!(
-            "automatic, but slow without a spare drive: if one more drive fails, data is re-encoded after {delay}"
+            "automatic, but slow without a spare drive: if one more drive fails, data is re-encoded after at most {delay}"
         ),
         Healing::NeedsDrive if standard_tolerance(status) == Some(0) => "not possible without parity".to_owned(),
         Healing::NeedsDrive => {
