@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use cairn_admin_api::api::standby::{
@@ -14,11 +14,15 @@ use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
 use cairn_loadgen::quantity::parse_duration;
+use cairn_node::config::credentials::Credentials;
 use clap::{Args, Subcommand};
 
+use super::pasteable::with_connection;
 use super::target::secret;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Text, confirm};
+
+const SITE_KEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Subcommand)]
 pub enum StandbyCommand {
@@ -67,9 +71,12 @@ pub enum StandbyCommand {
     /// Show the role of this site, the lag of the standby, and unsent writes
     #[command(after_help = "Example:\n  cairn standby status")]
     Status(ConnectionArgs),
-    /// Change the address of the other site, or how long this one keeps what it replaces
+    /// Change the address of the other site, this one's site key, or how long it keeps what it replaces
     #[command(after_help = "Examples:\n  cairn standby set --keep 1d\n  cairn standby set --url https://c.example.org")]
     Set {
+        /// Revoke the site key. Each node writes the new one to site-key.json in its state directory
+        #[arg(long)]
+        new_site_key: bool,
         /// The S3 endpoint of the other site
         #[arg(long)]
         url: Option<String>,
@@ -109,6 +116,7 @@ impl SiteArgs {
             url,
             ca_pem: self.target_ca.as_ref().map(read).transpose()?,
             keep_seconds: self.keep.map(|keep| keep.as_secs()),
+            new_site_key: false,
         })
     }
 }
@@ -120,8 +128,14 @@ pub async fn run(command: StandbyCommand) -> anyhow::Result<()> {
         StandbyCommand::Status(connection) => {
             (connection.client()?.call(endpoints::GET_STANDBY, &Empty {}).await?, connection)
         }
-        StandbyCommand::Set { url, site } => {
-            (site.connection.client()?.call(endpoints::SET_STANDBY, &site.settings(url)?).await?, site.connection)
+        StandbyCommand::Set { url, new_site_key, site } => {
+            let (client, settings) =
+                (site.connection.client()?, StandbySettings { new_site_key, ..site.settings(url)? });
+            let status = client.call(endpoints::SET_STANDBY, &settings).await?;
+            if new_site_key {
+                wait_for_site_key(&site.connection, |id| id != client.targets()[0].access_key).await;
+            }
+            (status, site.connection)
         }
         StandbyCommand::Promote { force, yes, connection } => {
             let client = connection.client()?;
@@ -140,7 +154,20 @@ pub async fn run(command: StandbyCommand) -> anyhow::Result<()> {
             (connection.client()?.call(endpoints::REMOVE_STANDBY, &Empty {}).await?, connection)
         }
     };
-    output::print(connection.json, &status, render(&status))
+    output::print(connection.json, &status, with_connection(&render(&status)))
+}
+
+/// Waits until the local server has written its new site key to the state directory, where the next command looks for it.
+async fn wait_for_site_key(connection: &ConnectionArgs, is_new: impl Fn(&str) -> bool) {
+    let path = Credentials::site_path_in(&connection.directory());
+    let is_saved = || Credentials::read_file(path.clone()).ok().flatten().is_some_and(|key| is_new(&key.access_key));
+    let deadline = Instant::now() + SITE_KEY_TIMEOUT;
+    while connection.endpoint.is_none() && !is_saved() {
+        if Instant::now() > deadline {
+            return output::notice(format!("{} does not have the site key yet, or cannot be read", path.display()));
+        }
+        tokio::time::sleep(SITE_KEY_TIMEOUT / 100).await;
+    }
 }
 
 fn render(status: &StandbyStatus) -> String {
@@ -197,13 +224,14 @@ async fn allow(url: String, own_url: Option<String>, site: SiteArgs) -> anyhow::
         "Run this at {url}, which will connect to {own_url}. Until it is used, the token gives access to all data.\n"
     );
     let result = client.call(endpoints::ALLOW_STANDBY, &AllowRequest { url, own_url, ca_pem, keep_seconds }).await?;
+    wait_for_site_key(&site.connection, |id| id == result.site_access_key).await;
     write!(text, "\n  cairn standby follow {}\n{}", result.token.as_deref().unwrap_or_default(), describe(&result)?)?;
     output::print(site.connection.json, &result, text)
 }
 
 async fn follow(token: Option<String>, url: Option<String>, yes: bool, site: SiteArgs) -> anyhow::Result<()> {
     let client = site.connection.client()?;
-    let StandbySettings { url, ca_pem, keep_seconds } = site.settings(url)?;
+    let StandbySettings { url, ca_pem, keep_seconds, .. } = site.settings(url)?;
     let token = token.map(|token| if token == "-" { secret(token.into()) } else { Ok(token) }).transpose()?;
     let request = FollowRequest { token, url, ca_pem, keep_seconds, dry_run: false };
     if request.token.is_none() {
@@ -225,6 +253,9 @@ async fn follow(token: Option<String>, url: Option<String>, yes: bool, site: Sit
         );
     }
     let result = client.call(endpoints::FOLLOW_PRIMARY, &request).await?;
+    if request.token.is_some() {
+        wait_for_site_key(&site.connection, |id| id == result.site_access_key).await;
+    }
     let text =
         format!("This site is now the standby. `cairn standby status` shows its progress.\n{}", describe(&result)?);
     output::print(site.connection.json, &result, text)

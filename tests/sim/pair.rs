@@ -52,6 +52,7 @@ fn with_pair(seed: u64, scenario: impl AsyncFnOnce(&mut Pair)) {
             ["token", "site_access_key", "site_secret_key"].map(|name| invitation[name].as_str().unwrap().to_owned());
         let root = std::mem::replace(&mut a.key, Credentials { access_key, secret_key });
         admin(&b.own(), "standby/follow", json!({ "token": token })).await.unwrap();
+        b.key = b.site_key();
         wait_for_sync(&b.own()).await;
         let mut pair = Pair { sites: [a, b], root, token };
         scenario(&mut pair).await;

@@ -274,7 +274,7 @@ endpoints! {
     FOLLOW_PRIMARY: POST "standby/follow", standby::FollowRequest => OK standby::PairingResult, LONG, "cairn:ManageStandby";
     /// Makes this site the primary.
     PROMOTE_STANDBY: POST "standby/promote", standby::PromoteRequest => OK standby::StandbyStatus, LONG, "cairn:ManageStandby";
-    /// Changes the address of the other site, or how long a standby keeps overwritten and deleted data. Needs a site key.
+    /// Changes the address of the other site, the site key, or how long a standby keeps overwritten and deleted data. Needs the site key.
     SET_STANDBY: POST "standby/settings", standby::StandbySettings => OK standby::StandbyStatus, SHORT, "cairn:ManageStandby";
     /// Ends the pairing at the primary, which then no longer serves the other site or acts on its requests.
     REMOVE_STANDBY: POST "standby/remove", Empty => OK standby::StandbyStatus, SHORT, "cairn:ManageStandby";

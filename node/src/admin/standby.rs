@@ -18,8 +18,9 @@ use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::standby::{PeerAddress, Site};
 use cairn_state_machine::{Operation, Row};
 
-use crate::api_error::{AdminError, Result, commit, invalid, not_found};
+use crate::api_error::{AdminError, Result, commit, invalid, not_found, unavailable};
 use crate::config::credentials::Credentials;
+use crate::start::root_key::new_site_key;
 use crate::status::{StatusService, for_operator};
 
 const KEEP_SECONDS_DEFAULT: u64 = 7 * 86_400;
@@ -36,7 +37,7 @@ pub(super) fn require_site_key(caller: &Caller, action: &str) -> Result<()> {
     let is_site_key = caller.principal.is_root() && caller.principal.key().is_some_and(|key| key.is_site_key.is_some());
     require(
         is_site_key,
-        format_args!("only a site key can {action}; it is in site-key.json in the server's state directory"),
+        format_args!("only the site key can {action}; it is in site-key.json in the server's state directory"),
     )
 }
 
@@ -49,18 +50,26 @@ pub(super) fn check_role(view: &View, caller: &Caller) -> Result<()> {
     }
 }
 
-/// Authorizes a pairing. Returns the site key, generated if there is none, and a response with its secret only if it is new.
-async fn site_key(standby: &Standby, caller: &Caller) -> Result<(Credentials, PairingResult)> {
-    require(caller.principal.is_root(), "pairing gives another site access to everything, and needs a root key")?;
+/// Authorizes a pairing, and generates a site key if there is none. The response has the key's secret only if it is new.
+async fn authorize_pairing(standby: &Standby, caller: &Caller) -> Result<PairingResult> {
+    require(
+        caller.principal.is_root() && caller.principal.session().is_none(),
+        "pairing gives another site access to everything, and needs a permanent root key",
+    )?;
     let view = standby.deps.client.read().await?;
     // Pairing again can shorten how long received history is kept, so only the site key may do it while there is such history.
     if HistoryRow::all(&view)?.iter().any(|(_, history)| history.keeps_received()) {
         require_site_key(caller, "pair a site that keeps received history")?;
     }
-    let existing = Credentials::site_key(&view, &SecretCipher::new(&standby.deps.cluster_secret))?;
-    let key = existing.clone().unwrap_or_else(|| Credentials::generate(&*standby.deps.entropy));
-    let site_secret_key = if existing.is_some() { String::new() } else { key.secret_key.clone() };
-    Ok((key.clone(), PairingResult { site_access_key: key.access_key, site_secret_key, ..PairingResult::default() }))
+    let key = match Credentials::site_key(&view, &SecretCipher::new(&standby.deps.cluster_secret))? {
+        Some(existing) => Credentials { secret_key: String::new(), ..existing },
+        None => Credentials::generate(&*standby.deps.entropy),
+    };
+    Ok(PairingResult { site_access_key: key.access_key, site_secret_key: key.secret_key, ..PairingResult::default() })
+}
+
+fn generated_key(result: &PairingResult) -> Option<(&str, &str)> {
+    Some((&*result.site_access_key, &*result.site_secret_key)).filter(|(_, secret)| !secret.is_empty())
 }
 
 pub(super) async fn get(standby: Arc<Standby>, _: Empty) -> Result<StandbyStatus> {
@@ -70,10 +79,10 @@ pub(super) async fn get(standby: Arc<Standby>, _: Empty) -> Result<StandbyStatus
 
 pub(super) async fn allow(standby: Arc<Standby>, caller: Caller, request: AllowRequest) -> Result<PairingResult> {
     let AllowRequest { url, own_url, ca_pem, keep_seconds } = request;
-    let (key, result) = site_key(&standby, &caller).await?;
+    let result = authorize_pairing(&standby, &caller).await?;
     let earlier = Site::read(&standby.deps.client.read_stale())?.map(|site| site.keep);
     let keep = keep_seconds.or(earlier).unwrap_or(KEEP_SECONDS_DEFAULT);
-    let token = standby.allow(PeerAddress { url, ca_pem }, own_url, keep, (&key.access_key, &key.secret_key)).await?;
+    let token = standby.allow(PeerAddress { url, ca_pem }, own_url, keep, generated_key(&result)).await?;
     Ok(PairingResult { token: Some(token), ..result })
 }
 
@@ -82,9 +91,9 @@ pub(super) async fn follow(standby: Arc<Standby>, caller: Caller, request: Follo
         FollowRequest { token: Some(token), url, ca_pem, keep_seconds, dry_run: false } => {
             let mut invitation = Invitation::parse(&token).map_err(invalid)?;
             invitation.url = url.unwrap_or(invitation.url);
-            let (key, result) = site_key(&standby, &caller).await?;
+            let result = authorize_pairing(&standby, &caller).await?;
             let keep = keep_seconds.unwrap_or(KEEP_SECONDS_DEFAULT);
-            (standby.join(invitation, ca_pem, keep, (&key.access_key, &key.secret_key)).await?, result)
+            (standby.join(invitation, ca_pem, keep, generated_key(&result)).await?, result)
         }
         FollowRequest { token: None, url: None, ca_pem: None, keep_seconds: None, dry_run } => {
             get(standby.clone(), Empty {}).await?;
@@ -133,6 +142,11 @@ pub(super) async fn set(standby: Arc<Standby>, caller: Caller, request: StandbyS
     get(standby.clone(), Empty {}).await?;
     require_site_key(&caller, "change these settings")?;
     standby.configure(request.url, request.ca_pem, request.keep_seconds).await?;
+    if request.new_site_key {
+        let cipher = SecretCipher::new(&standby.deps.cluster_secret);
+        let replace = new_site_key(&*standby.deps.entropy, &cipher).map_err(unavailable)?;
+        commit(&standby.deps.client, vec![replace]).await?;
+    }
     get(standby, Empty {}).await
 }
 

@@ -115,19 +115,18 @@ impl Credentials {
         dir.join("site-key.json")
     }
 
-    /// The newest enabled site key that can be decrypted.
+    /// The site key, if there is one and it can be decrypted.
     pub fn site_key(rows: &impl RowSource, cipher: &SecretCipher) -> Result<Option<Self>, RowError> {
-        let (root, mut keys) = (EntityId::DEFAULT_ACCOUNT, Vec::new());
+        let root = EntityId::DEFAULT_ACCOUNT;
         for source in LinkRow::sources(rows, (root, root), None, usize::MAX)? {
             if let LinkSource::Key(access_key) = source
-                && let Some(row) =
-                    AccessKeyRow::get(rows, &access_key)?.filter(|row| row.active && row.is_site_key.is_some())
+                && let Some(row) = AccessKeyRow::get(rows, &access_key)?.filter(|row| row.is_site_key.is_some())
                 && let Ok(secret) = cipher.decrypt(&access_key, &row.encrypted_secret)
             {
-                keys.push((row.generation, Self { access_key, secret_key: secret.to_string() }));
+                return Ok(Some(Self { access_key, secret_key: secret.to_string() }));
             }
         }
-        Ok(keys.into_iter().max_by_key(|(generation, _)| *generation).map(|(_, key)| key))
+        Ok(None)
     }
 
     pub fn read_file(path: PathBuf) -> Result<Option<Self>, CredentialsError> {

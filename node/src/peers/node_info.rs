@@ -96,7 +96,7 @@ pub struct NodeInfoResponse {
     /// The index of the log entry that the node cannot apply.
     #[n(24)]
     pub halted_at: Option<u64>,
-    /// Set if the root key in its settings has not replaced all others. The text is worded to follow the node's name.
+    /// Set if it has ignored the root key in its settings. The text is worded to follow the node's name.
     #[n(25)]
     pub root_key_warning: Option<String>,
 }

@@ -5,13 +5,16 @@
 //! ```
 //!
 //! A root key that cannot be decrypted is left in the log, so that restoring the right cluster file restores it.
+//!
+//! Settings can be outdated, or shared with the other site. They therefore change no key of a paired site, and never set the site key,
+//! which only the server generates.
 
 use std::cmp::Reverse;
 use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_core::Geometry;
+use cairn_core::{Entropy, Geometry};
 use cairn_iam::{DecryptSecretError, SecretCipher};
 use cairn_metadata::{Client, StartError};
 use cairn_state_machine::operation::{IdentityChange, StandbyChange};
@@ -20,10 +23,11 @@ use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::identity::{EntityId, LinkRow, LinkSource};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::standby::{Pairing, Site};
-use cairn_state_machine::{Operation, Outcome, RowSource};
+use cairn_state_machine::{Operation, Outcome, Rejection, RowSource};
 use minicbor::bytes::ByteVec;
 use tokio::task::spawn_blocking;
 
+use crate::api_error::commit;
 use crate::config::credentials::Credentials;
 use crate::config::state_dir;
 use crate::drives::locked::LockedDrives;
@@ -42,7 +46,7 @@ const SAVED_KEY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default)]
 pub struct RootKeySources {
     /// The key from the environment. It replaces all root keys in the log, unless the log already has it, even as a disabled or
-    /// removed key.
+    /// removed key, or the site is paired.
     pub from_env: Option<Credentials>,
     /// From `credentials.json`. It is added to the log only if that has no root key that can be decrypted.
     pub saved: Option<Credentials>,
@@ -57,7 +61,7 @@ pub struct RootKeySources {
 #[derive(Debug)]
 pub struct RootKey {
     pub credentials: Credentials,
-    /// Set if the key in the settings has not replaced all other root keys. The text is worded to follow the node's name.
+    /// Set if a paired site has ignored the key in the settings. The text is worded to follow the node's name.
     pub warning: Option<String>,
 }
 
@@ -90,7 +94,7 @@ async fn choose(
     env: &Environment,
     store: &MetadataStore,
     secret_cipher: SecretCipher,
-    RootKeySources { mut from_env, saved, is_joining, is_secret_unconfirmed }: RootKeySources,
+    RootKeySources { mut from_env, mut saved, is_joining, is_secret_unconfirmed }: RootKeySources,
 ) -> anyhow::Result<Option<RootKey>> {
     let client = store.node.client(SessionKind::Gateway).await?;
     let view = client.read().await?;
@@ -98,17 +102,30 @@ async fn choose(
     if known.is_empty() && is_secret_unconfirmed {
         return Ok(None);
     }
-    let (site, mut warning) = (Site::read(&view)?.filter(|site| site.pairing == Pairing::Paired), None);
-    if let Some(key) = from_env.as_ref().filter(|key| !known.is_empty() && !known.contains(key)) {
-        let effect = Effect::of(site, AccessKeyRow::get(&view, &key.access_key)?.as_ref());
-        warning = effect.warning(&key.access_key);
+    let (site, mut warning) = (Site::read(&view)?, None);
+    let is_paired = site.is_some_and(|site| site.pairing == Pairing::Paired);
+    if let Some(key) = from_env.as_ref().filter(|key| !known.contains(key)) {
+        let id = &key.access_key;
+        // The operator may have configured the key in order to revoke a stolen one, and must learn that this has not happened.
+        warning = is_paired.then(|| {
+            format!(
+                "has ignored its configured root key {id} at its start, because settings change no key of a paired site. Use \
+                 `cairn key add --root` and `cairn key rm KEY` at the primary. Then restart the node with a current key, or none"
+            )
+        });
         // Start anyway, because this site may be the only one that is left.
-        if effect == Effect::Ignored || is_disabled(&view, &secret_cipher, key)? {
-            tracing::warn!(access_key = key.access_key, "ignoring CAIRN_ROOT_ACCESS_KEY: this root key is outdated");
+        if is_paired || (!known.is_empty() && is_disabled(&view, &secret_cipher, key)?) {
+            tracing::warn!(access_key = id, "ignoring CAIRN_ROOT_ACCESS_KEY: this root key is not in force");
             from_env = None;
         }
     }
+    saved = saved.filter(|key| !is_paired || known.contains(key));
+    let lacks_site_key = site.is_some() && Credentials::site_key(&view, &secret_cipher)?.is_none();
     drop(view);
+    if lacks_site_key && client.read_only().is_none() {
+        tracing::warn!("the site key cannot be decrypted with this cluster file: generating a new one");
+        commit(&client, vec![new_site_key(&*env.entropy, &secret_cipher)?]).await?;
+    }
     let credentials = match (from_env, known.first(), saved) {
         (Some(key), ..) | (None, _, Some(key)) if known.contains(&key) => key,
         // Do not let a joining node replace the root key: a mistake in its settings would lock out all clients.
@@ -124,59 +141,27 @@ async fn choose(
     Ok(Some(RootKey { credentials, warning }))
 }
 
-/// What a configured root key does if it is not in force yet. `docs/design/standby.md` has the table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Effect {
-    ReplacesAll,
-    /// It is stored as a site key, and no other key changes.
-    SiteKeyOnly,
-    Ignored,
+/// The operation that replaces the site key. The new key is then only in `site-key.json`.
+pub(crate) fn new_site_key(entropy: &dyn Entropy, secret_cipher: &SecretCipher) -> anyhow::Result<Operation> {
+    let key = Credentials::generate(entropy);
+    let encrypted = secret_cipher.encrypt(&key.access_key, &key.secret_key, entropy)?;
+    Ok(Operation::Standby(Box::new(StandbyChange::PutSiteKey(key.access_key, encrypted.into()))))
 }
 
-impl Effect {
-    /// `paired` is the site, if it is paired. `existing` is the row with the key's id, even if that key was removed.
-    fn of(paired: Option<Site>, existing: Option<&AccessKeyRow>) -> Self {
-        match (paired, existing.filter(|row| row.is_root())) {
-            (None, _) => Self::ReplacesAll,
-            (Some(site), None) if site.is_primary() => Self::ReplacesAll,
-            // A standby cannot change the keys that it copies from the primary.
-            (Some(_), None) => Self::SiteKeyOnly,
-            (Some(_), Some(row)) if row.is_site_key.is_some() && row.active => Self::SiteKeyOnly,
-            // The settings of a node may be outdated, above all at the other site, and must not bring a revoked secret back.
-            (Some(_), Some(_)) => Self::Ignored,
-        }
-    }
-
-    /// The operator may have configured the key in order to revoke a stolen one, and must learn if that has not happened.
-    fn warning(self, id: &str) -> Option<String> {
-        let result = match self {
-            Self::ReplacesAll => return None,
-            Self::SiteKeyOnly => {
-                format!("has stored its configured root key {id} as a site key, and revoked no other key")
-            }
-            Self::Ignored => format!("ignores its configured root key {id}, which has another secret or was revoked"),
-        };
-        Some(format!(
-            "{result}. To replace all root keys of paired sites, start a node of the primary with a CAIRN_ROOT_ACCESS_KEY that was \
-             never used, and then give that key to all nodes"
-        ))
-    }
-}
-
-/// Stores `key`, and removes the other `known` root keys unless its [`Effect`] is to set only a site key.
+/// Stores `key`, and revokes the `known` root keys, the site key and any unused pairing token.
 async fn replace(
     env: &Environment,
     client: &Client,
     secret_cipher: &SecretCipher,
-    paired: Option<Site>,
+    site: Option<Site>,
     key: Credentials,
-    mut known: Vec<Credentials>,
+    known: Vec<Credentials>,
 ) -> anyhow::Result<Credentials> {
+    let (id, rows) = (key.access_key.clone(), client.read_stale());
     // Refuse a user's access key before proposing anything. The proposal below would remove the old root keys even if the new one
     // were rejected.
-    let existing = AccessKeyRow::get(&client.read_stale(), &key.access_key)?;
-    if existing.as_ref().is_some_and(|row| !row.is_root()) {
-        anyhow::bail!("{} is the access key of a user: configure another one as the root key", key.access_key);
+    if AccessKeyRow::get(&rows, &id)?.is_some_and(|row| !row.is_root()) {
+        anyhow::bail!("{id} is the access key of a user: configure another one as the root key");
     }
     if client.read_only().is_some() {
         anyhow::bail!(
@@ -184,31 +169,29 @@ async fn replace(
              the original cluster.json and root key, or continue with --without"
         );
     }
-    let id = key.access_key.clone();
     if known.is_empty() {
         tracing::warn!(access_key = id, "no root key can be decrypted with this cluster file: setting one");
-    }
-    // Keep the newest site key, without which the pair and its received history could not be administered.
-    let site_key = Credentials::site_key(&client.read_stale(), secret_cipher)?;
-    let replaces_all = Effect::of(paired, existing.as_ref()) == Effect::ReplacesAll;
-    known.retain(|other| replaces_all && Some(other) != site_key.as_ref());
-    if !known.is_empty() {
+    } else {
         let replaced: Vec<_> = known.iter().map(|key| &key.access_key).collect();
         tracing::warn!(access_key = id, ?replaced, "the configured root key replaces all root keys");
     }
+    let mut operations = Vec::from_iter(site.map(|_| new_site_key(&*env.entropy, secret_cipher)).transpose()?);
+    if site.is_some_and(|site| site.pairing == Pairing::Invited) {
+        operations.push(Operation::Standby(Box::new(StandbyChange::Remove)));
+    }
     let encrypted_secret = ByteVec::from(secret_cipher.encrypt(&id, &key.secret_key, &*env.entropy)?);
-    let is_site_key = existing.is_some_and(|row| row.is_site_key.is_some());
-    let put = if is_site_key || paired.is_some_and(|site| !site.is_primary()) {
-        Operation::Standby(Box::new(StandbyChange::PutSiteKey(id, encrypted_secret)))
-    } else {
-        Operation::PutRootKey { id, encrypted_secret }
-    };
-    // A paired site retires the old keys instead of removing them, so that it still knows their ids and ignores them in settings.
-    let remove = if paired.is_some() { IdentityChange::RetireKey } else { IdentityChange::RemoveKey };
-    let others = known.into_iter().filter(|other| other.access_key != key.access_key);
-    let removals = others.map(|other| Operation::from(remove(other.access_key)));
-    for outcome in client.propose(std::iter::once(put).chain(removals).collect()).await? {
-        if let Outcome::Rejected(rejection) = outcome {
+    operations.push(Operation::PutRootKey { id, encrypted_secret });
+    for other in known.into_iter().filter(|other| other.access_key != key.access_key) {
+        if AccessKeyRow::get(&rows, &other.access_key)?.is_some_and(|row| row.is_site_key.is_none()) {
+            operations.push(IdentityChange::RemoveKey(other.access_key).into());
+        }
+    }
+    drop(rows);
+    for outcome in client.propose(operations).await? {
+        // An unknown key was just removed by another node that starts with the same settings.
+        if let Outcome::Rejected(rejection) = outcome
+            && !matches!(rejection, Rejection::Unknown { .. })
+        {
             anyhow::bail!("the root key cannot be replaced: {rejection}");
         }
     }
@@ -247,7 +230,7 @@ fn bootstrap_operation(
     })
 }
 
-/// The enabled root keys that can be decrypted, newest first and site keys last.
+/// The enabled root keys that can be decrypted, newest first and the site key last.
 fn decryptable_root_keys(rows: &impl RowSource, secret_cipher: &SecretCipher) -> anyhow::Result<Vec<Credentials>> {
     let (root, mut known) = (EntityId::DEFAULT_ACCOUNT, Vec::new());
     for source in LinkRow::sources(rows, (root, root), None, usize::MAX)? {
@@ -277,16 +260,16 @@ fn is_disabled(rows: &impl RowSource, secret_cipher: &SecretCipher, key: &Creden
 pub(crate) async fn keep_saved(client: &Client, secret_cipher: &SecretCipher, dir: &Path) -> Infallible {
     let mut failing = false;
     loop {
-        client.idle().sleep(SAVED_KEY_INTERVAL).await;
         let result = update_saved(client, secret_cipher, dir).await;
         if let (Err(error), false) = (&result, failing) {
             tracing::warn!(%error, dir = %dir.display(), "cannot update the root key in credentials.json");
         }
         failing = result.is_err();
+        client.idle().sleep(SAVED_KEY_INTERVAL).await;
     }
 }
 
-/// The root keys that may be saved for `cairn env`. Clients need a key that works at both sites of a pair, so a site key is
+/// The root keys that may be saved for `cairn env`. Clients need a key that works at both sites of a pair, so the site key is
 /// included only if there is no other key.
 fn keys_for_clients(rows: &impl RowSource, secret_cipher: &SecretCipher) -> anyhow::Result<Vec<Credentials>> {
     let mut keys = Vec::new();

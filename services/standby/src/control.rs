@@ -11,8 +11,7 @@ use cairn_metadata::View;
 use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::StandbyChange;
 use cairn_state_machine::row::{read_cbor, write_cbor};
-use cairn_state_machine::rows::access_key::AccessKeyRow;
-use cairn_state_machine::rows::backup::BucketBackup;
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, BucketBackup};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::change::end_of;
 use cairn_state_machine::rows::cluster::ClusterRow;
@@ -116,8 +115,13 @@ impl Standby {
         Ok((site, PeerRow { address, encrypted_key: self.encrypt_key(secret), report }))
     }
 
-    fn put_site_key(&self, (id, secret): (&str, &str)) -> Result<StandbyChange> {
-        Ok(StandbyChange::PutSiteKey(id.to_owned(), self.encrypt_secret(id, secret)?))
+    /// The changes that begin a pairing. `site_key` is the id and the secret of a new site key, if the site has none yet.
+    fn pair(&self, site: Site, peer: PeerRow, site_key: Option<(&str, &str)>) -> Result<Vec<StandbyChange>> {
+        let mut changes = vec![StandbyChange::Pair(site, peer)];
+        if let Some((id, secret)) = site_key {
+            changes.push(StandbyChange::PutSiteKey(id.to_owned(), self.encrypt_secret(id, secret)?));
+        }
+        Ok(changes)
     }
 
     /// Returns the pairing token for the other site. It replaces any earlier token that has not been used.
@@ -126,30 +130,36 @@ impl Standby {
         address: PeerAddress,
         own_url: String,
         keep: u64,
-        site_key: (&str, &str),
+        site_key: Option<(&str, &str)>,
     ) -> Result<String> {
         check_pairable(&self.view().await?)?;
         self.connections(&PeerAddress { url: own_url.clone(), ca_pem: None })?;
         let secret = self.random();
         let (site, peer) = self.new_pair(SiteRole::Primary, address, &secret, keep)?;
-        self.change([StandbyChange::Pair(site, peer), self.put_site_key(site_key)?]).await?;
+        self.change(self.pair(site, peer, site_key)?).await?;
         let mut bytes = Vec::new();
         write_cbor(&Invitation { url: own_url, secret: secret.into() }, &mut bytes);
         Ok(format!("{INVITATION_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
     }
 
-    /// Makes this empty site a standby. Its root keys become site keys, except those that the primary has too.
+    /// Makes this empty site a standby. The first pass then retires the root keys that the primary does not have.
     pub async fn join(
         &self,
         invitation: Invitation,
         ca_pem: Option<String>,
         keep: u64,
-        site_key: (&str, &str),
+        site_key: Option<(&str, &str)>,
     ) -> Result<FollowPlan> {
         let view = self.view().await?.into_rows_only();
         check_pairable(&view)?;
         if !BucketRow::page(&view, None, 1)?.is_empty() || EntityRow::page(&view, None, 2)?.len() > 1 {
             return Err(refused("a new standby must be empty, but this site has buckets, users or policies"));
+        }
+        // The backup might be in a bucket of the primary. Enabling it afterwards checks that.
+        if BackupRow::of(&view, BackupTarget::External)?.enabled {
+            return Err(refused(
+                "a new standby cannot have an external backup yet; disable it, and enable it afterwards",
+            ));
         }
         // Mix this site's cluster secret into the pair's key. If a response is lost, this site can then derive the same key and
         // repeat the command, but another site that has the token cannot.
@@ -178,17 +188,12 @@ impl Standby {
             }
         };
         let tokens = Tokens { previous: None, ..header.tokens };
-        let mut changes = vec![StandbyChange::Pair(Site { tokens, ..site }, peer), self.put_site_key(site_key)?];
+        let changes = self.pair(Site { tokens, ..site }, peer, site_key)?;
         for (id, key) in self.keys(&view)?.into_iter().filter(|(_, key)| key.active) {
-            match overview.root_keys.get(&id) {
-                None => changes
-                    .push(StandbyChange::PutSiteKey(id.clone(), AccessKeyRow::require(&view, &id)?.encrypted_secret)),
-                Some(hash) if blake3::hash(key.secret.as_bytes()) == *hash => {}
-                Some(_) => {
-                    return Err(refused(format_args!(
-                        "both sites have a root key {id}, with different secrets; give this site's key another id or the same secret"
-                    )));
-                }
+            if overview.root_keys.get(&id).is_some_and(|hash| blake3::hash(key.secret.as_bytes()) != *hash) {
+                return Err(refused(format_args!(
+                    "both sites have a root key {id}, with different secrets; give this site's key another id or the same secret"
+                )));
             }
         }
         if !is_accepted && self.exchange(&link, &Request::Accept(secret)).await?.1 != Response::Done {

@@ -130,10 +130,10 @@ impl Follower {
             let own = self.standby.catalog(&view, &self.site)?;
             let identities = self.standby.plan_identities(&view, &own, &self.catalog)?;
             let [new_targets, removals] = self.standby.plan_targets(&view, &own, &self.catalog)?;
-            for (id, key) in &self.catalog.keys {
-                if self.standby.conflicts_with_site_key(&view, id, key)? {
+            for id in self.catalog.keys.keys() {
+                if crate::settings::is_site_key(&view, id)? {
                     result = Err(refused(format_args!(
-                        "{id} is a site key of the standby; remove the primary's key with this id"
+                        "{id} is the site key of the standby; remove the primary's key with this id"
                     )));
                 }
             }

@@ -149,7 +149,7 @@ impl Standby {
         } else if !is_response {
             // Ignore the lag in a request, because the request may be a replay.
         } else if site.state.role.sends() && peer.state.role == SiteRole::Fenced {
-            self.report_problem("the other site is fenced; run `cairn standby follow` there").await?;
+            self.report_problem("the other site is fenced, and its status says how to make it follow").await?;
         } else if site.state.role.sends() && peer.state.role.receives() && site.tokens.agree_with(&peer.tokens) {
             let synced = WallTime(self.deps.clock.wall().0.saturating_sub(peer.lag_ms));
             let problem = peer.problem.as_deref().map(shorten);

@@ -65,6 +65,11 @@ fn provider_secrets(entity: &mut Entity) -> (&str, Vec<&mut ByteVec>) {
     }
 }
 
+/// An access key of the primary is not copied if it has the id of this site's own key.
+pub(crate) fn is_site_key(view: &View, id: &String) -> Result<bool> {
+    Ok(AccessKeyRow::get(view, id)?.is_some_and(|row| row.is_site_key.is_some() && !row.retired))
+}
+
 fn setting(operation: impl Into<Operation>) -> Received {
     Received::Setting(Box::new(operation.into()))
 }
@@ -138,7 +143,7 @@ impl Standby {
         for (id, key @ &SentKey { owner, created, expires, active, .. }) in &wanted.keys {
             let kept = own.keys.get(id).filter(|own| is_same(own, key));
             if kept.is_none() {
-                if self.conflicts_with_site_key(view, id, key)? {
+                if is_site_key(view, id)? {
                     continue;
                 }
                 let (id, encrypted_secret) = (id.clone(), self.encrypt_secret(id, &key.secret)?);
@@ -163,20 +168,6 @@ impl Standby {
                 .then(|| setting(Operation::SetDefaultHistory(wanted.default_history))),
         );
         Ok(changes)
-    }
-
-    /// Whether an access key of the primary must not be copied because a local site key has its id. The exception is a key with
-    /// the same owner and secret: it turns the site key into an ordinary root key, provided that another site key remains.
-    pub(crate) fn conflicts_with_site_key(&self, view: &View, id: &String, key: &SentKey) -> Result<bool> {
-        let Some(own) = AccessKeyRow::get(view, id)?.filter(|row| row.is_site_key.is_some() && !row.retired) else {
-            return Ok(false);
-        };
-        let secret = SecretCipher::new(&self.deps.cluster_secret).decrypt(id, &own.encrypted_secret);
-        Ok(key.owner != own.owner
-            || !secret.is_ok_and(|secret| *secret == key.secret)
-            || !AccessKeyRow::all(view)?
-                .iter()
-                .any(|(other, row)| other != id && row.active && row.is_site_key.is_some()))
     }
 
     fn plan_entities(&self, view: &View, own: &Catalog, wanted: &Catalog, changes: &mut Vec<Received>) -> Result<()> {

@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 
 from fixtures import ENDPOINT, ROOT, allow, new_account, new_bucket, new_user, run_tests, unique
 
@@ -89,6 +89,23 @@ def test_top_shows_a_download_that_began_earlier_only_to_its_user_and_operators(
     assert [sample.result() for sample in samples[3:]] == 2 * [{"groups": {}, "running": [], "missing_nodes": []}]
     download.close()
     assert cairn("top --by user")["running"] == []
+
+
+def test_one_account_cannot_take_all_samples_of_top():
+    attacker, victim = new_account(), new_account()
+    with ThreadPoolExecutor(12) as pool:
+        samples = [pool.submit(cairn, "top --by user", attacker) for _ in range(12)]
+        # The first to finish is one that was refused, unless the machine is too slow for the samples to overlap.
+        next(as_completed(samples))
+        assert cairn("top --by user", victim)["missing_nodes"] == []
+
+
+def test_temporary_credentials_of_root_cannot_pair_the_site():
+    session = ROOT.sts.get_session_token()["Credentials"]
+    names = {"AWS_ACCESS_KEY_ID": "AccessKeyId", "AWS_SECRET_ACCESS_KEY": "SecretAccessKey", "AWS_SESSION_TOKEN": "SessionToken"}
+    command = [os.environ["CAIRN"], "standby", "allow", "http://127.0.0.1:1", "--endpoint", ENDPOINT]
+    done = subprocess.run(command, env={name: session[field] for name, field in names.items()}, capture_output=True, text=True)
+    assert done.returncode == 1 and "needs a permanent root key" in done.stderr, done.stderr
 
 
 def test_log_names_the_user_who_deleted_a_key():

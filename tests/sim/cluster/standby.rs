@@ -12,6 +12,7 @@ pub(super) async fn pair(world: &World) -> Site {
     site.start().await;
     let token = invite(&world.machines[0].wait_until_running().await.s3).await["token"].clone();
     succeed(world, &site, "standby/follow", json!({ "token": token, "keep_seconds": world.env.seed % 2 * 3600 })).await;
+    site.key = site.site_key();
     site
 }
 

@@ -10,13 +10,15 @@ use cairn_core::ObjectKey;
 use cairn_harness::seed;
 use cairn_journal::files::faulty::FaultPlan;
 use cairn_metadata::query::Moment;
+use cairn_node::config::cluster_file::ClusterFile;
+use cairn_node::config::credentials::Credentials;
 use cairn_objects::MasterKeys;
 use cairn_standby::protocol::{NO_REQUEST, PairKey, Request, Response, Update};
 use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::row::{read_cbor, write_cbor};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::history::HistoryRow;
-use cairn_state_machine::{Outcome, Row};
+use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -257,7 +259,10 @@ fn token_pairs_one_site_and_a_rebuilt_primary_gets_nothing() {
         pair.run(B, "promote", json!({ "force": true })).await.unwrap();
         pair.run(B, "remove", json!({})).await.unwrap();
         pair.run(A, "follow", json!({ "token": invite(&pair.sites[B].own()).await["token"] })).await.unwrap();
+        let earlier = pair.sites[A].own();
+        pair.sites[A].key = pair.sites[A].site_key();
         wait(5).await;
+        assert_eq!(get(&earlier, "/").await, Err(403), "the site's earlier root key may have been stolen");
         pair.assert_equal(A).await;
         get(&pair.client(A), "/first/a").await.unwrap();
     });
@@ -375,21 +380,6 @@ fn one_way_link_is_reported_and_prevents_a_switch() {
 }
 
 #[test]
-fn root_key_can_be_replaced_at_the_standby_first() {
-    story(async |pair| {
-        let key = cairn_node::config::credentials::Credentials::generate(&*pair.sites[A].entropy);
-        for at in [B, A] {
-            pair.sites[at].cut_power().await;
-            pair.sites[at].key = key.clone();
-            pair.sites[at].start().await;
-        }
-        wait_for_sync(&pair.sites[B].own()).await;
-        assert_eq!(get(&pair.client(B), "/").await, Err(403));
-        assert_refused(pair.run(B, "promote", json!({})).await, "site key");
-    });
-}
-
-#[test]
 fn round_is_undone_for_a_key_with_more_versions_than_a_response_holds() {
     story(async |pair| {
         let (a, b) = (pair.client(A), pair.client(B));
@@ -432,93 +422,87 @@ fn data_that_the_standby_has_lost_is_reported_at_both_sites() {
 #[test]
 fn key_of_the_primary_cannot_replace_a_site_key() {
     story(async |pair| {
-        pair.sites[A].cut_power().await;
-        pair.sites[A].key.access_key = pair.sites[B].key.access_key.clone();
-        pair.sites[A].start().await;
-        pair.assert_problem("is a site key of the standby").await;
+        let (site, id) = (&pair.sites[A], pair.sites[B].key.access_key.clone());
+        let encrypted_secret = site.cipher().encrypt(&id, "another secret", &*site.entropy).unwrap().into();
+        site.log().propose(vec![Operation::PutRootKey { id, encrypted_secret }]).await.unwrap();
+        pair.assert_problem("is the site key of the standby").await;
     });
 }
 
 #[test]
-fn outdated_settings_do_not_bring_back_a_root_key_of_a_paired_site() {
+fn settings_change_no_root_key_of_a_paired_site() {
     story(async |pair| {
         let (mut new_secret, mut new_id) = (pair.root.clone(), pair.root.clone());
         new_secret.secret_key.push('x');
         new_id.access_key.push('X');
-        let site = &mut pair.sites[A];
-        let site_key = site.key.clone();
-        // The last two keys have the id of the key that `new_id` has replaced.
-        let starts =
-            [(&new_secret, 403, true), (&new_id, 200, false), (&pair.root, 403, true), (&new_secret, 403, true)];
-        for (key, expected, is_reported) in starts {
-            site.cut_power().await;
-            site.key = key.clone();
-            site.start().await;
-            assert_eq!(s3(&site.own(), "GET /first/a", &[], "").await.0, expected);
-            let client = Client { credentials: site_key.clone(), ..site.own() };
-            assert_eq!(advises(&client, "ignores its configured root key").await, is_reported);
+        for at in [A, B] {
+            for (key, is_in_force) in [(new_secret.clone(), false), (new_id.clone(), false), (pair.root.clone(), true)]
+            {
+                pair.sites[at].restart_with(key).await;
+                assert_eq!(get(&pair.sites[at].own(), "/").await.is_ok(), is_in_force);
+                assert_eq!(advises(&pair.client(at), "ignored its configured root key").await, !is_in_force);
+            }
         }
     });
 }
 
 #[test]
-fn new_secret_for_a_site_key_changes_no_other_key() {
+fn site_key_is_replaced_on_request_and_never_by_the_settings() {
     story(async |pair| {
         for at in [A, B] {
-            let site = &mut pair.sites[at];
-            let old = site.key.clone();
-            site.cut_power().await;
-            site.key.secret_key.push('x');
-            site.start().await;
-            assert_eq!(get(&Client { credentials: old, ..site.own() }, "/").await, Err(403));
-            assert!(advises(&site.own(), "revoked no other key").await);
+            let old = pair.sites[at].key.clone();
+            pair.run(at, "settings", json!({ "new_site_key": true })).await.unwrap();
+            let new = pair.sites[at].site_key();
+            let new_secret = Credentials { secret_key: "a new secret".into(), ..new.clone() };
+            for key in [old, new_secret] {
+                pair.sites[at].restart_with(key).await;
+                assert_eq!(get(&pair.sites[at].own(), "/").await, Err(403));
+                assert!(advises(&pair.client(at), "ignored its configured root key").await);
+            }
+            pair.sites[at].key = new;
             pair.run(at, "settings", json!({})).await.unwrap();
-            get(&pair.client(at), "/first/a").await.unwrap();
         }
     });
 }
 
 #[test]
-fn new_root_key_at_a_standby_is_reported_as_revoking_nothing() {
+fn site_key_cannot_be_removed_or_disabled() {
     story(async |pair| {
-        let site = &mut pair.sites[B];
-        site.cut_power().await;
-        site.key.access_key.push('X');
-        site.start().await;
-        assert!(advises(&site.own(), "start a node of the primary").await);
+        let (site, id) = (&pair.sites[A], || pair.sites[A].key.access_key.clone());
+        for change in [IdentityChange::RetireKey(id()), IdentityChange::SetKeyActive(id(), false)] {
+            let outcomes = site.log().propose(vec![change.into()]).await.unwrap();
+            assert!(matches!(outcomes[..], [Outcome::Rejected(Rejection::EntityInUse { .. })]), "{outcomes:?}");
+        }
     });
 }
 
 #[test]
-fn reset_with_the_id_of_a_site_key_revokes_the_shared_key_after_the_pairing() {
+fn reset_revokes_all_keys_and_an_unused_pairing_token() {
     story(async |pair| {
-        pair.fail_over().await;
-        pair.run(B, "remove", json!({})).await.unwrap();
-        let site = &mut pair.sites[B];
-        site.cut_power().await;
-        site.key.secret_key.push('x');
-        site.start().await;
-        assert_eq!(get(&pair.client(B), "/").await, Err(403));
-        pair.run(B, "settings", json!({})).await.unwrap();
+        pair.run(A, "remove", json!({})).await.unwrap();
+        let (token, stolen) = (invite(&pair.client(A)).await["token"].clone(), pair.sites[A].key.clone());
+        // The new key even has the id of the site key.
+        pair.sites[A].restart_with(Credentials { secret_key: "a new secret".into(), ..stolen.clone() }).await;
+        get(&pair.sites[A].own(), "/").await.unwrap();
+        assert_refused(pair.run(A, "settings", json!({})).await, "site key");
+        for credentials in [stolen, pair.root.clone()] {
+            assert_eq!(get(&Client { credentials, ..pair.client(A) }, "/").await, Err(403));
+        }
+        let mut thief = Site::new(2, 3, Arc::default(), pair.sites[A].incoming.clone());
+        thief.start().await;
+        assert_refused(admin(&thief.own(), "standby/follow", json!({ "token": token })).await, "does not accept");
     });
 }
 
 #[test]
-fn outdated_secret_of_a_removed_site_key_is_ignored() {
+fn standby_that_has_lost_its_cluster_secret_gets_a_new_site_key() {
     story(async |pair| {
-        pair.run(B, "promote", json!({})).await.unwrap();
-        let (client, outdated) = (pair.client(B), pair.sites[B].key.clone());
         let site = &mut pair.sites[B];
-        site.cut_power().await;
-        site.key.secret_key.push('x');
-        site.start().await;
-        let remove = IdentityChange::RetireKey(outdated.access_key.clone());
-        assert_eq!(site.log().propose(vec![remove.into()]).await.unwrap(), [Outcome::Done]);
-        site.cut_power().await;
-        site.key = outdated;
-        site.start().await;
+        site.cluster.secret = ClusterFile::generate(&*site.entropy).secret;
+        site.restart_with(pair.root.clone()).await;
         assert_eq!(get(&site.own(), "/").await, Err(403));
-        assert!(advises(&Client { credentials: client.credentials, ..site.own() }, "ignores its configured").await);
+        site.key = site.site_key();
+        pair.run(B, "promote", json!({ "force": true })).await.unwrap();
     });
 }
 

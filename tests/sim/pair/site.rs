@@ -103,7 +103,7 @@ pub struct Site {
     pub incoming: Arc<Link>,
     outgoing: Arc<dyn S3Transport>,
     drives: u16,
-    /// The site's first root key, or the site key that the admin API's `standby/allow` has returned.
+    /// The root key in the site's settings: its first one, and after a pairing the site key.
     pub key: Credentials,
     running: Option<(NodeRuntime, Power)>,
 }
@@ -161,6 +161,22 @@ impl Site {
 
     pub fn log(&self) -> &cairn_metadata::Client {
         self.running.as_ref().unwrap().0.client()
+    }
+
+    pub fn cipher(&self) -> cairn_iam::SecretCipher {
+        cairn_iam::SecretCipher::new(self.cluster.secret.expose())
+    }
+
+    /// Reads the site key, as commands on the server read it from `site-key.json`.
+    pub fn site_key(&self) -> Credentials {
+        Credentials::site_key(&self.log().read_stale(), &self.cipher()).unwrap().unwrap()
+    }
+
+    /// Restarts the site with another root key in its settings.
+    pub async fn restart_with(&mut self, key: Credentials) {
+        self.cut_power().await;
+        self.key = key;
+        self.start().await;
     }
 
     /// A client with the site's own key.

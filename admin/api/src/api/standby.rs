@@ -138,4 +138,6 @@ pub struct StandbySettings {
     pub ca_pem: Option<String>,
     /// How long this site, as a standby, keeps the data that the primary's changes have overwritten or deleted.
     pub keep_seconds: Option<u64>,
+    /// Replaces the site key. The new key is not returned: each node writes it to `site-key.json`.
+    pub new_site_key: bool,
 }

@@ -54,6 +54,7 @@ fn row(cx: &Context<'_>, key: &Key) -> Markup {
             td {
                 span.mono { (text(&key.access_key)) }
                 @if is_of_login(cx, &key.access_key) { " " (ui::badge(Tone::Info, "This login")) }
+                @if key.site_key { " " (ui::badge(Tone::Info, "Site key")) }
             }
             td { (ui::badge(if key.status() == "active" { Tone::Good } else { Tone::Warning }, key.status())) }
             td.wide.muted { (ui::time(key.created_ms)) }

@@ -47,13 +47,8 @@ pub(crate) fn apply(
                 AccessKeyRow { expires: *expires, created: *created, ..new_key(context, *owner, encrypted_secret) },
             ),
             IdentityChange::SetKeyActive(id, active) => set_key_active(rows, context, id, *active),
-            IdentityChange::RemoveKey(id) => remove_key(rows, id),
-            IdentityChange::RetireKey(id) => {
-                let key = dispensable_key(rows, id)?;
-                remove_key(rows, id)?;
-                let (generation, changed) = (context.index, context.index);
-                rows.put(id, AccessKeyRow { active: false, retired: true, generation, changed, ..(*key).clone() })
-            }
+            IdentityChange::RemoveKey(id) => dispensable_key(rows, id).and_then(|_| remove_key(rows, id)).map(drop),
+            IdentityChange::RetireKey(id) => dispensable_key(rows, id).and_then(|_| retire_key(rows, context, id)),
             IdentityChange::RecordKeyUse(id) => match rows.get::<AccessKeyRow>(id)? {
                 Some(key) => rows.put(id, AccessKeyRow { last_used: Some(context.time), ..(*key).clone() }),
                 None => Ok(()),
@@ -367,6 +362,7 @@ pub(crate) fn put_root_key(
     let new = new_key(context, ROOT, encrypted_secret);
     let key = match rows.get::<AccessKeyRow>(id)? {
         Some(key) if !key.is_root() => return Err(Rejection::NameTaken.into()),
+        Some(key) if key.active && key.is_site_key.is_some() => return Err(Rejection::NameTaken.into()),
         Some(key) if key.active && key.encrypted_secret == *encrypted_secret => return Ok(Outcome::Done),
         Some(key) => AccessKeyRow { created: key.created, ..new },
         None => new,
@@ -374,24 +370,43 @@ pub(crate) fn put_root_key(
     put_key(rows, id, key).map(|()| Outcome::Done)
 }
 
+/// Stores the site key under an unused id, and retires the previous one.
+pub(super) fn put_site_key(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    id: &String,
+    encrypted_secret: &ByteVec,
+) -> Result<(), Stop> {
+    if rows.get::<AccessKeyRow>(id)?.is_some() {
+        return Err(Rejection::NameTaken.into());
+    }
+    for other in keys_of(rows, ROOT, ROOT)? {
+        if rows.require::<AccessKeyRow>(&other)?.is_site_key.is_some() {
+            retire_key(rows, context, &other)?;
+        }
+    }
+    put_key(rows, id, AccessKeyRow { is_site_key: Some(true), ..new_key(context, ROOT, encrypted_secret) })
+}
+
 fn existing_key(rows: &mut Transaction<'_>, id: &String) -> Result<Rc<AccessKeyRow>, Stop> {
     rows.get::<AccessKeyRow>(id)?.filter(|key| !key.retired).ok_or_else(|| unknown("access key"))
 }
 
-/// Reads a key that is about to be disabled or removed. Rejects the operation if it is the last active root key or site key.
+/// Reads a key that is about to be disabled or removed. Rejects the operation if it is the site key, or the last active root key.
 fn dispensable_key(rows: &mut Transaction<'_>, id: &String) -> Result<Rc<AccessKeyRow>, Stop> {
     let key = existing_key(rows, id)?;
     if !key.is_root() {
         return Ok(key);
     }
-    let is_site_key = key.is_site_key.is_some();
+    if key.is_site_key.is_some() {
+        return Err(in_use("this site, as its site key; replace it with `cairn standby set --new-site-key`"));
+    }
     for other in keys_of(rows, ROOT, ROOT)?.iter().filter(|other| *other != id) {
-        let other = rows.require::<AccessKeyRow>(other)?;
-        if other.active && (other.is_site_key.is_some() || !is_site_key) {
+        if rows.require::<AccessKeyRow>(other)?.active {
             return Ok(key);
         }
     }
-    Err(if is_site_key { in_use("this site, as its last site key") } else { Rejection::LastRootKey.into() })
+    Err(Rejection::LastRootKey.into())
 }
 
 fn set_key_active(rows: &mut Transaction<'_>, context: &Context<'_>, id: &String, active: bool) -> Result<(), Stop> {
@@ -405,9 +420,15 @@ fn set_key_active(rows: &mut Transaction<'_>, context: &Context<'_>, id: &String
     rows.put(id, AccessKeyRow { active, generation: context.index, changed: context.index, ..(*key).clone() })
 }
 
-fn remove_key(rows: &mut Transaction<'_>, id: &String) -> Result<(), Stop> {
-    let owner = dispensable_key(rows, id)?.owner;
-    let link = key_link(rows, id, owner)?;
+/// Returns the row that it has removed.
+fn remove_key(rows: &mut Transaction<'_>, id: &String) -> Result<Rc<AccessKeyRow>, Stop> {
+    let key = existing_key(rows, id)?;
+    let link = key_link(rows, id, key.owner)?;
     rows.remove::<LinkRow>(&link)?;
-    rows.remove::<AccessKeyRow>(id)
+    rows.remove::<AccessKeyRow>(id).map(|()| key)
+}
+
+fn retire_key(rows: &mut Transaction<'_>, context: &Context<'_>, id: &String) -> Result<(), Stop> {
+    let (key, index) = (Rc::unwrap_or_clone(remove_key(rows, id)?), context.index);
+    rows.put(id, AccessKeyRow { active: false, retired: true, generation: index, changed: index, ..key })
 }

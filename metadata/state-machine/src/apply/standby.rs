@@ -14,7 +14,6 @@ use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{history, identity};
 use crate::operation::{Scope, StandbyChange};
 use crate::row::Table;
-use crate::rows::access_key::AccessKeyRow;
 use crate::rows::bucket::BucketRow;
 use crate::rows::cluster::ClusterRow;
 use crate::rows::history::HistoryRow;
@@ -77,9 +76,7 @@ pub(super) fn change(rows: &mut Transaction<'_>, context: &Context<'_>, change: 
         StandbyChange::Track(bucket) => track(rows, context, bucket),
         StandbyChange::Untrack(bucket) if !is_paired => untrack(rows, context, bucket),
         StandbyChange::PutSiteKey(id, encrypted_secret) => {
-            identity::put_root_key(rows, context, &id, &encrypted_secret)?;
-            let key = rows.require::<AccessKeyRow>(&id)?;
-            rows.put(&id, AccessKeyRow { is_site_key: Some(true), changed: context.index, ..(*key).clone() })
+            identity::put_site_key(rows, context, &id, &encrypted_secret)
         }
         StandbyChange::SetKeep(keep) => store(rows, Site { keep, ..site }),
         StandbyChange::SetAddress(address) => rows.put(&(), PeerRow { address, ..peer }),

@@ -45,7 +45,7 @@ pub enum StandbyChange {
     /// Undoes `Track` after the pairing was removed.
     #[n(6)]
     Untrack(#[n(0)] BucketId),
-    /// Like `PutRootKey`, for a key that is never copied.
+    /// Sets the root key that is never copied, and retires the previous one. The id must never have been used.
     #[n(7)]
     PutSiteKey(#[n(0)] String, #[n(1)] ByteVec),
     #[n(8)]

@@ -40,7 +40,7 @@ pub struct AccessKeyRow {
     /// has the key in its environment would add the key again.
     #[n(10)]
     pub retired: bool,
-    /// Set for a root key that is never copied to another site. Only such a key administers a standby.
+    /// Set for the one root key that is never copied to another site. Only that key administers a standby.
     #[n(11)]
     pub is_site_key: Option<bool>,
 }
