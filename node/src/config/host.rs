@@ -17,8 +17,8 @@ pub struct Host {
     pub name: Option<String>,
     /// Whether the root filesystem is deleted with the container.
     has_transient_root: bool,
-    /// The directory of the cluster secret, if the secret's only copy on this node is deleted with the container.
-    transient_keys: Option<String>,
+    /// The paths of the cluster secret and of the master keys, if this node's only copy is deleted with the container.
+    transient_keys: Vec<String>,
 }
 
 /// Whether the process runs in Cairn's container image, which sets this variable.
@@ -43,7 +43,9 @@ fn is_on_no_volume(path: &Path) -> bool {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("{0} is on no volume, and would be lost with the container: mount a volume, and choose a path in it")]
+#[error(
+    "{0} is on no volume, and would be lost with the container: mount a volume, and choose a path in it, or set CAIRN_PERSISTENT_ROOT=true"
+)]
 pub struct NoVolume(PathBuf);
 
 /// In the container image, refuses a path for a backup or its key if the path would be lost with the container.
@@ -70,8 +72,12 @@ impl Host {
         let is_container =
             is_image() || root.contains("overlay") || (is_marked && matches!(root.as_str(), "btrfs" | "zfs"));
         let has_transient_root = is_container && !config.persistent_root && !config.is_temporary;
-        let keys = resolve(config.cluster_file.as_ref().unwrap_or(&config.state));
-        let are_keys_transient = has_transient_root && config.cluster_secret.is_none() && is_on_no_volume(&keys);
+        let secret = resolve(config.cluster_file.as_ref().unwrap_or(&config.state));
+        let secret = Some(secret).filter(|path| config.cluster_secret.is_none() && is_on_no_volume(path));
+        // Master keys in memory are not reported, because that is how Kubernetes mounts a Secret.
+        let is_in_root = |path: &PathBuf| locate_directory(path).mount.is_some_and(|mount| is_root(&mount));
+        let master_keys = config.master_keys.as_deref().map(resolve).filter(is_in_root);
+        let transient_keys = secret.into_iter().chain(master_keys).filter(|_| has_transient_root);
         // Do not name the node after its host if the host name is a container id (Docker's default), or if a loopback peer
         // address shows that the nodes share one machine.
         let is_container_id = |name: &str| name.len() == 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -83,7 +89,7 @@ impl Host {
         Self {
             name: config.node_name.clone().or(host_name),
             has_transient_root,
-            transient_keys: are_keys_transient.then(|| keys.display().to_string()),
+            transient_keys: transient_keys.map(|path| path.display().to_string()).collect(),
         }
     }
 
