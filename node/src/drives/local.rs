@@ -523,7 +523,7 @@ impl LocalDrives {
         self.store_faults().await;
         self.metadata.close();
         let entries = std::mem::take(&mut *self.entries.lock());
-        let closing = entries.into_iter().map(async |OpenDrive { drive, scrub, .. }| {
+        let closing = entries.into_iter().map(|OpenDrive { drive, scrub, .. }| async move {
             let path = drive.dir().path().display().to_string();
             close_drive(drive, scrub).await.err().map(|error| format!("{path}: {error}"))
         });
