@@ -182,8 +182,8 @@ enum Command {
     Trace(trace::TraceArgs),
     /// Watch the traffic, and see who causes it
     ///
-    /// Shows the last five seconds, and sparklines of the last three minutes. With --by, shows the busiest clients and the requests
-    /// that are running now. Refreshes until interrupted. With --json, or if standard output is not a terminal, prints one snapshot.
+    /// Shows the last five seconds, and sparklines of the last three minutes. With --by, shows the busiest clients of two seconds, and the
+    /// requests that are running now. Refreshes until interrupted. With --json, or if standard output is not a terminal, prints one snapshot.
     #[command(after_help = "Examples:\n  cairn top\n  cairn top --by user\n  cairn top --by address --json")]
     Top(top::TopArgs),
     /// Show what uses the space, by bucket, folder or user
@@ -367,7 +367,8 @@ enum Command {
     Restore(Box<recover::RestoreArgs>),
     /// Benchmark any S3 server
     ///
-    /// Uses a temporary bucket and deletes it afterwards. Object data is incompressible, and unsigned by default.
+    /// Uses a temporary bucket and deletes it afterwards. If new buckets have history, the data stays until it expires, or until
+    /// `cairn bucket purge-history BUCKET --deleted`. Object data is incompressible, and unsigned by default.
     ///
     /// Exit code: 0 on success, 1 if an operation or the cleanup failed.
     #[command(

@@ -49,7 +49,9 @@ pub async fn run(DuArgs { path, by, count, connection }: DuArgs) -> anyhow::Resu
     drop(progress);
 
     if path.is_none() && ranking.total.bytes() == 0 && !connection.json {
-        output::notice("only the buckets on which you have cairn:ReadHistory and s3:ListBucket are counted");
+        output::notice(
+            "no data was found; except for root, only buckets with cairn:ReadHistory and s3:ListBucket are counted",
+        );
     }
     let entries = ranking.largest(count.into());
     let mut table =

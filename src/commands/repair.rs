@@ -94,8 +94,8 @@ pub async fn run(command: RepairCommand) -> anyhow::Result<()> {
     if let Some(request) = request {
         client.call(endpoints::CONTROL_REPAIR, &request).await?;
     }
-    let repair = client.call(endpoints::GET_STATUS, &Empty {}).await?.repair;
-    output::print(connection.json, &repair, render(&repair))
+    let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
+    output::print(connection.json, &status.repair, render(&status.repair, status.verdict().level.is_healthy()))
 }
 
 /// Settings without a flag keep their current value.
@@ -106,7 +106,7 @@ fn throttle_request(current: &ThrottleStatus, args: &ThrottleArgs) -> repair::Re
     }
 }
 
-fn render(repair: &RepairStatus) -> String {
+fn render(repair: &RepairStatus, is_healthy: bool) -> String {
     let mut text = Text::default();
     if repair.paused {
         text.line("Repair is paused: run `cairn repair resume` to continue");
@@ -123,8 +123,12 @@ fn render(repair: &RepairStatus) -> String {
         text.line(&job.message);
     }
     if repair.jobs.is_empty() {
-        // A paused job does not count its remaining work, so an empty list does not prove that there is none.
-        text.line(if repair.stalled_jobs.is_empty() { "Nothing to do" } else { "No data is being moved" });
+        // An empty list does not prove that there is no work: a job may be paused, or the repair leader may have failed.
+        text.line(if is_healthy && repair.stalled_jobs.is_empty() {
+            "Nothing to do"
+        } else {
+            "No data is being moved"
+        });
         return text.into();
     }
     if !repair.paused && jobs::all_blocked(&repair.jobs) {
@@ -207,7 +211,7 @@ mod tests {
     #[test]
     fn status_names_a_paused_job() {
         let stalled_jobs = vec![repair::StalledJob::paused("profile-change")];
-        let text = render(&RepairStatus { stalled_jobs, ..RepairStatus::default() });
+        let text = render(&RepairStatus { stalled_jobs, ..RepairStatus::default() }, true);
         assert!(text.contains("cairn jobs resume profile-change") && !text.contains("Nothing to do"), "{text}");
     }
 
