@@ -74,13 +74,18 @@ class Site(contextlib.ExitStack):
         storage.settings += ["--roles", "storage"]
         start(*self.nodes)
         self.front = Endpoint()
+        self.balance("haproxy", self.front, [f"server {node.log.stem} {node.address} check" for node in self.gateways])
+
+    def balance(self, name, endpoint, lines, *options):
+        """Starts HAProxy at the endpoint, with the example's defaults and these lines. Returns its process."""
         defaults = re.search(r"^defaults\n(?: .*\n)+", HAPROXY_EXAMPLE.read_text(), re.MULTILINE)[0]
-        lines = [defaults.replace("resolvers containers init-addr none", ""), "listen s3", f"bind {self.front.address}"]
-        lines += [f"server {node.log.stem} {node.address} check\n" for node in self.gateways]
-        with (self.home / "haproxy.log").open("w") as log:
-            command = ["haproxy", "-n", "200", "-f", self.write_private("haproxy.cfg", "\n".join(lines))]
-            self.callback(self.enter_context(subprocess.Popen(command, stderr=log)).kill)
-        wait_until("HAProxy is ready", self.front.is_ready)
+        lines = [defaults.replace("resolvers containers init-addr none", ""), "listen s3", f"bind {endpoint.address}", *lines, ""]
+        with (self.home / f"{name}.log").open("w") as log:
+            command = ["haproxy", "-n", "200", "-f", self.write_private(f"{name}.cfg", "\n".join(lines)), *options]
+            process = self.enter_context(subprocess.Popen(command, stderr=log))
+        self.callback(process.kill)
+        wait_until("HAProxy is ready", endpoint.is_ready)
+        return process
 
     def configure(self):
         node = self.gateways[0]
