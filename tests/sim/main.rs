@@ -22,6 +22,11 @@ use rand::RngExt;
 use seeds::{Seeds, with_large_stack};
 use world::World;
 
+// The server's allocator. The system's allocator takes a tenth of a simulation's time.
+#[cfg(target_os = "linux")]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Server starts per simulation. Each ends in a crash or a clean stop.
 const BOOTS: u32 = 6;
 

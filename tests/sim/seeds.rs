@@ -1,6 +1,10 @@
 //! Runs many seeds of a simulation in parallel: seeds that once failed (`kept-seeds.txt`), and then a range.
 
+use std::fs::File;
+use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -71,6 +75,9 @@ impl Seeds {
         let (done, failed) = (done.into_inner(), failed.into_inner().unwrap());
         let summary = format!("{}: {} of {done} seeds failed in {:.0?}", self.test, failed.len(), started.elapsed());
         eprintln!("{summary}; coverage: {}", coverage::write_report().display());
+        if duration.is_some() {
+            record(&format!("{summary}, from seed {first}"));
+        }
         assert!(failed.is_empty(), "{summary}\n\n{}", failed.join("\n\n"));
     }
 
@@ -84,6 +91,15 @@ impl Seeds {
             (test == self.test).then(|| seed.parse().expect("a kept seed is a number"))
         })
     }
+}
+
+/// Appends the result of a timed run to `reports/seeds.txt`, with the commit that is checked out.
+fn record(summary: &str) {
+    let git = Command::new("git").args(["describe", "--always", "--dirty", "--abbrev=12"]).output();
+    let commit = git.ok().filter(|git| git.status.success()).and_then(|git| String::from_utf8(git.stdout).ok());
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("reports/seeds.txt");
+    let mut file = File::options().create(true).append(true).open(path).unwrap();
+    writeln!(file, "{} {summary}", commit.as_deref().map_or("(no commit)", str::trim)).unwrap();
 }
 
 pub fn with_large_stack(run: impl FnOnce() + Send) {
