@@ -19,8 +19,7 @@ use cairn_state_machine::rows::standby::{PeerAddress, Site};
 use cairn_state_machine::{Operation, Row};
 
 use crate::api_error::{AdminError, Result, commit, invalid, not_found, unavailable};
-use crate::config::credentials::Credentials;
-use crate::start::root_key::new_site_key;
+use crate::config::credentials::{Credentials, new_site_key};
 use crate::status::{StatusService, for_operator};
 
 const KEEP_SECONDS_DEFAULT: u64 = 7 * 86_400;

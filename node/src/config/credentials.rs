@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use cairn_core::Entropy;
 use cairn_iam::SecretCipher;
+use cairn_state_machine::operation::{Operation, StandbyChange};
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::identity::{EntityId, LinkRow, LinkSource};
 use cairn_state_machine::{Row, RowError, RowSource};
@@ -57,6 +58,13 @@ pub(super) fn variable(name: &str) -> Result<Option<String>, CredentialsError> {
         },
         (value, _) => Ok(value),
     }
+}
+
+/// The operation that replaces the site key. The new key is then only in `site-key.json`.
+pub(crate) fn new_site_key(entropy: &dyn Entropy, secret_cipher: &SecretCipher) -> anyhow::Result<Operation> {
+    let key = Credentials::generate(entropy);
+    let encrypted = secret_cipher.encrypt(&key.access_key, &key.secret_key, entropy)?;
+    Ok(Operation::Standby(Box::new(StandbyChange::PutSiteKey(key.access_key, encrypted.into()))))
 }
 
 impl Credentials {

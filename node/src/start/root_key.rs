@@ -14,7 +14,7 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_core::{Entropy, Geometry};
+use cairn_core::Geometry;
 use cairn_iam::{DecryptSecretError, SecretCipher};
 use cairn_metadata::{Client, StartError};
 use cairn_state_machine::operation::{IdentityChange, StandbyChange};
@@ -28,7 +28,7 @@ use minicbor::bytes::ByteVec;
 use tokio::task::spawn_blocking;
 
 use crate::api_error::commit;
-use crate::config::credentials::Credentials;
+use crate::config::credentials::{Credentials, new_site_key};
 use crate::config::state_dir;
 use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::FIRST_VOTER;
@@ -110,7 +110,8 @@ async fn choose(
         warning = is_paired.then(|| {
             format!(
                 "has ignored its configured root key {id} at its start, because settings change no key of a paired site. Use \
-                 `cairn key add --root` and `cairn key rm KEY` at the primary. Then restart the node with a current key, or none"
+                 `cairn key add --root` and `cairn key rm KEY` (KEY is in `cairn key ls`) at the primary. \
+                 Then restart the node with a current key, or none"
             )
         });
         // Start anyway, because this site may be the only one that is left.
@@ -139,13 +140,6 @@ async fn choose(
     };
     client.close().await;
     Ok(Some(RootKey { credentials, warning }))
-}
-
-/// The operation that replaces the site key. The new key is then only in `site-key.json`.
-pub(crate) fn new_site_key(entropy: &dyn Entropy, secret_cipher: &SecretCipher) -> anyhow::Result<Operation> {
-    let key = Credentials::generate(entropy);
-    let encrypted = secret_cipher.encrypt(&key.access_key, &key.secret_key, entropy)?;
-    Ok(Operation::Standby(Box::new(StandbyChange::PutSiteKey(key.access_key, encrypted.into()))))
 }
 
 /// Stores `key`, and revokes the `known` root keys, the site key and any unused pairing token.

@@ -59,7 +59,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     );
     add(
         data.stripes_lost > 0 && status.standby.as_ref().is_some_and(|site| site.role == StandbyRole::Standby),
-        "A standby does not fetch lost data again. Set up a new standby, or upload those objects again at the primary. With versioning, also save the listed versions, and delete them there. Then run `cairn bucket purge-history BUCKET KEY` here, which discards all history of that key.",
+        "A standby does not fetch lost data again. Set up a new standby, or upload those objects again at the primary. With versioning, also save the listed versions, and delete them there. Then run `cairn bucket purge-history BUCKET KEY` here (BUCKET is one that `cairn bucket ls` shows, and KEY is the object's key), which discards all history of that key.",
     );
     add(
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0 && !offers_a_drive,
