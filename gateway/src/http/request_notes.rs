@@ -147,7 +147,7 @@ pub fn key_result(operation: &'static str, key: &str, status: u16, error_code: O
     });
 }
 
-/// Notes the full reason for a denial, which may say more than the client is told. It must contain no secret.
+/// Notes the full reason for a denial, which may say more than the response does. It must contain no secret.
 pub fn denial(reason: &dyn Display) {
     note(|notes| {
         notes.denials += 1;

@@ -44,7 +44,7 @@ const FAULTS: [(&str, Fault); 10] = [
     ("disk corrupted", Fault::Corruption),
 ];
 
-/// Clock offsets in seconds. They lie on both sides of the session timeout, of the skew that SigV4 allows, and of a day. The last
+/// Clock offsets in seconds. They are on both sides of the session timeout, of the skew that SigV4 allows, and of a day. The last
 /// is ten years.
 const CLOCK_JUMPS: [i64; 5] = [5, 120, 3600, 100_000, 315_000_000];
 

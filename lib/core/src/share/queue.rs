@@ -55,7 +55,7 @@ impl<T> FairQueue<T> {
         let mut dropped = Vec::new();
         while self.weight > self.weight_max {
             let largest = self.holdings.largest().expect("the queue has weight");
-            // If the share of the new item ties with the largest one, drop its own newest item, not another client's.
+            // If the share of the new item is as large as any other, drop its own newest item, not another client's.
             let share = if self.holdings.rank(share) == self.holdings.rank(largest) { share } else { largest };
             let (&sequence, _) = self.lanes[&share].items.last_key_value().expect("a lane is not empty");
             let newest = Ticket { sequence, share };

@@ -66,7 +66,7 @@ impl Envelope {
         Decoded::Valid(ENVELOPE_BYTES + front[9] as usize + header_bytes)
     }
 
-    /// The offsets in a block at which a small record seems to start, judged by whether more than half of the segment's nonce is
+    /// The offsets in a block at which a small record seems to start, based on whether more than half of the segment's nonce is
     /// there. The loose match keeps a bit flip from hiding a record, whose block would then be freed. Clients do not know the
     /// nonce, so their data cannot match.
     pub fn candidate_offsets<'a>(block: &'a [u8], key: &'a SegmentKey) -> impl Iterator<Item = usize> + 'a {
