@@ -520,7 +520,9 @@ impl Model {
         self.background(&Background::Collect);
         assert_eq!(self.harness.get::<BucketLedgerRow>(&self.bucket), Some(BucketLedgerRow::default()));
         for drive in 0..DRIVES {
-            assert_eq!(self.harness.ledger(drive), DriveLedgerRow::default(), "drive {drive}");
+            // The ledger of an abandoned drive keeps that mark for good.
+            let counts = DriveLedgerRow { abandoned: None, ..self.harness.ledger(drive) };
+            assert_eq!(counts, DriveLedgerRow::default(), "drive {drive}");
         }
         assert_eq!(self.harness.get::<ProfileLedgerRow>(&COLD), Some(ProfileLedgerRow::default()));
         let counter = self.harness.counter + 1;
