@@ -47,7 +47,7 @@ pub use error::RepairError;
 pub use execute::rewrite::RewriteContext;
 pub use execute::worker::MoveWorker;
 pub use lease::{Leader, Leadership};
-pub use scan::broken::has_only_lost_extents;
+pub use scan::broken::{Readable, find_readable};
 pub use scan::faults::FaultQueue;
 pub use scan::probe::{is_attached, is_readable};
 pub use scan::reporting::{DamageReporter, ReportingDeps};

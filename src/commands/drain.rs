@@ -67,7 +67,6 @@ pub async fn abandon(drive: String, yes: bool, connection: &ConnectionArgs) -> a
     output::notice(
         "if the drive's node is down, its disk cannot be checked and may still have this data: start that node first if you can",
     );
-    output::notice("try to download these objects first: one that was copied from a part of another may be intact");
     output::confirm(yes, &format!("Remove {drive} for good, with its parts of unreadable objects?"))?;
     let plan = client.call(endpoints::ABANDON_DRIVE, &DriveRequest { drive }).await?;
     let outlook = match wait(&client, &plan).await? {

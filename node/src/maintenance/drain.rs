@@ -12,9 +12,9 @@ use cairn_admin_api::api::node::Liveness;
 use cairn_core::{ChunkStore as _, DriveId, Geometry, NodeId};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_metadata::View;
-use cairn_repair::has_only_lost_extents;
 use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
 use cairn_repair::scan::drive_states;
+use cairn_repair::{Readable, find_readable};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row as _};
@@ -48,7 +48,7 @@ pub async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<Drain
     Ok(plan)
 }
 
-/// Removes a drive that still has chunks, provided that all extents in their stripes are already unreadable.
+/// Removes a drive that still has chunks, provided that no readable object needs them.
 pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<DrainPlan> {
     let view = drainer.nodes.client.read().await?;
     require_release_0_3(&view, "abandoning a drive")?;
@@ -87,14 +87,25 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
         )));
     }
     let reader = StripeReader::new(drainer.status.drives.clone(), CodingPool::inline(), drainer.status.faults.clone());
-    if !has_only_lost_extents(&view, &reader.uncached(), drive).await? {
-        let damage = &local.faults().damage;
-        damage.snapshot().keys().for_each(|chunk| damage.request_survey(*chunk));
-        return Err(conflict(format_args!(
-            "{} has data that can be read again, or that needs a drive which does not respond. Keep the drives attached; repair \
-             will move it. See `cairn status` in a few minutes",
-            names.drive(drive)
-        )));
+    match find_readable(&view, &reader.uncached(), drive).await? {
+        None => {}
+        Some(Readable::Extent) => {
+            let damage = &local.faults().damage;
+            damage.snapshot().keys().for_each(|chunk| damage.request_survey(*chunk));
+            return Err(conflict(format_args!(
+                "{} has data that can be read again, or that needs a drive which does not respond. Keep the drives attached; \
+                 repair will move it. See `cairn status` in a few minutes",
+                names.drive(drive)
+            )));
+        }
+        Some(Readable::Copy(key)) => {
+            return Err(conflict(format_args!(
+                "{:?} is listed as unreadable, but can still be downloaded while {} remains: it was copied from the intact part \
+                 of a damaged object. Download it, upload it again, and delete the listed version",
+                key.as_str(),
+                names.drive(drive)
+            )));
+        }
     }
     commit(&drainer.nodes.client, vec![Operation::AbandonDrive(drive, row.since)]).await?;
     Ok(DrainPlan { drives: [(drive.to_string(), names.drive(drive))].into(), ..DrainPlan::default() })

@@ -4,12 +4,14 @@
 //! deleted or a drive returns. A stripe's table of contents may be among its lost blocks, so the extents come from the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
-use cairn_core::{DriveId, ExtentId, StripeId};
+use cairn_core::{DriveId, ExtentId, ObjectKey, StripeId};
 use cairn_erasure::StripeReader;
+use cairn_metadata::query::{self, LocatedPlace, StoredVersion, VERSION_TABLES};
 use cairn_placement::placement_of;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::object::Content;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::rows::topology::DriveState;
@@ -81,15 +83,24 @@ fn is_plainly_stranded(unavailable: &Unavailable, id: StripeId, row: &StripeRow,
     live.copied.is_none() && (bytes_left == 0 || (live.extents == 1 && live.bytes > bytes_left))
 }
 
-/// Reads every extent of the drive's stripes as a GET would, and returns whether all are lost. The last scan is no proof of that:
-/// a read error may have been transient, or a drive may have returned since.
-pub async fn has_only_lost_extents(
+/// Data that can still be read, and that needs a certain drive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Readable {
+    /// A whole extent, which repair can move. Also an extent that needs a drive which does not respond.
+    Extent,
+    /// A version of this key that UploadPartCopy made from intact parts of lost extents. Repair cannot move it.
+    Copy(ObjectKey),
+}
+
+/// Reads the data in the drive's stripes as a GET would, and returns the first that is not lost. The last scan is no proof that all
+/// is lost: a read error may have been transient, or a drive may have returned since.
+pub async fn find_readable(
     rows: &(impl RowSource + Sync),
     reader: &StripeReader,
     drive: DriveId,
-) -> Result<bool, RowError> {
+) -> Result<Option<Readable>, RowError> {
     let states = drive_states(rows)?;
-    let is_lost = |id| states.get(&id).is_none_or(|row| matches!(row.state, DriveState::Lost | DriveState::Removed));
+    let is_gone = |id| states.get(&id).is_none_or(|row| matches!(row.state, DriveState::Lost | DriveState::Removed));
     let mut stripes = BTreeSet::new();
     let mut page = stripe_page(rows, None)?;
     while let Some(&(last, _)) = page.last() {
@@ -98,23 +109,79 @@ pub async fn has_only_lost_extents(
         tokio::task::yield_now().await;
         page = stripe_page(rows, Some(last))?;
     }
+    let mut lost = BTreeSet::new();
     let mut page = ExtentRow::page(rows, None, PAGE)?;
     while let Some(&(last, _)) = page.last() {
-        for (_, extent) in page {
+        for (id, extent) in page {
             if let ExtentPlace::Stripe { stripe, offset } = extent.place
                 && stripes.contains(&stripe)
             {
                 let placement = placement_of(stripe, &StripeRow::require(rows, &stripe)?);
                 let read = Box::pin(reader.read(&placement, offset..offset + u64::from(extent.length))).await;
-                if !read.is_err_and(|error| error.is_data_loss(is_lost)) {
-                    return Ok(false);
+                if !read.is_err_and(|error| error.is_data_loss(is_gone)) {
+                    return Ok(Some(Readable::Extent));
                 }
+                lost.insert(id);
             }
         }
         tokio::task::yield_now().await;
         page = ExtentRow::page(rows, Some(&last), PAGE)?;
     }
-    Ok(true)
+    let mut next = Some(Vec::new());
+    while let Some(from) = next {
+        let mut versions = Vec::new();
+        next = query::walk_tables(rows, &VERSION_TABLES, None, &from, |table, key, value| {
+            if versions.len() == PAGE {
+                return Ok(ControlFlow::Break(()));
+            }
+            versions.push(StoredVersion::decode(table, key, value)?);
+            Ok(ControlFlow::Continue(()))
+        })?;
+        for StoredVersion { key, row, .. } in versions {
+            if let Some((attributes, content)) = row.object()
+                && uses_only_intact_parts(rows, reader, &lost, &is_gone, content, attributes.size).await?
+            {
+                return Ok(Some(Readable::Copy(key)));
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+    Ok(None)
+}
+
+/// Whether `content` uses some of the `lost` extents, and none of the bytes that it needs from them is lost.
+async fn uses_only_intact_parts(
+    rows: &(impl RowSource + Sync),
+    reader: &StripeReader,
+    lost: &BTreeSet<ExtentId>,
+    is_gone: &(impl Fn(DriveId) -> bool + Sync),
+    content: &Content,
+    bytes: u64,
+) -> Result<bool, RowError> {
+    if matches!(content, Content::Ranges(ranges) if !ranges.iter().any(|range| lost.contains(&range.extent))) {
+        return Ok(false);
+    }
+    let (mut at, mut uses_lost_extent) = (0, false);
+    loop {
+        let places = query::locate(rows, content, at..bytes, PAGE)?;
+        if places.is_empty() {
+            return Ok(uses_lost_extent);
+        }
+        for located in places {
+            at = located.object_offset + u64::from(located.length);
+            if let LocatedPlace::Stripe { id, row, offset } = &located.place
+                && lost.contains(&located.extent)
+            {
+                let (placement, stored) = (placement_of(*id, row), located.in_place(&(located.object_offset..at)));
+                let read = Box::pin(reader.read(&placement, offset + stored.start..offset + stored.end)).await;
+                if read.is_err_and(|error| error.is_data_loss(is_gone)) {
+                    return Ok(false);
+                }
+                uses_lost_extent = true;
+            }
+        }
+        tokio::task::yield_now().await;
+    }
 }
 
 impl ScanResult {

@@ -12,6 +12,7 @@ use cairn_admin_api::api::verdict::SafetyLevel;
 use cairn_core::clock::SimulatedClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{Clock as _, DriveId, Geometry};
+use cairn_harness::object_mix::MixRequest;
 use cairn_harness::seed;
 use cairn_journal::FileSystem as _;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
@@ -337,6 +338,49 @@ fn bad_block_strands_one_object_and_its_drive_can_be_abandoned() {
             machine.boot(async |machine, client| assert_eq!(machine.check_unreadable(client).await, lost));
         });
     }
+}
+
+/// Copies `length` bytes from the start of the object `source` with UploadPartCopy.
+async fn copy_start(client: &Client, source: &str, length: usize, path: &str) {
+    let element = |xml: Bytes, name: &str| {
+        String::from_utf8_lossy(&xml).split(['<', '>']).skip_while(|it| *it != name).nth(1).unwrap().to_owned()
+    };
+    let upload = element(client.send("POST", path, "uploads=", Bytes::new()).await.1, "UploadId");
+    let (source, range) = (format!("{BUCKET}/{source}"), format!("bytes=0-{}", length - 1));
+    let headers = [("x-amz-copy-source", &*source), ("x-amz-copy-source-range", &*range)];
+    let query = format!("partNumber=1&uploadId={upload}");
+    let request = MixRequest { method: "PUT", path, query: &query, headers: &headers, body: Bytes::new(), key: None };
+    let part = format!("<PartNumber>1</PartNumber><ETag>{}</ETag>", element(client.request(request).await.2, "ETag"));
+    let parts = format!("<CompleteMultipartUpload><Part>{part}</Part></CompleteMultipartUpload>");
+    assert_eq!(client.send("POST", path, &format!("uploadId={upload}"), parts.into()).await.0, 200);
+}
+
+#[test]
+fn drive_cannot_be_abandoned_while_it_has_a_copy_of_the_intact_part_of_a_lost_object() {
+    with_large_stack(|| {
+        let mut machine = Machine::new(1, 1);
+        let [intact, damaged] = ["intact", "damaged"].map(|key| format!("/{BUCKET}/{key}"));
+        machine.boot(async |machine, client| {
+            assert!(machine.write(client, 1, 900_000).await);
+            let source = machine.objects.keys().next().unwrap();
+            copy_start(client, source, 200_000, &intact).await;
+            copy_start(client, source, 800_000, &damaged).await;
+        });
+        let source = machine.damage_object(1, 0, false);
+        machine.boot(async |machine, client| {
+            machine.mount(2);
+            post(client, "drives", json!({ "path": disk(2) })).await;
+            post(client, "drain", json!({ "name": disk(1) })).await;
+            until(client, "the end of the drain", |status| drive(status, 1).stranded).await;
+            let abandon = json!({ "drive": disk(1) });
+            let (code, error) = client.send("POST", "/.cairn/v1/drives/abandon", "", abandon.to_string().into()).await;
+            assert!(code == 409 && String::from_utf8_lossy(&error).contains(r#"\"intact\""#), "{code} {error:?}");
+            let expected = machine.objects[&source].slice(..200_000);
+            assert_eq!(client.send("GET", &intact, "", Bytes::new()).await, (200, expected));
+            assert_eq!(client.send("DELETE", &intact, "", Bytes::new()).await.0, 204);
+            post(client, "drives/abandon", abandon).await;
+        });
+    });
 }
 
 #[test]
