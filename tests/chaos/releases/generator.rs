@@ -4,6 +4,7 @@
 //! When a release can store something new, add it here. Keep the archive small: ciphertext cannot be compressed.
 
 mod version_11;
+mod version_12;
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -240,12 +241,14 @@ async fn write_server(home: &Path) -> Expected {
     // The smallest memory budget has the smallest memtable.
     let server = launch(home).args(&["--memory", "512MiB", "--backup-interval-seconds", "1"]).start();
     let mut writer = Writer { server: &server, expected: Expected::default() };
+    writer.standby().await;
     writer.version_11(home).await;
     cli(&server, &format!("backup enable {0}/backup --no-data --key-file {0}/backup.key", home.display())).await;
     writer.objects().await;
     writer.versions_and_locks().await;
     writer.history().await;
     writer.identities_and_configurations().await;
+    writer.version_12().await;
     cli(&server, "backup status --wait").await;
     // Disable the backup, so that a server started from the archive does not write to the backup's directory.
     cli(&server, "backup disable --yes").await;

@@ -13,7 +13,7 @@ use crate::tables::client::{Client, TABLES, parse};
 use crate::tables::documents;
 
 impl Writer<'_> {
-    /// Must run first, to keep the archive small: this backs up every existing object as incompressible ciphertext.
+    /// Must run early, to keep the archive small: this backs up every existing object as incompressible ciphertext.
     pub(super) async fn version_11(&mut self, home: &Path) {
         let enable = format!("backup enable {0}/location --key-file {0}/backup.key --data", home.display());
         cli(self.server, &enable).await;
