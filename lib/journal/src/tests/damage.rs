@@ -304,3 +304,64 @@ fn false_holes_lose_no_record() {
     assert_eq!(report.records, 14);
     (1..15).for_each(|number| check_record(&journal, locations[number], number as u64, 100_000));
 }
+
+#[test]
+fn only_an_overwritten_newest_segment_is_reported_as_the_end() {
+    for ordinal in [1, 2] {
+        let files = disk(1);
+        let (mut journal, ..) = open(&files);
+        journal.append_group(vec![append(0, 6000)]).unwrap();
+        journal.start_segment().unwrap();
+        journal.append_group(vec![append(1, 6000)]).unwrap();
+        drop(journal);
+        let length = segment_file(&files, ordinal).len().unwrap();
+        overwrite(&files, &segment_path(ordinal), 0, &vec![0xaa; length as usize]);
+        let (_, recovery, _) = open(&files);
+        assert_eq!((recovery.segments_unknown, recovery.newest_overwritten), (1, ordinal == 2));
+    }
+}
+
+#[test]
+fn segment_that_stays_unsealed_offers_no_space() {
+    let files = disk(1);
+    let unreadable = append_three(&files)[1].offset;
+    files.set_unreadable(&segment_path(1), unreadable..unreadable + 1).unwrap();
+    let (journal, recovery, _) = open(&files);
+    assert_eq!((recovery.segments_unsealed, journal.usage().unused_bytes), (1, 0));
+}
+
+#[test]
+fn punching_a_damaged_record_does_not_count_its_space_twice() {
+    let files = disk(1);
+    let (mut journal, ..) = open(&files);
+    let large = journal.append_group(vec![append(0, 100_000)]).unwrap()[0];
+    journal.append_group(vec![append(1, 100)]).unwrap();
+    drop(journal);
+    // Recovery counts the record as damaged, and then the damage disappears, as after a transient fault of a cable.
+    files.flip_bit(&segment_path(1), large.offset + 45, 0).unwrap();
+    let (mut journal, ..) = open(&files);
+    files.flip_bit(&segment_path(1), large.offset + 45, 0).unwrap();
+    assert_eq!(journal.usage().damaged_bytes, large.stored_bytes());
+    assert!(journal.punch(large, &name(0)).unwrap());
+    check_usage(&journal, &files);
+}
+
+#[test]
+fn listing_on_the_device_omits_deleted_records_and_reports_damage() {
+    for is_sealed in [false, true] {
+        let files = disk(1);
+        let (mut journal, ..) = open(&files);
+        let locations = journal.append_group((0..3).map(|number| append(number, 6000)).collect()).unwrap();
+        assert!(journal.punch(locations[1], &name(1)).unwrap());
+        journal.sync().unwrap();
+        if is_sealed {
+            journal.start_segment().unwrap();
+        }
+        let listed = journal.reader().list_on_device(1).unwrap();
+        assert_eq!(listed.iter().map(|info| info.location).collect::<Vec<_>>(), [locations[0], locations[2]]);
+        // A restart reads the footer if there is one, and otherwise the envelopes.
+        let last_byte = segment_file(&files, 1).len().unwrap() - 1;
+        files.flip_bit(&segment_path(1), if is_sealed { last_byte } else { locations[2].offset + 45 }, 0).unwrap();
+        assert!(matches!(journal.reader().list_on_device(1), Err(JournalError::Damaged { .. })), "{is_sealed}");
+    }
+}

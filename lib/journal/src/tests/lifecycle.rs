@@ -1,7 +1,9 @@
 //! Tests of normal operation: append, read, punch, rollover, close and reopen.
 
 use super::*;
-use crate::BLOCK_BYTES;
+use crate::files::capabilities::FsCapabilities;
+use crate::files::real::RealFs;
+use crate::{BLOCK_BYTES, GROUP_BYTES_MAX};
 
 #[test]
 fn appended_records_are_readable() {
@@ -301,4 +303,72 @@ fn zero_fill_follows_only_consecutive_small_groups() {
         }
         segment = location.segment;
     }
+}
+
+#[test]
+fn group_ends_before_it_exceeds_its_size_limit() {
+    let segment_bytes = 2 * GROUP_BYTES_MAX;
+    let options = Options { initial_segment_bytes: segment_bytes, ..options(1, segment_bytes) };
+    let (mut journal, ..) = try_open(&disk(1), options).unwrap();
+    let body = Bytes::from(vec![1; GROUP_BYTES_MAX as usize / 3]);
+    let appends = (0..3).map(|number| Append::new(name(number), Bytes::new(), vec![body.clone()]));
+    let locations = journal.append_group(appends.collect()).unwrap();
+    let gaps: Vec<u64> = locations.windows(2).map(|pair| pair[1].offset - pair[0].end()).collect();
+    assert_eq!(gaps, [0, BLOCK_BYTES], "only the third record has a group header before it");
+}
+
+#[test]
+fn footer_of_many_groups_fits_in_its_segment() {
+    let (files, segment_bytes) = (disk(1), 256 * 1024);
+    let options = Options { initial_segment_bytes: segment_bytes, ..options(1, segment_bytes) };
+    let (mut journal, ..) = try_open(&files, options).unwrap();
+    for group in 0..40 {
+        journal.append_group((0..20).map(|number| append(20 * group + number, 10)).collect()).unwrap();
+    }
+    assert!(journal.reader().segments().len() > 1);
+    assert!(segment_file(&files, 1).len().unwrap() <= segment_bytes);
+}
+
+#[test]
+fn closing_an_unchanged_journal_writes_no_second_marker() {
+    let files = disk(1);
+    let (mut journal, ..) = open(&files);
+    journal.append_group(vec![append(0, 2000)]).unwrap();
+    journal.close().unwrap();
+    let (journal, ..) = open(&files);
+    let before = journal.usage();
+    journal.close().unwrap();
+    assert_eq!(open(&files).0.usage(), before);
+}
+
+#[test]
+fn header_of_a_new_segment_counts_as_overhead() {
+    let (mut journal, ..) = open(&disk(1));
+    journal.start_segment().unwrap();
+    assert_eq!(journal.usage().overhead_bytes, BLOCK_BYTES);
+}
+
+/// On btrfs, a hole frees space only if the record has a filesystem extent of its own.
+#[test]
+fn punched_bytes_count_as_freed_only_where_records_have_their_own_extents() {
+    for (preallocates, reports_holes, is_freed) in [(true, true, false), (false, true, true), (false, false, false)] {
+        let filesystem = FsCapabilities { preallocates, reports_holes, ..FsCapabilities::ALL };
+        let (mut journal, ..) = try_open(&disk(1), Options { filesystem, ..options(1, 1 << 20) }).unwrap();
+        let locations = journal.append_group(vec![append(0, 20_000), append(1, 20_000)]).unwrap();
+        journal.start_segment().unwrap();
+        assert!(journal.punch(locations[0], &name(0)).unwrap());
+        let sparse = journal.reader().sparse_segments()[0];
+        let freed = sparse.length - sparse.live_bytes - sparse.dead_bytes;
+        assert_eq!(freed, if is_freed { locations[0].stored_bytes() } else { 0 }, "{filesystem:?}");
+    }
+}
+
+/// The space between two adjacent records is empty, and a real filesystem refuses to allocate an empty range.
+#[test]
+fn adjacent_records_are_allocated_on_a_real_filesystem_without_preallocation() {
+    let home = tempfile::tempdir().unwrap();
+    let filesystem = FsCapabilities { preallocates: false, ..FsCapabilities::ALL };
+    let options = Options { filesystem, reserve_bytes: 0, ..options(1, 1 << 20) };
+    let (mut journal, _) = Journal::open(RealFs::shared(), home.path(), options, &mut Recorder::default()).unwrap();
+    journal.append_group(vec![append(0, 20_000), append(1, 20_000)]).unwrap();
 }

@@ -43,7 +43,10 @@ const DRIVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Opens a log on six drives with their own threads, so that one can hang independently. Its clock is advanced only by the test, so
 /// a busy machine makes no other drive slow.
 async fn threaded(seed: u64) -> (Fixture, OpLog, Vec<Gate>) {
-    let mut fixture = Fixture::new(seed, 6);
+    open_threaded(Fixture::new(seed, 6)).await
+}
+
+async fn open_threaded(mut fixture: Fixture) -> (Fixture, OpLog, Vec<Gate>) {
     fixture.options.hedge_after = HEDGE_AFTER;
     fixture.options.drive_timeout = DRIVE_TIMEOUT;
     let gates = fixture.disks.iter().map(|(_, disk)| Gate::on(disk)).collect();
@@ -199,4 +202,24 @@ async fn deleted_directory_is_detected_although_syncs_succeed() {
     log.append(vec![entries(21, &["after"])]).unwrap().await.unwrap();
     log.close().await.unwrap();
     assert!(!Path::new(&dir(1)).exists(), "the directory is not recreated");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_on_a_drive_that_fails_before_the_acknowledgement_is_replaced() {
+    let mut fixture = Fixture::new(7, 6);
+    fixture.options.groups_in_flight = 2;
+    let (fixture, log, gates) = open_threaded(fixture).await;
+    gates[0].set_closed(true);
+    let first = log.append(vec![entries(0, &["synced by drives 2 and 3"])]).unwrap();
+    wait_until("only the hung drive is awaited", || log.stats().awaited.len() == 1).await;
+    fixture.disk(2).fail_next(FileOperation::Sync, "");
+    let second = log.append(vec![entries(1, &["fails on drive 2"])]).unwrap();
+    wait_until("the drive is excluded", || log.stats().failed == [DriveId(2)]).await;
+    wait_until("the earlier groups are fully replicated", || log.stats().under_replicated == 0).await;
+    let copied = log.stats().copied;
+    gates[0].set_closed(false);
+    first.await.unwrap();
+    second.await.unwrap();
+    wait_until("the first group is copied", || log.stats().copied > copied).await;
+    log.close().await.unwrap();
 }

@@ -427,3 +427,14 @@ async fn drive_that_accepts_writes_but_fails_every_read_is_excluded() {
     drop(log);
     assert_first_drive_suffices(&fixture).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn purged_group_no_longer_counts_as_under_replicated() {
+    let fixture = mirror_with_marker().await;
+    let (log, _) = fixture.open().await.unwrap();
+    fixture.disks.iter().for_each(|(_, disk)| corrupt_marker(disk));
+    sleep(Duration::from_secs(10)).await;
+    assert!(log.stats().under_replicated > 0);
+    log.purge(0, bytes::Bytes::new()).await.unwrap();
+    assert_eq!(log.stats().under_replicated, 0);
+}

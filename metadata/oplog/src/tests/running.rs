@@ -175,3 +175,30 @@ async fn full_queue_rejects_appends() {
     log.close().await.unwrap();
     assert!(matches!(log.append(vec![vote("late")]), Err(OpLogError::Closed)));
 }
+
+#[tokio::test]
+async fn queued_appends_fill_groups_up_to_their_size_limit() {
+    let fixture = Fixture::new(8, 3);
+    let (log, _) = fixture.open().await.unwrap();
+    let (entry, before) = ("x".repeat(fixture.options.limits().body / 10), log.stats().groups);
+    let completions: Vec<_> = (0..100).map(|index| log.append(vec![entries(index, &[&entry])]).unwrap()).collect();
+    for completion in completions {
+        completion.await.unwrap();
+    }
+    // The first appends find the queue empty, and get a group each.
+    let groups = (log.stats().groups - before) as usize;
+    assert!((10..=10 + fixture.options.groups_in_flight).contains(&groups), "{groups}");
+}
+
+#[tokio::test]
+async fn close_writes_the_queued_appends() {
+    let fixture = Fixture::new(9, 3);
+    let (log, _) = fixture.open().await.unwrap();
+    let entry = "x".repeat(fixture.options.limits().body / 2);
+    let completions: Vec<_> = (0..20).map(|index| log.append(vec![entries(index, &[&entry])]).unwrap()).collect();
+    log.close().await.unwrap();
+    for completion in completions {
+        completion.await.unwrap();
+    }
+    assert_eq!(fixture.open().await.unwrap().1.last_index, Some(19));
+}

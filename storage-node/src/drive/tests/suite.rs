@@ -18,6 +18,19 @@ fn run_on_disk(options: DriveOptions, workers: usize) {
     }));
 }
 
+/// The conformance suite lets a store ignore the candidates.
+#[tokio::test]
+async fn adjacent_candidates_are_deleted_together() {
+    let drive = Simulated::new(1, FaultPlan::default()).open(1);
+    let names: Vec<_> = (0..4).map(|number| conformance::name(number, 0)).collect();
+    for name in &names {
+        drive.put(conformance::record(*name, 9000)).await.unwrap();
+    }
+    drive.inner.journal.start_segment().await.unwrap();
+    assert_eq!(drive.delete_with_neighbors(names[0], vec![names[1], names[3]]).await.unwrap(), [names[1]]);
+    assert_eq!(drive.chunks(), 2);
+}
+
 #[test]
 fn conforms_on_disk_with_memory_index() {
     // Production options, except for the reserve, which the test machine may not have space for.

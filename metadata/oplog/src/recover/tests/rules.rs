@@ -7,10 +7,12 @@ use cairn_core::{ClusterId, DriveId, EpochId};
 use super::world::identity;
 use crate::epoch::{Ancestor, EpochRecord, LogIdentity};
 use crate::group::{GroupDigest, GroupName, GroupNumber};
+use crate::lineage::Lineage;
 use crate::quorum::Quorum;
 use crate::recover::{Decision, ReadOnlyLog, RecoveryDirectives, RecoveryParams, StartPlan, decide};
 use crate::rejection::RecoveryRejection;
 use crate::scan::{DriveScan, ScannedGroup};
+use crate::witness::WitnessRecord;
 
 fn drives(ids: &[u64]) -> Vec<DriveId> {
     ids.iter().map(|&id| DriveId(id)).collect()
@@ -415,4 +417,29 @@ fn conflicting_copies_are_rejected() {
     let (_, mut found) = six();
     found.push(found[0].clone());
     assert_eq!(expect_rejection(&found, &params()), RecoveryRejection::DuplicateDrive { drive: DriveId(1) });
+}
+
+#[test]
+fn missing_drive_causes_no_copies_of_acknowledged_groups() {
+    let (_, found) = six();
+    let copied: Vec<_> = start(&found[1..], &params()).copies.iter().map(|copy| copy.name).collect();
+    assert_eq!(copied, [name(10, 2)]);
+}
+
+#[test]
+fn groups_after_the_kept_ones_are_void_in_every_ancestor() {
+    let base = child(11, &root(10, 3, &SIX), 5, &SIX);
+    let ancestors = Lineage { base: Some(base), dropped: Vec::new() }.ancestors(GroupNumber(3));
+    let shortened = Ancestor { epoch: EpochId(10), first: GroupNumber(1), last: GroupNumber(3), forced: false };
+    assert_eq!(ancestors, [shortened, Ancestor::void(EpochId(11), false)]);
+}
+
+#[test]
+fn older_epoch_counts_as_a_restore_unless_a_dropped_drive_is_present() {
+    let old = root(10, 2, &[1, 2]);
+    let found = [1, 2].map(|id| drive(id, &[&old], &[group(10, 1, 0)]));
+    let confirms =
+        |drive_set: &[u64]| WitnessRecord::of(&child(11, &old, 1, drive_set)).confirms(&found, &old, GroupNumber(1));
+    assert_eq!(confirms(&[1, 2]), Ok(false));
+    assert_eq!(confirms(&[1]), Err(RecoveryRejection::Shortened { last: GroupNumber(1) }));
 }
