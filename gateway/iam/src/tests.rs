@@ -9,6 +9,7 @@ use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityRow, R
 use serde_json::{Value, json};
 
 use crate::condition_keys::KeyValues;
+use crate::matching::may_match_below;
 use crate::policy::{Policy, PolicyKind};
 use crate::session::{Session, SessionCipher, SessionPolicy, Subject};
 use crate::{CredentialError, Principal, Request, ResourceGrant, Verdict, builtin, entity};
@@ -310,4 +311,39 @@ fn token_opens_only_with_its_own_key_and_cluster() {
     assert_eq!(foreign.open(&first.access_key, &first.session_token), None);
     assert!(cipher.is_temporary(&first.access_key) && !foreign.is_temporary(&first.access_key));
     assert_ne!(first.secret_key, second.secret_key);
+}
+
+#[test]
+fn policy_of_another_account_does_not_trust_the_claims_of_a_session() {
+    let mut allow = statement("Allow");
+    allow["Principal"] = "*".into();
+    allow["Condition"] = json!({"StringEquals": {"jwt:sub": "alice"}});
+    let session = Session { claims: vec![("jwt:sub".into(), "alice".into())], ..session(&[]) };
+    for (account, identity) in [(OWN, vec![]), (FOREIGN, vec![statement("Allow")])] {
+        let principal = load(&rows(&identity), Some(session.clone()));
+        let policy = Policy::parse(&document(allow.clone()), PolicyKind::Bucket("b"), account, drop).unwrap();
+        let context = &KeyValues::default();
+        let request = Request { action: "s3:GetObject", resource: "arn:aws:s3:::b/k", account, context };
+        let grant = ResourceGrant { policy: Some(&policy), ..ResourceGrant::default() };
+        assert_eq!(principal.evaluate(&request, grant).allowed, account == OWN);
+    }
+}
+
+#[test]
+fn trust_policy_knows_the_account_of_its_role() {
+    let provider = "arn:aws:iam::111111111111:oidc-provider/example.org";
+    let condition = json!({"StringEquals": {"aws:ResourceAccount": OWN.to_string()}});
+    let trust =
+        json!({"Effect": "Allow", "Principal": {"Federated": provider}, "Action": "sts:*", "Condition": condition});
+    let policy = Policy::parse(&document(trust), PolicyKind::Trust, OWN, drop).unwrap();
+    let context = &KeyValues::default();
+    let request = Request { action: "sts:AssumeRoleWithWebIdentity", resource: "*", account: OWN, context };
+    assert!(policy.evaluate_federated(provider, &request).allowed);
+}
+
+#[test]
+fn pattern_that_cannot_match_below_a_prefix_is_ruled_out() {
+    for (pattern, prefix) in [("logs/*", "photos/"), ("?ogs/*", "photos/"), ("logs", "logs/")] {
+        assert!(!may_match_below(pattern.as_bytes(), prefix), "{pattern} below {prefix}");
+    }
 }

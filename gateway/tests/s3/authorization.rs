@@ -129,6 +129,18 @@ async fn acls_grant_access() {
     server.check_invariants();
 }
 
+/// An upload records only the account that started it, so any user of that account would count as its initiator.
+#[tokio::test]
+async fn public_write_lets_a_user_add_parts_to_the_uploads_of_its_account_but_not_list_or_abort_them() {
+    let server = server().await;
+    server.http.request("PUT", "/bucket?acl=").header("x-amz-acl", "public-read-write").send().await.ok();
+    let upload = server.http.request("POST", "/bucket/big?uploads=").send().await.ok().xml("UploadId").unwrap();
+    let user = server.user_allowed(&["s3:GetObject"], "arn:aws:s3:::elsewhere/*").await;
+    user.put(&format!("/bucket/big?partNumber=1&uploadId={upload}"), "part").await.ok();
+    user.get(&format!("/bucket/big?uploadId={upload}")).await.assert_error(403, "AccessDenied");
+    user.delete(&format!("/bucket/big?uploadId={upload}")).await.assert_error(403, "AccessDenied");
+}
+
 #[tokio::test]
 async fn acl_document_round_trips() {
     let server = server().await;

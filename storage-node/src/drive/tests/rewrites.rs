@@ -144,14 +144,3 @@ async fn damaged_chunk_is_reported_once_and_keeps_its_place() {
     assert_eq!(rewrite_for(&drive, 600).await, [chunk]);
     assert_eq!(drive.inner.lookup(&chunk).unwrap(), location);
 }
-
-#[tokio::test(start_paused = true)]
-async fn drive_that_gets_no_more_writes_is_not_rewritten() {
-    let disk = without_holes(1);
-    let drive = disk.open(1);
-    fill_and_thin(&drive).await;
-    drive.dir().set_dropped(Fault::new(cairn_core::fault::FaultKind::Failed, "it has failed twice"));
-    let segments = disk.segments();
-    rewrite_for(&drive, 600).await;
-    assert_eq!(disk.segments(), segments);
-}

@@ -180,6 +180,31 @@ fn condition_operators_evaluate_correctly() {
 }
 
 #[test]
+fn each_comparison_holds_only_for_its_side_of_the_value() {
+    let (uri, headers, identity) = (Uri::from_static("/?prefix=a&max-keys=5"), HeaderMap::new(), user("a"));
+    let context = request_context(&uri, &headers, &identity);
+    let holds = |operator: &str, key: &str, value: &str| {
+        let statement =
+            ALLOW.replace(r#"a*""#, &format!(r#"a*", "Condition": {{"{operator}": {{"{key}": "{value}"}}}}"#));
+        effect_in(&policy(&statement).unwrap(), "GetObject", "bucket/a", &context) == Effect::Allow
+    };
+    // The request's value is greater than the first of these, equal to the second, and less than the third.
+    let (numbers, dates) = (["4", "5", "6"], ["2026-01-01T11:59:59Z", "2026-01-01T12:00:00Z", "2026-01-01T12:00:01Z"]);
+    for (order, expected) in [
+        ("Equals", [false, true, false]),
+        ("NotEquals", [true, false, true]),
+        ("LessThan", [false, false, true]),
+        ("LessThanEquals", [false, true, true]),
+        ("GreaterThan", [true, false, false]),
+        ("GreaterThanEquals", [true, true, false]),
+    ] {
+        assert_eq!(numbers.map(|it| holds(&format!("Numeric{order}"), "s3:max-keys", it)), expected, "{order}");
+        assert_eq!(dates.map(|it| holds(&format!("Date{order}"), "aws:CurrentTime", it)), expected, "{order}");
+    }
+    assert_eq!(["A", "b"].map(|it| holds("StringNotEqualsIgnoreCase", "s3:prefix", it)), [false, true]);
+}
+
+#[test]
 fn secure_transport_condition_denies_plaintext() {
     let (uri, headers, identity) = (Uri::from_static("/"), HeaderMap::new(), user("a"));
     let deny = ALLOW.replace("Allow", "Deny");
