@@ -15,6 +15,7 @@ use cairn_metadata::View;
 use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
 use cairn_repair::scan::drive_states;
 use cairn_repair::{Readable, find_readable};
+use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row as _};
@@ -98,11 +99,19 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
                 names.drive(drive)
             )));
         }
-        Some(Readable::Copy(key)) => {
+        Some(Readable::Copy(bucket, key)) => {
+            let bucket = BucketRow::get(&view, &bucket)?.map_or_else(|| bucket.to_string(), |row| row.name.to_string());
             return Err(conflict(format_args!(
-                "{:?} is listed as unreadable, but can still be downloaded while {} remains: it was copied from the intact part \
-                 of a damaged object. Download it, upload it again, and delete the listed version",
+                "{:?} in bucket {bucket} is listed as unreadable, but can still be downloaded while {} remains: it was copied from \
+                 the intact part of a damaged object. Download it, upload it again, and delete the listed version. If the \
+                 bucket has history, see also `cairn bucket purge-history --help`",
                 key.as_str(),
+                names.drive(drive)
+            )));
+        }
+        Some(Readable::Part) => {
+            return Err(conflict(format_args!(
+                "an unfinished upload that is listed as unreadable has an intact part on {}. Complete or abort that upload first",
                 names.drive(drive)
             )));
         }

@@ -6,15 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
-use cairn_core::{DriveId, ExtentId, ObjectKey, StripeId};
+use cairn_core::{BucketId, DriveId, ExtentId, ObjectKey, StripeId};
 use cairn_erasure::StripeReader;
 use cairn_metadata::query::{self, LocatedPlace, StoredVersion, VERSION_TABLES};
 use cairn_placement::placement_of;
+use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::object::Content;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::rows::upload::PartRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 
 use super::blocks::{BadBlocks, Losses};
@@ -89,7 +91,9 @@ pub enum Readable {
     /// A whole extent, which repair can move. Also an extent that needs a drive which does not respond.
     Extent,
     /// A version of this key that UploadPartCopy made from intact parts of lost extents. Repair cannot move it.
-    Copy(ObjectKey),
+    Copy(BucketId, ObjectKey),
+    /// The same for a part of an unfinished upload.
+    Part,
 }
 
 /// Reads the data in the drive's stripes as a GET would, and returns the first that is not lost. The last scan is no proof that all
@@ -127,21 +131,28 @@ pub async fn find_readable(
         tokio::task::yield_now().await;
         page = ExtentRow::page(rows, Some(&last), PAGE)?;
     }
+    let tables = [&VERSION_TABLES[..], &[Table::Part]].concat();
     let mut next = Some(Vec::new());
     while let Some(from) = next {
-        let mut versions = Vec::new();
-        next = query::walk_tables(rows, &VERSION_TABLES, None, &from, |table, key, value| {
-            if versions.len() == PAGE {
+        let (mut visited, mut contents) = (0, Vec::new());
+        next = query::walk_tables(rows, &tables, None, &from, |table, key, value| {
+            if visited == PAGE {
                 return Ok(ControlFlow::Break(()));
             }
-            versions.push(StoredVersion::decode(table, key, value)?);
+            visited += 1;
+            if table == Table::Part {
+                let part = PartRow::decode(key, value)?;
+                contents.push((Readable::Part, part.content, part.size));
+            } else {
+                let StoredVersion { bucket, key, row, .. } = StoredVersion::decode(table, key, value)?;
+                let copy = Readable::Copy(bucket, key);
+                contents.extend(row.object().map(|(attributes, content)| (copy, content.clone(), attributes.size)));
+            }
             Ok(ControlFlow::Continue(()))
         })?;
-        for StoredVersion { key, row, .. } in versions {
-            if let Some((attributes, content)) = row.object()
-                && uses_only_intact_parts(rows, reader, &lost, &is_gone, content, attributes.size).await?
-            {
-                return Ok(Some(Readable::Copy(key)));
+        for (readable, content, bytes) in contents {
+            if uses_only_intact_parts(rows, reader, &lost, &is_gone, &content, bytes).await? {
+                return Ok(Some(readable));
             }
         }
         tokio::task::yield_now().await;

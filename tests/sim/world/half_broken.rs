@@ -340,8 +340,9 @@ fn bad_block_strands_one_object_and_its_drive_can_be_abandoned() {
     }
 }
 
-/// Copies `length` bytes from the start of the object `source` with UploadPartCopy.
-async fn copy_start(client: &Client, source: &str, length: usize, path: &str) {
+/// Copies `length` bytes from the start of the object `source` with UploadPartCopy. Returns the query and the body that complete
+/// the upload.
+async fn copy_start(client: &Client, source: &str, length: usize, path: &str) -> (String, Bytes) {
     let element = |xml: Bytes, name: &str| {
         String::from_utf8_lossy(&xml).split(['<', '>']).skip_while(|it| *it != name).nth(1).unwrap().to_owned()
     };
@@ -352,7 +353,7 @@ async fn copy_start(client: &Client, source: &str, length: usize, path: &str) {
     let request = MixRequest { method: "PUT", path, query: &query, headers: &headers, body: Bytes::new(), key: None };
     let part = format!("<PartNumber>1</PartNumber><ETag>{}</ETag>", element(client.request(request).await.2, "ETag"));
     let parts = format!("<CompleteMultipartUpload><Part>{part}</Part></CompleteMultipartUpload>");
-    assert_eq!(client.send("POST", path, &format!("uploadId={upload}"), parts.into()).await.0, 200);
+    (format!("uploadId={upload}"), parts.into())
 }
 
 #[test]
@@ -360,11 +361,13 @@ fn drive_cannot_be_abandoned_while_it_has_a_copy_of_the_intact_part_of_a_lost_ob
     with_large_stack(|| {
         let mut machine = Machine::new(1, 1);
         let [intact, damaged] = ["intact", "damaged"].map(|key| format!("/{BUCKET}/{key}"));
+        let mut completion = Default::default();
         machine.boot(async |machine, client| {
             assert!(machine.write(client, 1, 900_000).await);
             let source = machine.objects.keys().next().unwrap();
-            copy_start(client, source, 200_000, &intact).await;
-            copy_start(client, source, 800_000, &damaged).await;
+            completion = copy_start(client, source, 200_000, &intact).await;
+            let (query, parts) = copy_start(client, source, 800_000, &damaged).await;
+            assert_eq!(client.send("POST", &damaged, &query, parts).await.0, 200);
         });
         let source = machine.damage_object(1, 0, false);
         machine.boot(async |machine, client| {
@@ -373,11 +376,19 @@ fn drive_cannot_be_abandoned_while_it_has_a_copy_of_the_intact_part_of_a_lost_ob
             post(client, "drain", json!({ "name": disk(1) })).await;
             until(client, "the end of the drain", |status| drive(status, 1).stranded).await;
             let abandon = json!({ "drive": disk(1) });
-            let (code, error) = client.send("POST", "/.cairn/v1/drives/abandon", "", abandon.to_string().into()).await;
-            assert!(code == 409 && String::from_utf8_lossy(&error).contains(r#"\"intact\""#), "{code} {error:?}");
+            let assert_refused = async |reason: &str| {
+                let body = abandon.to_string().into();
+                let (code, error) = client.send("POST", "/.cairn/v1/drives/abandon", "", body).await;
+                assert!(code == 409 && String::from_utf8_lossy(&error).contains(reason), "{code} {error:?}");
+            };
+            assert_refused("an unfinished upload").await;
+            assert_eq!(client.send("POST", &intact, &completion.0, completion.1).await.0, 200);
+            assert_refused(&format!(r#"\"intact\" in bucket {BUCKET}"#)).await;
             let expected = machine.objects[&source].slice(..200_000);
             assert_eq!(client.send("GET", &intact, "", Bytes::new()).await, (200, expected));
             assert_eq!(client.send("DELETE", &intact, "", Bytes::new()).await.0, 204);
+            // The rows of a finished upload's parts are removed in the background.
+            sleep(Duration::from_secs(60)).await;
             post(client, "drives/abandon", abandon).await;
         });
     });
