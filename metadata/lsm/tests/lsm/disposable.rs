@@ -187,6 +187,7 @@ fn former_directory_keeps_a_run_until_it_has_all_its_new_copies() {
     let runs = rows.runs();
     for (moved, run) in runs.iter().enumerate() {
         rows.repair_run(run.id, &new[..1]).unwrap();
+        assert_eq!(new.each_ref().map(|directory| rows.has_copy_in(run.id, directory)), [true, false]);
         rows.vacate(&former, 2, &new);
         assert_eq!(run_files(&machine, &former[0]).len(), runs.len() - moved);
         rows.repair_run(run.id, &new).unwrap();

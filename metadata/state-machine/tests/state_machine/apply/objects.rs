@@ -85,6 +85,22 @@ fn copy_shares_extents_of_its_source_version() {
 }
 
 #[test]
+fn extent_may_have_exactly_the_largest_size() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    let stripe = StripeId(harness.write(GATEWAY));
+    let largest = cairn_core::units::EXTENT_BYTES_MAX as u32;
+    let put = |length: u32| {
+        let content = NewContent::Extents(vec![NewExtent { length, ..in_stripe(stripe, 0) }]);
+        put_with(bucket, "large", length.into(), content, Conditions::default())
+    };
+    let mut operations = batched(stripe, vec![put(largest + 1), put(largest)]);
+    let Operation::CreateStripe { shape, .. } = &mut operations[0] else { unreachable!() };
+    (shape.chunk_bytes, shape.block_bytes) = (largest / 2 + (1 << 16), 1 << 16);
+    let outcomes = harness.propose(GATEWAY, operations);
+    assert!(is_malformed(&outcomes[1]) && matches!(outcomes[2], Outcome::Put { .. }), "{outcomes:?}");
+}
+
+#[test]
 fn malformed_put_is_rejected() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let (_, taken) = harness.put(bucket, "a");
