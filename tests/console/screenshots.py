@@ -1,6 +1,6 @@
 """Makes the images in docs/images from real servers. It takes about four minutes, most of them to fill the charts.
 
-    CAIRN=target/debug/cairn unshare --map-root-user --mount python tests/console/screenshots.py
+    sudo CAIRN=target/debug/cairn unshare --mount python tests/console/screenshots.py
 
 Install the font Inter first; on Debian, it is in the package fonts-inter.
 """
@@ -19,13 +19,14 @@ TRAFFIC_SECONDS = 180
 
 
 class ServerWithDisks(Server):
-    """Each drive has its own filesystem. Otherwise the overview warns that they share a disk."""
+    """Each drive has its own filesystem. Otherwise the overview warns that they share a disk, or are in memory."""
 
     def prepare_directory(self):
         self.drives = [os.path.join(self.dir, f"drive-{number}") for number in range(1, 7)]
         for drive in self.drives:
             os.makedirs(drive)
-            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64G", "tmpfs", drive], check=True)
+            subprocess.run(["mkfs.ext4", "-q", "-T", "largefile4", "-J", "size=16", f"{drive}.img", "64G"], check=True)
+            subprocess.run(["mount", "-o", "loop,noinit_itable", f"{drive}.img", drive], check=True)
 
     def __exit__(self, *error):
         self.process.terminate()
