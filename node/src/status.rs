@@ -40,7 +40,7 @@ use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
 use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_core::lock::Mutex;
 use cairn_core::task::{TaskPanic, recent_panics};
-use cairn_core::{Clock, DriveId, Drives, LogIndex};
+use cairn_core::{BucketId, Clock, DriveId, Drives, LogIndex};
 use cairn_iam::SecretCipher;
 use cairn_jobs::Jobs;
 use cairn_metadata::{Client, MetadataNode};
@@ -48,6 +48,8 @@ use cairn_placement::Topology;
 use cairn_repair::margins::{Damage, MarginTracker};
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::{Row as _, RowError, RowSource};
 
 use self::report::Sources;
 pub use self::report::drive_state;
@@ -236,4 +238,9 @@ impl StatusService {
         backup::add_details(&mut status.backups, &view, &self.jobs)?;
         Ok(status)
     }
+}
+
+/// The name of a bucket, or its id if it has been deleted.
+pub(crate) fn bucket_name(rows: &impl RowSource, id: BucketId) -> Result<String, RowError> {
+    Ok(BucketRow::get(rows, &id)?.map_or_else(|| id.to_string(), |row| row.name.to_string()))
 }

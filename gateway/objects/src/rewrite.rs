@@ -5,6 +5,7 @@
 //! requires.
 
 use core::ops::Range;
+use std::collections::BTreeSet;
 
 use cairn_core::units::MIB;
 use cairn_metadata::query::{self, LocatedPlace, LocatedRange};
@@ -12,6 +13,7 @@ use cairn_state_machine::rows::extent::{ExtentRow, INLINE_BYTES_MAX};
 use cairn_state_machine::rows::manifest::ManifestRow;
 use cairn_state_machine::rows::object::{ChecksumKind, Content};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Row, RowError, RowSource};
 use futures::TryStreamExt;
 
@@ -56,6 +58,31 @@ pub fn matches_profile<S: RowSource + ?Sized>(
                 return Ok(false);
             }
             at += u64::from(place.length);
+        }
+    }
+    Ok(true)
+}
+
+/// Whether all chunks of a range are on active drives. Otherwise a copied part is rewritten instead of shared, because the drive
+/// may be about to be abandoned with the intact parts of lost extents (ADR 0143).
+pub fn is_on_active_drives<S: RowSource + ?Sized>(
+    rows: &S,
+    content: &Content,
+    range: Range<u64>,
+) -> Result<bool, RowError> {
+    let mut drives = BTreeSet::new();
+    let mut at = range.start;
+    while at < range.end {
+        for place in read::locate(rows, content, at..range.end)? {
+            if let LocatedPlace::Stripe { row, .. } = &place.place {
+                drives.extend(row.positions.iter().map(|placed| placed.drive));
+            }
+            at += u64::from(place.length);
+        }
+    }
+    for drive in drives {
+        if DriveRow::get(rows, &drive)?.is_none_or(|row| row.state != DriveState::Active) {
+            return Ok(false);
         }
     }
     Ok(true)

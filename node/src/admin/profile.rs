@@ -16,7 +16,6 @@ use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::{BackupChange, ProfileChange, RepairCommand};
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
-use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::{INSTANT_ACCESS_CLASSES, ProfileId, ProfileRow};
@@ -26,7 +25,7 @@ use cairn_state_machine::{Operation, Row};
 use super::bucket;
 use crate::api_error::{Result, commit, conflict, invalid, not_found, require_release_0_3};
 use crate::drives::names::Names;
-use crate::status::{StatusService, classes, standard};
+use crate::status::{StatusService, bucket_name, classes, standard};
 
 use crate::maintenance::bucket_profile::{self, by_class};
 
@@ -49,7 +48,7 @@ pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<Profil
     let by_id = |id: ProfileId| all.iter().find(|(known, _)| *known == id).map(|(_, row)| row);
     let mut buckets = Vec::new();
     for (id, BucketProfile { profile, reencoded: recoded, .. }) in assigned {
-        let bucket = BucketRow::get(&view, &id)?.map_or_else(|| id.to_string(), |row| row.name.to_string());
+        let bucket = bucket_name(&view, id)?;
         let class = by_id(profile).map_or_else(String::new, |row| row.class.clone());
         buckets.push(api::BucketProfile { bucket, class, reencoded: recoded });
     }

@@ -13,7 +13,6 @@ use cairn_metadata::View;
 use cairn_metadata::query::{self, StoredAs};
 use cairn_repair::status::health::walk::{VersionWalk, VisitedVersion};
 use cairn_repair::{Health, Unavailable};
-use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::upload::{UploadLedgerRow, UploadRow};
 use cairn_state_machine::{Row, RowError, Table};
 
@@ -21,7 +20,7 @@ use super::bucket;
 use crate::api_error::{Result, conflict, invalid, unavailable};
 use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::UNREADABLE;
-use crate::status::StatusService;
+use crate::status::{StatusService, bucket_name};
 use cairn_admin_api::format::timestamp;
 
 const PAGE_MAX: usize = 1000;
@@ -77,14 +76,14 @@ fn page(
     if unavailable.is_empty() {
         return Ok(page);
     }
-    let (started, mut last_bucket) = (clock.elapsed(), None);
+    let started = clock.elapsed();
     loop {
         let mut failure = None;
         let finished = walk.step(view, unavailable, STEP_LOOKUPS, &mut |entry| {
             if entry.health.is_readable() {
                 return ControlFlow::Continue(());
             }
-            match bucket_name(view, &mut last_bucket, entry.bucket) {
+            match bucket_name(view, entry.bucket) {
                 Ok(bucket) => page.versions.push(describe(&entry, bucket)),
                 Err(error) => failure = Some(error),
             }
@@ -117,7 +116,7 @@ fn add_uploads(
         let health = VersionWalk::upload_health(view, unavailable, upload)?;
         if !health.is_readable() {
             page.versions.push(UnreadableVersion {
-                bucket: bucket_name(view, &mut None, bucket)?,
+                bucket: bucket_name(view, bucket)?,
                 key: name.as_str().to_owned(),
                 version: upload.to_string(),
                 upload: true,
@@ -135,18 +134,6 @@ fn add_uploads(
 
 fn reason(health: Health) -> String {
     if health == Health::Lost { "lost" } else { "unreachable" }.to_owned()
-}
-
-/// The walk visits buckets in order, so caching the last name is enough.
-fn bucket_name(view: &View, last: &mut Option<(BucketId, String)>, id: BucketId) -> Result<String, RowError> {
-    if let Some((cached, name)) = last
-        && *cached == id
-    {
-        return Ok(name.clone());
-    }
-    let name = BucketRow::get(view, &id)?.map_or_else(|| id.to_string(), |row| row.name.to_string());
-    *last = Some((id, name.clone()));
-    Ok(name)
 }
 
 fn describe(entry: &VisitedVersion<'_>, bucket: String) -> UnreadableVersion {

@@ -9,14 +9,14 @@ use std::time::Duration;
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_admin_api::api::drive::DriveRequest;
 use cairn_admin_api::api::node::Liveness;
-use cairn_core::{ChunkStore as _, DriveId, Geometry, NodeId};
+use cairn_core::{ChunkStore as _, DriveId, Geometry, LogIndex, NodeId};
 use cairn_erasure::{CodingPool, StripeReader};
-use cairn_metadata::View;
+use cairn_metadata::{Client, View};
 use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
 use cairn_repair::scan::drive_states;
 use cairn_repair::{Readable, find_readable};
-use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::session::SessionRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row as _};
 
@@ -27,10 +27,13 @@ use crate::drives::names::Names;
 use crate::peers::forward;
 use crate::peers::rpc::FIND_UNREAD_DRIVE;
 use crate::status::nodes::NodeDirectory;
-use crate::status::{StatusService, transfers};
+use crate::status::{StatusService, bucket_name, transfers};
 
 /// Longer than a node waits for a disk that hangs.
 const FIND_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Longer than the session of a dead node takes to expire.
+const EARLIER_REQUESTS_WAIT_SECONDS: u32 = 90;
 
 pub struct Drainer {
     pub nodes: Arc<NodeDirectory>,
@@ -87,6 +90,7 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
             names.drive(drive)
         )));
     }
+    let view = wait_for_earlier_requests(&drainer.nodes.client, row.since).await?;
     let reader = StripeReader::new(drainer.status.drives.clone(), CodingPool::inline(), drainer.status.faults.clone());
     match find_readable(&view, &reader.uncached(), drive).await? {
         None => {}
@@ -100,7 +104,7 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
             )));
         }
         Some(Readable::Copy(bucket, key)) => {
-            let bucket = BucketRow::get(&view, &bucket)?.map_or_else(|| bucket.to_string(), |row| row.name.to_string());
+            let bucket = bucket_name(&view, bucket)?;
             return Err(conflict(format_args!(
                 "{:?} in bucket {bucket} is listed as unreadable, but can still be downloaded while {} remains: it was copied from \
                  the intact part of a damaged object. Download it, upload it again, and delete the listed version. If the \
@@ -118,6 +122,22 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
     }
     commit(&drainer.nodes.client, vec![Operation::AbandonDrive(drive, row.since)]).await?;
     Ok(DrainPlan { drives: [(drive.to_string(), names.drive(drive))].into(), ..DrainPlan::default() })
+}
+
+/// Waits until no node has a view from before `index`, and returns a later view. With such a view, UploadPartCopy could still
+/// share data on a drive that ceased to be active at `index`.
+async fn wait_for_earlier_requests(client: &Client, index: LogIndex) -> Result<View> {
+    for _ in 0..EARLIER_REQUESTS_WAIT_SECONDS {
+        // An idle server does not publish its read watermark.
+        client.idle().record_activity();
+        let view = client.read().await?;
+        if SessionRow::all(&view)?.iter().all(|(_, session)| session.read_watermark >= index) {
+            return Ok(view);
+        }
+        drop(view);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Err(unavailable("work that began before the drive was drained or lost is still running: try again later"))
 }
 
 impl Drainer {

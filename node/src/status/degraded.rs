@@ -4,8 +4,9 @@ use cairn_admin_api::api::status::{DegradedBucket, DegradedObjects, ObjectCount,
 use cairn_core::WallTime;
 use cairn_repair::StatusTracker;
 use cairn_repair::status::health::count::{Count, Tally};
-use cairn_state_machine::rows::bucket::BucketRow;
-use cairn_state_machine::{Row, RowError, RowSource};
+use cairn_state_machine::{RowError, RowSource};
+
+use super::bucket_name;
 
 const BUCKETS_MAX: usize = 1000;
 
@@ -30,7 +31,7 @@ pub(super) fn objects(
     let mut degraded: Vec<_> = counted.buckets.iter().filter(|(_, tally)| tally.is_degraded()).collect();
     degraded.sort_by_key(|(_, tally)| core::cmp::Reverse((tally.lost.versions, tally.unreachable.versions)));
     for (id, tally) in degraded.iter().take(BUCKETS_MAX) {
-        let name = BucketRow::get(rows, id)?.map_or_else(|| id.to_string(), |row| row.name.to_string());
+        let name = bucket_name(rows, **id)?;
         objects.buckets.push(DegradedBucket { name, counts: counts(tally) });
     }
     Ok(DegradedObjects {

@@ -45,6 +45,8 @@ struct Machine {
     /// `--without`, for the next start.
     without: BTreeSet<DriveId>,
     objects: BTreeMap<String, Bytes>,
+    /// The metadata client of the running server.
+    metadata: Option<cairn_metadata::Client>,
 }
 
 impl Machine {
@@ -55,6 +57,7 @@ impl Machine {
             listed: Vec::new(),
             without: BTreeSet::new(),
             objects: BTreeMap::new(),
+            metadata: None,
         };
         (1..=drives).for_each(|number| machine.mount(number));
         machine
@@ -101,11 +104,13 @@ impl Machine {
             if !std::mem::replace(&mut self.world.has_bucket, true) {
                 assert_eq!(client.send("PUT", &format!("/{BUCKET}"), "", Bytes::new()).await.0, 200);
             }
+            self.metadata = Some(server.client().clone());
             let failure = tokio::select! {
                 biased;
                 failure = server.failed() => Some(failure),
                 () = work(self, &client) => None,
             };
+            self.metadata = None;
             let has_faults = self.listed.iter().any(|&number| self.files(number).plan() != FaultPlan::default());
             assert!(has_faults || failure.is_none(), "{failure:?}");
             self.listed.iter().for_each(|&number| self.files(number).set_plan(FaultPlan::default()));
@@ -390,6 +395,34 @@ fn drive_cannot_be_abandoned_while_it_has_a_copy_of_the_intact_part_of_a_lost_ob
             // The rows of a finished upload's parts are removed in the background.
             sleep(Duration::from_secs(60)).await;
             post(client, "drives/abandon", abandon).await;
+        });
+    });
+}
+
+#[test]
+fn copy_that_races_with_abandoning_a_drive_is_not_lost() {
+    with_large_stack(|| {
+        let mut machine = Machine::new(1, 1);
+        machine.boot(async |machine, client| assert!(machine.write(client, 1, 900_000).await));
+        let source = machine.damage_object(1, 0, false);
+        machine.boot(async |machine, client| {
+            // A copy that is about to share data holds such a view.
+            let earlier_view = machine.metadata.as_ref().unwrap().read_stale();
+            machine.mount(2);
+            post(client, "drives", json!({ "path": disk(2) })).await;
+            post(client, "drain", json!({ "name": disk(1) })).await;
+            until(client, "the end of the drain", |status| drive(status, 1).stranded).await;
+            let abandon = json!({ "drive": disk(1) });
+            assert_eq!(client.send("POST", "/.cairn/v1/drives/abandon", "", abandon.to_string().into()).await.0, 503);
+            drop(earlier_view);
+
+            let path = format!("/{BUCKET}/copy");
+            let (query, parts) = copy_start(client, &source, 200_000, &path).await;
+            assert_eq!(client.send("POST", &path, &query, parts).await.0, 200);
+            post(client, "drives/abandon", abandon).await;
+            sleep(Duration::from_secs(60)).await;
+            let expected = machine.objects[&source].slice(..200_000);
+            assert_eq!(client.send("GET", &path, "", Bytes::new()).await, (200, expected));
         });
     });
 }

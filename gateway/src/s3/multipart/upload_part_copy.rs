@@ -2,7 +2,8 @@
 //!
 //! Normally no data moves, and the part adds references to the source's extents. The data is rewritten if the upload has a
 //! different storage profile, or if either side is encrypted, because all parts of an upload share one data key. It is also
-//! rewritten if the range is fragmented, or if a quota applies and the range uses only a small part of its extents.
+//! rewritten if the range is fragmented or has a chunk on a drive that is not active, or if a quota applies and the range uses
+//! only a small part of its extents.
 //!
 //! The ETag of a part is the MD5 of its data. Unless the range is a whole object whose ETag and checksum can be reused,
 //! the data is streamed and hashed.
@@ -62,7 +63,7 @@ struct Part {
     to: UploadRef,
     guard: Guard,
     number: u16,
-    /// A view that references the source. Holding it delays garbage collection of the source.
+    /// A view that references the source. Holding it delays garbage collection of the source, and `drive abandon`.
     view: View,
     bucket: BucketId,
     key: ObjectKey,
@@ -134,6 +135,7 @@ impl Copy {
             && !pending_move::weakens_source(context, &found, upload.profile)?
             && !rewrite::is_fragmented(&found.view, &found.content, range.clone())?
             && rewrite::matches_profile(&found.view, &found.content, range.clone(), upload.profile)?
+            && rewrite::is_on_active_drives(&found.view, &found.content, range.clone())?
             && (!quota_applies(&found.view, to.bucket, upload.writer)?
                 || rewrite::fills_its_extents(&found.view, &found.content, range.clone())?);
         let Stored { outcome, etag, checksum } = if shares {
@@ -187,7 +189,9 @@ impl Copy {
                 let source = |view| ReadSource { view, content: content.clone(), cipher: None };
                 let digests = compute_digests(context, source(view), range.clone(), kind).await?;
                 let fresh = source(context.client.read_stale());
-                if !fresh.is_referenced()? || !rewrite::matches_profile(&fresh.view, &content, range.clone(), profile)?
+                if !fresh.is_referenced()?
+                    || !rewrite::matches_profile(&fresh.view, &content, range.clone(), profile)?
+                    || !rewrite::is_on_active_drives(&fresh.view, &content, range.clone())?
                 {
                     return Err(ObjectError::UnexpectedRejection(Rejection::Conflict).into());
                 }
