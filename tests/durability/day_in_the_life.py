@@ -109,6 +109,8 @@ class Cluster(Site):
         shutil.rmtree(old.rename(self.home / "failed-disk"))
         self.wait_for("the drive has failed", lambda status: old_id in status["verdict"]["failed_drives"])
         meanwhile()
+        # A node restarts by itself if its log needed the drive.
+        node.wait_ready()
         self.cli(f"drive replace {old_id} {new} --node {node.peer}")
         for paths in node.drives, node.settings:
             paths[paths.index(old)] = new
