@@ -206,14 +206,14 @@ async fn add(
 ) -> anyhow::Result<AddedDrive> {
     // Make a local path absolute, because the server has a different working directory.
     let path = if node.is_some() { path.to_owned() } else { std::path::absolute(path)? };
-    let mut targets = connection.local_targets()?;
-    anyhow::ensure!(
-        targets.len() == 1 || node.is_some(),
-        "several nodes run on this machine: select one with --node or --endpoint (see `cairn node ls`)"
-    );
-    if node.is_some() {
-        // Any node that responds will forward the request to `node`.
-        targets = connection.targets()?;
+    let mut targets = connection.targets()?;
+    // With `node`, any node that responds will forward the request.
+    if node.is_none() {
+        anyhow::ensure!(
+            connection.local_targets()?.len() == 1,
+            "several nodes run on this machine: select one with --node or --endpoint (see `cairn node ls`)"
+        );
+        targets.truncate(1);
     }
     let request = AddDriveRequest { path, replaces, node };
     let client = Client::new(targets, SystemClock::start());

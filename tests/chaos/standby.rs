@@ -18,6 +18,8 @@ fn standby_page_matches_real_output() {
     testbed.run_until_ok("one", "cairn bucket add photos");
     page::run(&mut testbed, include_str!("../../docs/how-to/standby.md"));
     testbed.run_ok("two", "cairn bucket show photos");
+    // Only the site key can do this at a standby.
+    testbed.run_ok("two", "mkdir /srv/d && cairn drive add /srv/d");
 }
 
 #[test]

@@ -59,6 +59,11 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
     let names = Names::read(&view)?;
     let (drive, row) = names.find_drive(&request.drive, None)?;
     let status = drainer.status.cluster().await?;
+    if status.unfinished_recovery().is_some() {
+        return Err(conflict(
+            "a recovery may still find lost data; finish it first, as `cairn recover status` advises",
+        ));
+    }
     if !status.drives.iter().any(|it| it.id == drive.to_string() && it.stranded) {
         return Err(conflict(format_args!(
             "{} may have data that can still be moved or rebuilt. A drive can be abandoned only once `cairn status` advises that",

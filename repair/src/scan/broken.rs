@@ -16,7 +16,7 @@ use cairn_state_machine::rows::object::Content;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::rows::topology::DriveState;
-use cairn_state_machine::rows::upload::PartRow;
+use cairn_state_machine::rows::upload::{PartRow, UploadRetirementRow};
 use cairn_state_machine::{Row, RowError, RowSource};
 
 use super::blocks::{BadBlocks, Losses};
@@ -141,8 +141,11 @@ pub async fn find_readable(
             }
             visited += 1;
             if table == Table::Part {
-                let part = PartRow::decode(key, value)?;
-                contents.push((Readable::Part, part.content, part.size));
+                // The parts of a completed or aborted upload remain until a job releases them.
+                if UploadRetirementRow::get(rows, &PartRow::parse_key(key)?.0)?.is_none() {
+                    let part = PartRow::decode(key, value)?;
+                    contents.push((Readable::Part, part.content, part.size));
+                }
             } else {
                 let StoredVersion { bucket, key, row, .. } = StoredVersion::decode(table, key, value)?;
                 let copy = Readable::Copy(bucket, key);

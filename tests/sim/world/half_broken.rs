@@ -392,8 +392,6 @@ fn drive_cannot_be_abandoned_while_it_has_a_copy_of_the_intact_part_of_a_lost_ob
             let expected = machine.objects[&source].slice(..200_000);
             assert_eq!(client.send("GET", &intact, "", Bytes::new()).await, (200, expected));
             assert_eq!(client.send("DELETE", &intact, "", Bytes::new()).await.0, 204);
-            // The rows of a finished upload's parts are removed in the background.
-            sleep(Duration::from_secs(60)).await;
             post(client, "drives/abandon", abandon).await;
         });
     });
