@@ -20,8 +20,9 @@ use crate::drives::names::registered_nodes;
 use crate::peers::recovery::LogState;
 use crate::status::transfers;
 
-const REJOIN_STEP: &str = "The nodes that answered join by themselves. Keep any other node stopped until this node runs. If it \
-                           still has metadata of its own, run `cairn recover rejoin` on it before you start it.";
+const REJOIN_STEP: &str = "The nodes that answered join by themselves, unless their --peers names only lost nodes: then add \
+                           this one. Keep any other node stopped until this node runs. If it still has metadata of its own, \
+                           run `cairn recover rejoin` on it before you start it.";
 
 const FINISH_STEP: &str =
     "Run `cairn recover finish`. Until then no chunk is deleted, and no external backup is written.";
