@@ -54,6 +54,8 @@ struct Process {
     pub config: NodeConfig,
     listed_drives: Vec<PathBuf>,
     added_drives: Vec<PathBuf>,
+    /// The components have been started and stopped before.
+    is_restart: bool,
     pub env: Environment,
     pub watchdog: Option<Arc<Watchdog>>,
     pub interrupt: Interrupt,
@@ -115,6 +117,7 @@ impl Process {
             watchdog,
             listed_drives: config.drives.clone(),
             added_drives: Vec::new(),
+            is_restart: false,
             config,
             interrupt,
             startup: Arc::new(Startup::reporting_to(|message| service_manager::status(message))),
@@ -164,6 +167,7 @@ impl Process {
         RootKeySources {
             from_env: self.gateway.root_key.clone(),
             saved: Credentials::saved_in(&self.config.state),
+            is_restart: self.is_restart,
             ..RootKeySources::default()
         }
     }

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use cairn_admin_api::api::standby::{
-    AllowRequest, FollowRequest, PairingResult, PromoteRequest, StandbySettings, StandbyStatus,
+    AllowRequest, FollowRequest, PairingResult, PromoteRequest, RemoveStandbyRequest, StandbySettings, StandbyStatus,
 };
+use cairn_admin_api::client::Client;
 use cairn_admin_api::format::duration::elapsed;
 use cairn_admin_api::format::standby::{advice, remedy, summary};
 use cairn_admin_api::{Empty, endpoints};
@@ -86,8 +87,11 @@ pub enum StandbyCommand {
     /// At the primary: end the pairing
     ///
     /// The other site keeps its data. To follow again, it must start empty.
-    #[command(after_help = "Example:\n  cairn standby rm")]
+    #[command(after_help = "Examples:\n  cairn standby rm\n  cairn standby rm --force")]
     Rm {
+        /// First make this site the primary, as `promote --force` does. Use it if an intruder controls the other site
+        #[arg(long)]
+        force: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -140,21 +144,29 @@ pub async fn run(command: StandbyCommand) -> anyhow::Result<()> {
         StandbyCommand::Promote { force, yes, connection } => {
             let client = connection.client()?;
             if force {
-                let status = client.call(endpoints::GET_STANDBY, &Empty {}).await?;
-                eprintln!("Before the promotion:\n{}", render(&status));
-                eprintln!(
-                    "Lifecycle rules will delete nothing until you have checked them and run `cairn jobs resume expiration`."
-                );
-                confirm(yes, "Become the primary without the changes that this site has not received?")?;
+                confirm_forced_promotion(&client, yes).await?;
             }
             (client.call(endpoints::PROMOTE_STANDBY, &PromoteRequest { force }).await?, connection)
         }
-        StandbyCommand::Rm { yes, connection } => {
+        StandbyCommand::Rm { force, yes, connection } => {
+            let client = connection.client()?;
+            if force {
+                confirm_forced_promotion(&client, yes).await?;
+            }
             confirm(yes, "End the pairing? The other site can follow again only if it starts empty.")?;
-            (connection.client()?.call(endpoints::REMOVE_STANDBY, &Empty {}).await?, connection)
+            (client.call(endpoints::REMOVE_STANDBY, &RemoveStandbyRequest { force }).await?, connection)
         }
     };
     output::print(connection.json, &status, with_connection(&render(&status)))
+}
+
+async fn confirm_forced_promotion(client: &Client, yes: bool) -> anyhow::Result<()> {
+    let status = client.call(endpoints::GET_STANDBY, &Empty {}).await?;
+    eprintln!("Before the promotion:\n{}", render(&status));
+    eprintln!(
+        "Lifecycle rules will delete nothing until you have checked them and run `cairn jobs resume expiration`."
+    );
+    Ok(confirm(yes, "Become the primary without the changes that this site has not received?")?)
 }
 
 /// Waits until the local server has written its new site key to the state directory, where the next command looks for it.

@@ -304,3 +304,24 @@ fn drive_of_the_previous_format_is_refused_untouched() {
     }
     assert_eq!(files_below(home.path()), before);
 }
+
+#[test]
+fn node_that_restarts_by_itself_does_not_set_its_old_root_key_again() {
+    let home = tempfile::tempdir().unwrap();
+    let testbed = &mut Testbed::new(CAIRN, home.path());
+    testbed.form(&["one", "two"], "/srv/disk-1 /srv/disk-2", &[]);
+    let restart = |testbed: &mut Testbed, machine, secret| {
+        testbed.stop(machine);
+        testbed.start_with(machine, &["--root-access-key", "admin", "--root-secret-key", secret]);
+    };
+    restart(testbed, "two", "stolen-secret");
+    testbed.run_ok("two", "mv /srv/disk-2 /srv/away && mkdir /srv/disk-2");
+    restart(testbed, "two", "stolen-secret");
+    restart(testbed, "one", "current-secret");
+
+    // To open the drive, the node restarts within its process.
+    testbed.run_ok("two", "rm -r /srv/disk-2 && mv /srv/away /srv/disk-2");
+    testbed.run_until_ok("two", "cairn drive clear /srv/disk-2");
+    testbed.run_until_ok("one", "cairn status | grep 'replaced while the process was running'");
+    testbed.run_ok("one", "cairn env | grep current-secret");
+}

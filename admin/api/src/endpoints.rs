@@ -277,7 +277,7 @@ endpoints! {
     /// Changes the address of the other site, the site key, or how long a standby keeps overwritten and deleted data. Needs the site key.
     SET_STANDBY: POST "standby/settings", standby::StandbySettings => OK standby::StandbyStatus, SHORT, "cairn:ManageStandby";
     /// Ends the pairing at the primary, which then no longer serves the other site or acts on its requests.
-    REMOVE_STANDBY: POST "standby/remove", Empty => OK standby::StandbyStatus, SHORT, "cairn:ManageStandby";
+    REMOVE_STANDBY: POST "standby/remove", standby::RemoveStandbyRequest => OK standby::StandbyStatus, SHORT, "cairn:ManageStandby";
 
     /// Lists the alerts, without their URLs, and the thresholds of the protections.
     LIST_ALERTS: GET "alerts", Empty => OK alert::Alerts, SHORT, "cairn:ListAlerts";

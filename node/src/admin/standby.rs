@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::standby::{
-    AllowRequest, FollowRequest, PairingResult, PromoteRequest, StandbySettings, StandbyStatus,
+    AllowRequest, FollowRequest, PairingResult, PromoteRequest, RemoveStandbyRequest, StandbySettings, StandbyStatus,
 };
 use cairn_admin_api::api::verdict::SafetyLevel;
 use cairn_admin_api::{ApiError, Empty, ErrorCode};
@@ -13,10 +13,9 @@ use cairn_iam::SecretCipher;
 use cairn_identity::Caller;
 use cairn_metadata::View;
 use cairn_standby::{FollowPlan, Invitation, Standby};
-use cairn_state_machine::operation::StandbyChange;
+use cairn_state_machine::Row;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::standby::{PeerAddress, Site};
-use cairn_state_machine::{Operation, Row};
 
 use crate::api_error::{AdminError, Result, commit, invalid, not_found, unavailable};
 use crate::config::credentials::{Credentials, new_site_key};
@@ -149,8 +148,8 @@ pub(super) async fn set(standby: Arc<Standby>, caller: Caller, request: StandbyS
     get(standby, Empty {}).await
 }
 
-pub(super) async fn remove(standby: Arc<Standby>, _: Empty) -> Result<StandbyStatus> {
+pub(super) async fn remove(standby: Arc<Standby>, request: RemoveStandbyRequest) -> Result<StandbyStatus> {
     get(standby.clone(), Empty {}).await?;
-    commit(&standby.deps.client, vec![Operation::Standby(Box::new(StandbyChange::Remove))]).await?;
+    standby.remove(request.force).await?;
     get(standby, Empty {}).await
 }

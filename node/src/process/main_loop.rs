@@ -98,6 +98,7 @@ pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> Result<
                 terminal::notice(format_args!("{cause}; restarting with the working drives"));
             }
         }
+        process.is_restart = true;
         process.find_drives(added)?;
         started = start_again(process, mode).await?;
     }

@@ -6,8 +6,7 @@
 //!
 //! A root key that cannot be decrypted is left in the log, so that restoring the right cluster file restores it.
 //!
-//! Settings can be outdated, or shared with the other site. They therefore change no key of a paired site, and never set the site key,
-//! which only the server generates.
+//! Settings can be outdated, or shared with the other site, so they must not bring a revoked key back: see [`reason_to_ignore`].
 
 use std::cmp::Reverse;
 use std::convert::Infallible;
@@ -17,12 +16,12 @@ use std::time::Duration;
 use cairn_core::Geometry;
 use cairn_iam::{DecryptSecretError, SecretCipher};
 use cairn_metadata::{Client, StartError};
-use cairn_state_machine::operation::{IdentityChange, StandbyChange};
+use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::identity::{EntityId, LinkRow, LinkSource};
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_state_machine::rows::standby::{Pairing, Site};
+use cairn_state_machine::rows::standby::Site;
 use cairn_state_machine::{Operation, Outcome, Rejection, RowSource};
 use minicbor::bytes::ByteVec;
 use tokio::task::spawn_blocking;
@@ -45,11 +44,12 @@ const SAVED_KEY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default)]
 pub struct RootKeySources {
-    /// The key from the environment. It replaces all root keys in the log, unless the log already has it, even as a disabled or
-    /// removed key, or the site is paired.
+    /// The key from the environment. If the log lacks it, it replaces all root keys, unless there is a reason to ignore it.
     pub from_env: Option<Credentials>,
     /// From `credentials.json`. It is added to the log only if that has no root key that can be decrypted.
     pub saved: Option<Credentials>,
+    /// This process has served before, so `from_env` may be older than the settings.
+    pub is_restart: bool,
     /// The node is new to its cluster, so it may not replace the root key.
     pub is_joining: bool,
     /// The cluster secret comes from the settings, and no cluster file confirms it. It may be wrong, so the start is refused
@@ -61,7 +61,7 @@ pub struct RootKeySources {
 #[derive(Debug)]
 pub struct RootKey {
     pub credentials: Credentials,
-    /// Set if a paired site has ignored the key in the settings. The text is worded to follow the node's name.
+    /// Set if the key in the settings was ignored. The text is worded to follow the node's name.
     pub warning: Option<String>,
 }
 
@@ -94,7 +94,7 @@ async fn choose(
     env: &Environment,
     store: &MetadataStore,
     secret_cipher: SecretCipher,
-    RootKeySources { mut from_env, mut saved, is_joining, is_secret_unconfirmed }: RootKeySources,
+    RootKeySources { mut from_env, mut saved, is_restart, is_joining, is_secret_unconfirmed }: RootKeySources,
 ) -> anyhow::Result<Option<RootKey>> {
     let client = store.node.client(SessionKind::Gateway).await?;
     let view = client.read().await?;
@@ -102,26 +102,24 @@ async fn choose(
     if known.is_empty() && is_secret_unconfirmed {
         return Ok(None);
     }
-    let (site, mut warning) = (Site::read(&view)?, None);
-    let is_paired = site.is_some_and(|site| site.pairing == Pairing::Paired);
-    if let Some(key) = from_env.as_ref().filter(|key| !known.contains(key)) {
-        let id = &key.access_key;
-        // The operator may have configured the key in order to revoke a stolen one, and must learn that this has not happened.
-        warning = is_paired.then(|| {
-            format!(
-                "has ignored its configured root key {id} at its start, because settings change no key of a paired site. Use \
-                 `cairn key add --root` and `cairn key rm KEY` (KEY is in `cairn key ls`) at the primary. \
-                 Then restart the node with a current key, or none"
-            )
-        });
-        // Start anyway, because this site may be the only one that is left.
-        if is_paired || (!known.is_empty() && is_disabled(&view, &secret_cipher, key)?) {
-            tracing::warn!(access_key = id, "ignoring CAIRN_ROOT_ACCESS_KEY: this root key is not in force");
-            from_env = None;
-        }
+    let (was_paired, mut warning) = (Site::read(&view)?.is_some(), None);
+    if let Some(Credentials { access_key: id, .. }) = from_env.as_ref().filter(|key| !known.contains(key))
+        && let Some(reason) = reason_to_ignore(was_paired, is_revoked(&view, id)?, is_restart)
+    {
+        // Start anyway, because this site may be the only one that is left. But the operator may have configured the key in order
+        // to revoke a stolen one, and must learn that this has not happened.
+        tracing::warn!(access_key = id, "ignoring CAIRN_ROOT_ACCESS_KEY: this root key is not in force");
+        warning = Some(format!(
+            "has ignored its configured root key {id} at its start, because {reason}. Restart the node with a current key, or none"
+        ));
+        from_env = None;
     }
-    saved = saved.filter(|key| !is_paired || known.contains(key));
-    let lacks_site_key = site.is_some() && Credentials::site_key(&view, &secret_cipher)?.is_none();
+    saved = match saved {
+        Some(key) if was_paired && !known.contains(&key) => None,
+        Some(key) if is_revoked(&view, &key.access_key)? => Some(Credentials::generate(&*env.entropy)),
+        saved => saved,
+    };
+    let lacks_site_key = was_paired && Credentials::site_key(&view, &secret_cipher)?.is_none();
     drop(view);
     if lacks_site_key && client.read_only().is_none() {
         tracing::warn!("the site key cannot be decrypted with this cluster file: generating a new one");
@@ -134,7 +132,7 @@ async fn choose(
             "the configured root key is not a root key of the cluster that this node joins: give it the same key as the \
              other nodes, or none"
         ),
-        (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, site, key, known).await?,
+        (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, known).await?,
         (None, Some(key), _) => key.clone(),
         (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
     };
@@ -142,19 +140,35 @@ async fn choose(
     Ok(Some(RootKey { credentials, warning }))
 }
 
-/// Stores `key`, and revokes the `known` root keys, the site key and any unused pairing token.
+/// Why a configured root key that is not in force may not replace those that are.
+fn reason_to_ignore(was_paired: bool, is_revoked: bool, is_restart: bool) -> Option<&'static str> {
+    if was_paired {
+        // The other site may have revoked the key, and does not copy the record of that.
+        Some(
+            "settings change no key of a site that has or had a standby. Use `cairn key add --root` and `cairn key rm KEY` \
+             (KEY is in `cairn key ls`) at the primary",
+        )
+    } else if is_revoked {
+        Some("a key with that id was removed, replaced or disabled. A new root key needs a new id")
+    } else if is_restart {
+        Some("it was replaced while the process was running")
+    } else {
+        None
+    }
+}
+
+/// Stores `key`, and revokes the `known` root keys.
 async fn replace(
     env: &Environment,
     client: &Client,
     secret_cipher: &SecretCipher,
-    site: Option<Site>,
     key: Credentials,
     known: Vec<Credentials>,
 ) -> anyhow::Result<Credentials> {
-    let (id, rows) = (key.access_key.clone(), client.read_stale());
+    let id = key.access_key.clone();
     // Refuse a user's access key before proposing anything. The proposal below would remove the old root keys even if the new one
     // were rejected.
-    if AccessKeyRow::get(&rows, &id)?.is_some_and(|row| !row.is_root()) {
+    if AccessKeyRow::get(&client.read_stale(), &id)?.is_some_and(|row| !row.is_root()) {
         anyhow::bail!("{id} is the access key of a user: configure another one as the root key");
     }
     if client.read_only().is_some() {
@@ -169,18 +183,11 @@ async fn replace(
         let replaced: Vec<_> = known.iter().map(|key| &key.access_key).collect();
         tracing::warn!(access_key = id, ?replaced, "the configured root key replaces all root keys");
     }
-    let mut operations = Vec::from_iter(site.map(|_| new_site_key(&*env.entropy, secret_cipher)).transpose()?);
-    if site.is_some_and(|site| site.pairing == Pairing::Invited) {
-        operations.push(Operation::Standby(Box::new(StandbyChange::Remove)));
-    }
     let encrypted_secret = ByteVec::from(secret_cipher.encrypt(&id, &key.secret_key, &*env.entropy)?);
-    operations.push(Operation::PutRootKey { id, encrypted_secret });
+    let mut operations = vec![Operation::PutRootKey { id, encrypted_secret }];
     for other in known.into_iter().filter(|other| other.access_key != key.access_key) {
-        if AccessKeyRow::get(&rows, &other.access_key)?.is_some_and(|row| row.is_site_key.is_none()) {
-            operations.push(IdentityChange::RemoveKey(other.access_key).into());
-        }
+        operations.push(IdentityChange::RetireKey(other.access_key).into());
     }
-    drop(rows);
     for outcome in client.propose(operations).await? {
         // An unknown key was just removed by another node that starts with the same settings.
         if let Outcome::Rejected(rejection) = outcome
@@ -243,11 +250,9 @@ fn decryptable_root_keys(rows: &impl RowSource, secret_cipher: &SecretCipher) ->
     Ok(known.into_iter().map(|(_, key)| key).collect())
 }
 
-/// Whether an operator has disabled exactly this key.
-fn is_disabled(rows: &impl RowSource, secret_cipher: &SecretCipher, key: &Credentials) -> anyhow::Result<bool> {
-    let row = AccessKeyRow::get(rows, &key.access_key)?.filter(|row| row.is_root() && !row.active);
-    let secret = row.and_then(|row| secret_cipher.decrypt(&key.access_key, &row.encrypted_secret).ok());
-    Ok(secret.is_some_and(|secret| *secret == key.secret_key))
+/// Whether a root key with this id was disabled or removed. The secret is not compared, because it may be undecryptable.
+fn is_revoked(rows: &impl RowSource, id: &String) -> anyhow::Result<bool> {
+    Ok(AccessKeyRow::get(rows, id)?.is_some_and(|row| row.is_root() && !row.active))
 }
 
 /// Replaces the key in `credentials.json` when it is removed or disabled, so that local commands keep working on every node.

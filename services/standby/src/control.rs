@@ -260,10 +260,19 @@ impl Standby {
     }
 
     pub async fn configure(&self, url: Option<String>, ca_pem: Option<String>, keep: Option<u64>) -> Result<()> {
-        let before = self.link(&self.view().await?)?.address;
+        let view = self.view().await?.into_rows_only();
+        paired_site(&view)?;
+        let before = PeerRow::require(&view, &())?.address;
         let address = PeerAddress { url: url.unwrap_or(before.url), ca_pem: ca_pem.or(before.ca_pem) };
         self.connections(&address)?;
         self.change([StandbyChange::SetAddress(address)].into_iter().chain(keep.map(StandbyChange::SetKeep))).await
+    }
+
+    /// Ends the pairing. A forced promotion goes into the same log entry, because the other site could otherwise fence this one again.
+    pub async fn remove(&self, is_forced: bool) -> Result<()> {
+        let is_paired = Site::read(&self.view().await?)?.is_some_and(|site| site.pairing == Pairing::Paired);
+        let promotion = (is_forced && is_paired).then(forced_promotion).into_iter().flatten();
+        self.commit(Vec::from_iter(promotion.chain([Operation::Standby(Box::new(StandbyChange::Remove))]))).await
     }
 
     /// Returns when this site is the primary.
@@ -271,13 +280,7 @@ impl Standby {
         let site = paired_site(&self.view().await?)?;
         match site.state.role {
             SiteRole::Primary => return Ok(()),
-            _ if is_forced => {
-                // Pause expiration: an intruder at the other site may have added lifecycle rules that would now delete the only
-                // copy.
-                let pause = Operation::PauseJob(catalog::EXPIRATION.name.to_owned(), true);
-                let force = Operation::Standby(Box::new(StandbyChange::Role(None, RoleEvent::Force)));
-                return self.commit([pause, force]).await;
-            }
+            _ if is_forced => return self.commit(forced_promotion()).await,
             SiteRole::Stopped | SiteRole::Fenced => {
                 return Err(refused("this site is not a standby; see `cairn standby status`"));
             }
@@ -316,4 +319,10 @@ impl Standby {
         };
         Err(refused(format_args!("the sites cannot switch now, because {obstacle}")))
     }
+}
+
+/// Also pauses expiration: an intruder at the other site may have added lifecycle rules that would now delete the only copy.
+fn forced_promotion() -> [Operation; 2] {
+    let pause = Operation::PauseJob(catalog::EXPIRATION.name.to_owned(), true);
+    [pause, Operation::Standby(Box::new(StandbyChange::Role(None, RoleEvent::Force)))]
 }

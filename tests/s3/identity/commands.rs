@@ -2,7 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use cairn_core::entropy::SystemEntropy;
 use cairn_harness::{S3, Server};
+use cairn_node::config::cluster_file::ClusterFile;
+use cairn_node::config::cluster_secret::ClusterSecret;
 use cairn_node::config::credentials::Credentials;
 
 use crate::fresh;
@@ -65,4 +68,28 @@ async fn known_root_key_in_the_environment_changes_nothing() {
     assert_eq!(server.cli(&["key", "remove", "first", "--yes"]).1, 0);
     let server = server.stop().0.start();
     assert!(!works(&server, &old).await && works(&server, &new).await);
+}
+
+#[tokio::test]
+async fn outdated_settings_do_not_bring_a_replaced_root_key_back() {
+    let home = tempfile::tempdir().unwrap();
+    let [outdated, current] = ["first", "second"]
+        .map(|id| fresh(&home).env("CAIRN_ROOT_ACCESS_KEY", id).env("CAIRN_ROOT_SECRET_KEY", "the-secret"));
+    let server = outdated.start();
+    let old = server.credentials();
+    server.stop();
+    current.start().stop();
+    let server = outdated.start();
+    assert_eq!(server.credentials().access_key, "second");
+    assert!(!works(&server, &old).await);
+    assert!(server.cli(&["status"]).0.contains("has ignored its configured root key first"));
+    server.stop();
+
+    // With another cluster secret, the server can decrypt neither the current key nor the record of the replaced one.
+    let secret = ClusterSecret::generate(&SystemEntropy);
+    ClusterFile::update(&outdated.dir.join("cluster.json"), |file| *file = ClusterFile::new(file.cluster, secret))
+        .unwrap();
+    old.write(&outdated.dir).unwrap();
+    let server = outdated.start();
+    assert!(!works(&server, &old).await && works(&server, &server.credentials()).await);
 }

@@ -205,8 +205,9 @@ fn standby_outlasts_an_attacker_with_the_root_key() {
         assert_eq!(get(&Client { gateway: b.gateway.clone(), ..pair.sites[A].own() }, "/").await, Err(403));
         wait(60).await;
 
-        pair.fail_over().await;
-        pair.run(B, "remove", json!({})).await.unwrap();
+        pair.cut(true);
+        assert_refused(pair.run(B, "remove", json!({})).await, "only the primary");
+        pair.run(B, "remove", json!({ "force": true })).await.unwrap();
         admin(&own, "history/undelete", json!({ "bucket": "first" })).await.unwrap();
         assert_refused(admin(&b, "buckets/purge-history", purge).await, "site key");
         assert_refused(admin(&b, "standby/settings", json!({ "keep_seconds": 0 })).await, "site key");
@@ -466,28 +467,37 @@ fn site_key_is_replaced_on_request_and_never_by_the_settings() {
 }
 
 #[test]
-fn site_key_cannot_be_removed_or_disabled() {
+fn site_key_cannot_be_removed_or_be_left_as_the_only_root_key() {
     story(async |pair| {
         let (site, id) = (&pair.sites[A], || pair.sites[A].key.access_key.clone());
         for change in [IdentityChange::RetireKey(id()), IdentityChange::SetKeyActive(id(), false)] {
             let outcomes = site.log().propose(vec![change.into()]).await.unwrap();
             assert!(matches!(outcomes[..], [Outcome::Rejected(Rejection::EntityInUse { .. })]), "{outcomes:?}");
         }
+        let removal = json!({ "access_key": pair.root.access_key, "action": "remove" });
+        assert_refused(admin(&site.own(), "keys/change", removal).await, "the last usable root key");
     });
 }
 
 #[test]
-fn reset_revokes_all_keys_and_an_unused_pairing_token() {
+fn settings_change_no_root_key_after_the_pairing_has_ended() {
+    story(async |pair| {
+        pair.run(B, "remove", json!({ "force": true })).await.unwrap();
+        let outdated = Credentials { access_key: "outdated".into(), secret_key: "revoked at the primary".into() };
+        pair.sites[B].restart_with(outdated).await;
+        assert_eq!(get(&pair.sites[B].own(), "/").await, Err(403));
+        assert!(advises(&pair.client(B), "has or had a standby").await);
+    });
+}
+
+#[test]
+fn thief_loses_its_site_key_and_its_pairing_token() {
     story(async |pair| {
         pair.run(A, "remove", json!({})).await.unwrap();
-        let (token, stolen) = (invite(&pair.client(A)).await["token"].clone(), pair.sites[A].key.clone());
-        // The new key even has the id of the site key.
-        pair.sites[A].restart_with(Credentials { secret_key: "a new secret".into(), ..stolen.clone() }).await;
-        get(&pair.sites[A].own(), "/").await.unwrap();
-        assert_refused(pair.run(A, "settings", json!({})).await, "site key");
-        for credentials in [stolen, pair.root.clone()] {
-            assert_eq!(get(&Client { credentials, ..pair.client(A) }, "/").await, Err(403));
-        }
+        let (token, stolen) = (invite(&pair.client(A)).await["token"].clone(), pair.sites[A].own());
+        pair.run(A, "remove", json!({ "force": true })).await.unwrap();
+        pair.run(A, "settings", json!({ "new_site_key": true })).await.unwrap();
+        assert_eq!(get(&stolen, "/").await, Err(403));
         let mut thief = Site::new(2, 3, Arc::default(), pair.sites[A].incoming.clone());
         thief.start().await;
         assert_refused(admin(&thief.own(), "standby/follow", json!({ "token": token })).await, "does not accept");
@@ -503,6 +513,7 @@ fn standby_that_has_lost_its_cluster_secret_gets_a_new_site_key() {
         assert_eq!(get(&site.own(), "/").await, Err(403));
         site.key = site.site_key();
         pair.run(B, "promote", json!({ "force": true })).await.unwrap();
+        pair.run(B, "settings", json!({ "new_site_key": true })).await.unwrap();
     });
 }
 

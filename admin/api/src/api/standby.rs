@@ -128,6 +128,14 @@ pub struct PromoteRequest {
     pub force: bool,
 }
 
+/// Ends the pairing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RemoveStandbyRequest {
+    /// Promotes this site by force in the same step, so that the other site cannot interfere.
+    pub force: bool,
+}
+
 /// Changes the settings of a paired site.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]

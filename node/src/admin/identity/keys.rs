@@ -112,8 +112,9 @@ pub fn change_key(access: &mut Access<'_>, request: &ChangeKeyRequest) -> Attemp
     let permission = if *action == KeyAction::Remove { "iam:DeleteAccessKey" } else { "iam:UpdateAccessKey" };
     let (owner, row) = access.open_key(None, id, permission)?;
     if *action != KeyAction::Enable {
-        // The state machine keeps one enabled root key, but cannot tell whether that one can be decrypted.
-        let is_usable = |key: &Key| key.access_key != *id && key.active && !key.undecryptable;
+        // The state machine keeps one enabled root key, but cannot tell whether that one can be decrypted. Clients must not be
+        // left with the site key, which fails at the other site.
+        let is_usable = |key: &Key| key.access_key != *id && key.active && !key.undecryptable && !key.site_key;
         if row.is_root() && !of_owner(access, KeyOwner::Account)?.iter().any(is_usable) {
             return Err(IdentityError::InUse(format!("{id} is the last usable root key: add another one first")));
         }
