@@ -104,7 +104,7 @@ async fn choose(
     }
     let (was_paired, mut warning) = (Site::read(&view)?.is_some(), None);
     if let Some(Credentials { access_key: id, .. }) = from_env.as_ref().filter(|key| !known.contains(key))
-        && let Some(reason) = reason_to_ignore(was_paired, is_revoked(&view, id)?, is_restart)
+        && let Some(reason) = reason_to_ignore(was_paired, is_revoked(&view, id, &known)?, is_restart)
     {
         // Start anyway, because this site may be the only one that is left. But the operator may have configured the key in order
         // to revoke a stolen one, and must learn that this has not happened.
@@ -116,7 +116,7 @@ async fn choose(
     }
     saved = match saved {
         Some(key) if was_paired && !known.contains(&key) => None,
-        Some(key) if is_revoked(&view, &key.access_key)? => Some(Credentials::generate(&*env.entropy)),
+        Some(key) if is_revoked(&view, &key.access_key, &known)? => Some(Credentials::generate(&*env.entropy)),
         saved => saved,
     };
     let lacks_site_key = was_paired && Credentials::site_key(&view, &secret_cipher)?.is_none();
@@ -146,10 +146,13 @@ fn reason_to_ignore(was_paired: bool, is_revoked: bool, is_restart: bool) -> Opt
         // The other site may have revoked the key, and does not copy the record of that.
         Some(
             "settings change no key of a site that has or had a standby. Use `cairn key add --root` and `cairn key rm KEY` \
-             (KEY is in `cairn key ls`) at the primary",
+             (KEY is in `cairn key ls`) at the primary. After a theft, first run `cairn standby rm --force` and \
+             `cairn standby set --new-site-key`",
         )
     } else if is_revoked {
-        Some("a key with that id was removed, replaced or disabled. A new root key needs a new id")
+        Some(
+            "a key with that id was removed, replaced or disabled, or needs another cluster.json. A new root key needs a new id",
+        )
     } else if is_restart {
         Some("it was replaced while the process was running")
     } else {
@@ -250,9 +253,11 @@ fn decryptable_root_keys(rows: &impl RowSource, secret_cipher: &SecretCipher) ->
     Ok(known.into_iter().map(|(_, key)| key).collect())
 }
 
-/// Whether a root key with this id was disabled or removed. The secret is not compared, because it may be undecryptable.
-fn is_revoked(rows: &impl RowSource, id: &String) -> anyhow::Result<bool> {
-    Ok(AccessKeyRow::get(rows, id)?.is_some_and(|row| row.is_root() && !row.active))
+/// Whether a root key with this id was disabled or removed, or was left behind when the `known` keys were set with a new cluster
+/// secret, as after a theft. Its secret is not compared, because that may be undecryptable.
+fn is_revoked(rows: &impl RowSource, id: &String, known: &[Credentials]) -> anyhow::Result<bool> {
+    let is_left_behind = !known.is_empty() && known.iter().all(|key| key.access_key != *id);
+    Ok(AccessKeyRow::get(rows, id)?.is_some_and(|row| row.is_root() && (!row.active || is_left_behind)))
 }
 
 /// Replaces the key in `credentials.json` when it is removed or disabled, so that local commands keep working on every node.

@@ -271,7 +271,8 @@ impl Standby {
     /// Ends the pairing. A forced promotion goes into the same log entry, because the other site could otherwise fence this one again.
     pub async fn remove(&self, is_forced: bool) -> Result<()> {
         let is_paired = Site::read(&self.view().await?)?.is_some_and(|site| site.pairing == Pairing::Paired);
-        let promotion = (is_forced && is_paired).then(forced_promotion).into_iter().flatten();
+        let [pause, force] = forced_promotion();
+        let promotion = [is_forced.then_some(pause), (is_forced && is_paired).then_some(force)].into_iter().flatten();
         self.commit(Vec::from_iter(promotion.chain([Operation::Standby(Box::new(StandbyChange::Remove))]))).await
     }
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use cairn_core::entropy::SystemEntropy;
+use cairn_harness::server::Launch;
 use cairn_harness::{S3, Server};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::cluster_secret::ClusterSecret;
@@ -73,8 +74,7 @@ async fn known_root_key_in_the_environment_changes_nothing() {
 #[tokio::test]
 async fn outdated_settings_do_not_bring_a_replaced_root_key_back() {
     let home = tempfile::tempdir().unwrap();
-    let [outdated, current] = ["first", "second"]
-        .map(|id| fresh(&home).env("CAIRN_ROOT_ACCESS_KEY", id).env("CAIRN_ROOT_SECRET_KEY", "the-secret"));
+    let [outdated, current] = ["first", "second"].map(|id| with_root_key(&home, id));
     let server = outdated.start();
     let old = server.credentials();
     server.stop();
@@ -86,10 +86,32 @@ async fn outdated_settings_do_not_bring_a_replaced_root_key_back() {
     server.stop();
 
     // With another cluster secret, the server can decrypt neither the current key nor the record of the replaced one.
-    let secret = ClusterSecret::generate(&SystemEntropy);
-    ClusterFile::update(&outdated.dir.join("cluster.json"), |file| *file = ClusterFile::new(file.cluster, secret))
-        .unwrap();
+    replace_cluster_secret(&outdated);
     old.write(&outdated.dir).unwrap();
     let server = outdated.start();
     assert!(!works(&server, &old).await && works(&server, &server.credentials()).await);
+}
+
+#[tokio::test]
+async fn outdated_settings_do_not_bring_back_the_root_key_of_a_stolen_system_disk() {
+    let home = tempfile::tempdir().unwrap();
+    let outdated = with_root_key(&home, "first");
+    let server = outdated.start();
+    let stolen = server.credentials();
+    server.stop();
+    replace_cluster_secret(&outdated);
+    with_root_key(&home, "second").start().stop();
+    let server = outdated.start();
+    assert_eq!(server.credentials().access_key, "second");
+    assert!(!works(&server, &stolen).await);
+}
+
+fn with_root_key(home: &tempfile::TempDir, id: &str) -> Launch {
+    fresh(home).env("CAIRN_ROOT_ACCESS_KEY", id).env("CAIRN_ROOT_SECRET_KEY", "the-secret")
+}
+
+fn replace_cluster_secret(launch: &Launch) {
+    let secret = ClusterSecret::generate(&SystemEntropy);
+    ClusterFile::update(&launch.dir.join("cluster.json"), |file| *file = ClusterFile::new(file.cluster, secret))
+        .unwrap();
 }
