@@ -96,11 +96,18 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
         )));
     }
     let view = wait_for_earlier_requests(&drainer.nodes.client, row.since).await?;
-    let reader = StripeReader::new(drainer.status.drives.clone(), CodingPool::inline(), drainer.status.faults.clone());
-    match find_readable(&view, &reader.uncached(), drive).await? {
+    require_nothing_readable(&drainer.status, &view, drive, &names).await?;
+    commit(&drainer.nodes.client, vec![Operation::AbandonDrive(drive, row.since)]).await?;
+    Ok(DrainPlan { drives: [(drive.to_string(), names.drive(drive))].into(), ..DrainPlan::default() })
+}
+
+/// Refuses if anything that needs the drive can still be read.
+async fn require_nothing_readable(status: &StatusService, view: &View, drive: DriveId, names: &Names) -> Result<()> {
+    let reader = StripeReader::new(status.drives.clone(), CodingPool::inline(), status.faults.clone());
+    match find_readable(view, &reader.uncached(), drive).await? {
         None => {}
         Some(Readable::Extent) => {
-            let damage = &local.faults().damage;
+            let damage = &status.local_drives.faults().damage;
             damage.snapshot().keys().for_each(|chunk| damage.request_survey(*chunk));
             return Err(conflict(format_args!(
                 "{} has data that can be read again, or that needs a drive which does not respond. Keep the drives attached; \
@@ -109,7 +116,7 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
             )));
         }
         Some(Readable::Copy(bucket, key)) => {
-            let bucket = bucket_name(&view, bucket)?;
+            let bucket = bucket_name(view, bucket)?;
             return Err(conflict(format_args!(
                 "{:?} in bucket {bucket} is listed as unreadable, but can still be downloaded while {} remains: it was copied from \
                  the intact part of a damaged object. Download it, upload it again, and delete the listed version. If the \
@@ -125,8 +132,7 @@ pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<Dra
             )));
         }
     }
-    commit(&drainer.nodes.client, vec![Operation::AbandonDrive(drive, row.since)]).await?;
-    Ok(DrainPlan { drives: [(drive.to_string(), names.drive(drive))].into(), ..DrainPlan::default() })
+    Ok(())
 }
 
 /// Waits until no node has a view from before `index`, and returns a later view. With such a view, UploadPartCopy could still
