@@ -60,6 +60,9 @@ const SOURCE_ROUNDS: usize = 16;
 /// The average number of turns between two forks. The intervals of migrations and similar actions are derived from it.
 const TURNS_PER_MOVE: u32 = 30;
 
+/// How many of the final reads are sent at once. They share one ReadIndex request, which costs more than most reads.
+const CONCURRENT_READS: usize = 16;
+
 /// When the client gives up on a request.
 #[derive(Debug, Clone, Copy)]
 enum Deadline {
@@ -416,11 +419,17 @@ impl<'w> ModelClient<'w> {
     }
 
     async fn read(&mut self, running: &RunningNode, bucket: usize, reads: Vec<Request>) {
-        for read in reads {
-            let response =
-                send(running, &wire::encode(&bucket_name(bucket), &read), Deadline::Time(REQUEST_TIMEOUT)).await;
-            assert!(response.as_ref().is_some_and(|it| it.0 < 500), "{read:?} fails after the faults: {response:?}");
-            self.check(bucket, vec![(read, response)]);
+        for reads in reads.chunks(CONCURRENT_READS) {
+            let exchanges = reads.iter().map(async |read| {
+                let call = wire::encode(&bucket_name(bucket), read);
+                let response = send(running, &call, Deadline::Time(REQUEST_TIMEOUT)).await;
+                assert!(
+                    response.as_ref().is_some_and(|it| it.0 < 500),
+                    "{read:?} fails after the faults: {response:?}"
+                );
+                (read.clone(), response)
+            });
+            self.check(bucket, join_all(exchanges).await);
         }
     }
 }

@@ -2,15 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::ranges::Ranges;
 
 pub(super) const PAGE_BYTES: u64 = 4096;
-
-type Page = [u8; PAGE_BYTES as usize];
 
 #[derive(Debug, Clone)]
 pub(super) enum Change {
@@ -20,11 +17,11 @@ pub(super) enum Change {
     Punch { offset: u64, length: u64 },
 }
 
-/// Pages are copy-on-write, so cloning is cheap.
+/// Pages are immutable, so cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Content {
     pub length: u64,
-    pages: BTreeMap<u64, Arc<Page>>,
+    pages: BTreeMap<u64, Bytes>,
     /// Pages that use space, whether written or preallocated.
     pub allocated: Ranges,
 }
@@ -99,10 +96,10 @@ impl Content {
         let mut byte = [0];
         self.read(&mut byte, offset);
         byte[0] ^= 1 << (bit % 8);
-        self.write(offset, &byte);
+        self.write(offset, &Bytes::copy_from_slice(&byte));
     }
 
-    fn write(&mut self, offset: u64, bytes: &[u8]) {
+    fn write(&mut self, offset: u64, bytes: &Bytes) {
         if bytes.is_empty() {
             return;
         }
@@ -111,21 +108,30 @@ impl Content {
         for number in pages(offset..end) {
             let page_at = number * PAGE_BYTES;
             let (start, stop) = (page_at.max(offset), (page_at + PAGE_BYTES).min(end));
-            let page = Arc::make_mut(self.pages.entry(number).or_insert_with(|| Arc::new([0; PAGE_BYTES as usize])));
-            page[(start - page_at) as usize..(stop - page_at) as usize]
-                .copy_from_slice(&bytes[(start - offset) as usize..(stop - offset) as usize]);
+            self.write_in_page(start, bytes.slice((start - offset) as usize..(stop - offset) as usize));
         }
         self.allocated.insert(pages(offset..end));
+    }
+
+    /// A whole page is not copied, so the visible and the durable contents share it.
+    fn write_in_page(&mut self, offset: u64, mut bytes: Bytes) {
+        if bytes.len() < PAGE_BYTES as usize {
+            let (mut page, start) = (vec![0; PAGE_BYTES as usize], offset % PAGE_BYTES);
+            self.read(&mut page, offset - start);
+            page[start as usize..][..bytes.len()].copy_from_slice(&bytes);
+            bytes = page.into();
+        }
+        self.pages.insert(offset / PAGE_BYTES, bytes);
     }
 
     /// Zeroes a range and frees the pages that it covers completely.
     fn clear(&mut self, range: Range<u64>) {
         let whole = range.start.div_ceil(PAGE_BYTES)..range.end / PAGE_BYTES;
         for number in pages(range.clone()).filter(|number| !whole.contains(number)) {
-            if let Some(page) = self.pages.get_mut(&number) {
+            if self.pages.contains_key(&number) {
                 let page_at = number * PAGE_BYTES;
                 let (start, stop) = (page_at.max(range.start), (page_at + PAGE_BYTES).min(range.end));
-                Arc::make_mut(page)[(start - page_at) as usize..(stop - page_at) as usize].fill(0);
+                self.write_in_page(start, vec![0; (stop - start) as usize].into());
             }
         }
         if whole.start < whole.end {
