@@ -198,6 +198,9 @@ async fn aws_chunked_bodies_are_decoded_and_verified() {
     unsigned().send_chunks(|_, _| unsigned_chunks(&body, 65536, &wrong)).await.assert_error(400, "BadDigest");
     let missing = unsigned().send_chunks(|_, _| unsigned_chunks(&body, 65536, &[])).await;
     missing.assert_error(400, "MalformedTrailerError");
+    let document = server.http.request("PUT", "/bucket?tagging=").payload_hash("STREAMING-UNSIGNED-PAYLOAD-TRAILER");
+    let document = document.header("x-amz-decoded-content-length", &length);
+    document.send_chunks(|_, _| unsigned_chunks(&body[..9], 65536, &[])).await.assert_error(400, "InvalidRequest");
 }
 
 #[tokio::test]

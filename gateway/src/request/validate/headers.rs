@@ -37,6 +37,9 @@ pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
             if matches!(name, METHOD_HEADER | KEY_ID_HEADER) {
                 return Err(s3_error!(InvalidArgument, "{name} header is not supported for this operation."));
             }
+            if name == "x-amz-decoded-content-length" {
+                return Err(s3_error!(InvalidRequest, "{name} can declare chunks only for an object or a part."));
+            }
             return Err(s3_error!(NotImplemented, "The header {name} of {} is not implemented.", spec.name));
         }
         validate_value(spec, name, value.to_str().unwrap_or_default())?;
