@@ -17,6 +17,7 @@ use cairn_repair::scan::drive_states;
 use cairn_repair::{Readable, find_readable};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::session::SessionRow;
+use cairn_state_machine::rows::standby::Site;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row as _};
 
@@ -56,6 +57,12 @@ pub async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<Drain
 pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<DrainPlan> {
     let view = drainer.nodes.client.read().await?;
     require_release_0_3(&view, "abandoning a drive")?;
+    // A round could add a reference to the drive's data after the checks below.
+    if Site::read(&view)?.is_some_and(|site| !site.is_primary()) {
+        return Err(conflict(
+            "only a primary can abandon a drive. A standby does not fetch lost data again, so build a new standby",
+        ));
+    }
     let names = Names::read(&view)?;
     let (drive, row) = names.find_drive(&request.drive, None)?;
     let status = drainer.status.cluster().await?;
