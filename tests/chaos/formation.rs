@@ -225,6 +225,24 @@ fn missing_drives_or_a_mistyped_secret_change_nothing() {
     assert_eq!(machines.serving(1).0, cluster);
 }
 
+#[tokio::test]
+async fn new_cluster_secret_does_not_keep_the_saved_root_key() {
+    let home = tempfile::tempdir().unwrap();
+    let mut machines = Machines::new(home.path());
+    let state = machines.path(1, "etc/cairn");
+    let saved = || Credentials::read(&state).unwrap().unwrap();
+    machines.start(1, "10.0.0.1", SECRET);
+    machines.serving(1).1.make_bucket("films").await.ok();
+    let stolen = saved();
+    machines.kill(1);
+    fs::remove_file(state.join("cluster.json")).unwrap();
+    machines.start_with(1, "10.0.0.1", &SECRET.to_uppercase(), &["--accept-new-secret"]);
+    machines.wait_until(1, "saved another root key", || saved() != stolen);
+    machines.serving(1).1.put("films", "first", Bytes::new()).await.ok();
+    let endpoint = &read_nodes(&state).unwrap()[0].s3;
+    assert_eq!(S3::new(endpoint, stolen).get("films", "first").await.status(), Some(403));
+}
+
 #[test]
 fn unusable_settings_are_refused_before_waiting() {
     let home = tempfile::tempdir().unwrap();

@@ -278,7 +278,7 @@ async fn finish_joining(
     }
     peers.recovery.withdraw_consent().await;
     let is_joining = identity.membership().is_some_and(|it| it.stage == MemberStage::Joining);
-    let sources = RootKeySources { is_joining, ..options.root_key.clone() };
+    let sources = RootKeySources { is_cluster: true, is_joining, ..options.root_key.clone() };
     let root_key = root_key::resolve(env, store, locked, sources, options.zone.clone()).await?;
     identity.mark_joined(locked)?;
     locked.mark_formed()?;

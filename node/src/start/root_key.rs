@@ -4,7 +4,8 @@
 //! the environment -> a root key in the log that can be decrypted -> credentials.json -> a new key (standalone), or wait (node)
 //! ```
 //!
-//! A root key that cannot be decrypted is left in the log, so that restoring the right cluster file restores it.
+//! A root key that cannot be decrypted stays in the log until a configured key replaces it, so that restoring the right cluster
+//! file restores it.
 //!
 //! Settings can be outdated, or shared with the other site, so they must not bring a revoked key back: see [`reason_to_ignore`].
 
@@ -50,6 +51,9 @@ pub struct RootKeySources {
     pub saved: Option<Credentials>,
     /// This process has served before, so `from_env` may be older than the settings.
     pub is_restart: bool,
+    /// A cluster gets a new secret only on purpose, as after a theft, so it never sets a key of the old secret again. A standalone
+    /// server must: it gets a new secret whenever it starts without its state directory.
+    pub is_cluster: bool,
     /// The node is new to its cluster, so it may not replace the root key.
     pub is_joining: bool,
     /// The cluster secret comes from the settings, and no cluster file confirms it. It may be wrong, so the start is refused
@@ -94,7 +98,7 @@ async fn choose(
     env: &Environment,
     store: &MetadataStore,
     secret_cipher: SecretCipher,
-    RootKeySources { mut from_env, mut saved, is_restart, is_joining, is_secret_unconfirmed }: RootKeySources,
+    RootKeySources { mut from_env, mut saved, is_restart, is_cluster, is_joining, is_secret_unconfirmed }: RootKeySources,
 ) -> anyhow::Result<Option<RootKey>> {
     let client = store.node.client(SessionKind::Gateway).await?;
     let view = client.read().await?;
@@ -103,8 +107,13 @@ async fn choose(
         return Ok(None);
     }
     let (was_paired, mut warning) = (Site::read(&view)?.is_some(), None);
+    let enabled = Vec::from_iter(enabled_root_keys(&view)?.into_iter().map(|(id, _)| id));
+    let is_revoked = |id: &String| -> anyhow::Result<bool> {
+        let has_old_secret = is_cluster && known.iter().all(|key| key.access_key != *id);
+        Ok(AccessKeyRow::get(&view, id)?.is_some_and(|row| row.is_root() && (!row.active || has_old_secret)))
+    };
     if let Some(Credentials { access_key: id, .. }) = from_env.as_ref().filter(|key| !known.contains(key))
-        && let Some(reason) = reason_to_ignore(was_paired, is_revoked(&view, id, &known)?, is_restart)
+        && let Some(reason) = reason_to_ignore(was_paired, is_revoked(id)?, is_restart)
     {
         // Start anyway, because this site may be the only one that is left. But the operator may have configured the key in order
         // to revoke a stolen one, and must learn that this has not happened.
@@ -116,7 +125,7 @@ async fn choose(
     }
     saved = match saved {
         Some(key) if was_paired && !known.contains(&key) => None,
-        Some(key) if is_revoked(&view, &key.access_key, &known)? => Some(Credentials::generate(&*env.entropy)),
+        Some(key) if is_revoked(&key.access_key)? => Some(Credentials::generate(&*env.entropy)),
         saved => saved,
     };
     let lacks_site_key = was_paired && Credentials::site_key(&view, &secret_cipher)?.is_none();
@@ -132,7 +141,8 @@ async fn choose(
             "the configured root key is not a root key of the cluster that this node joins: give it the same key as the \
              other nodes, or none"
         ),
-        (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, known).await?,
+        (Some(key), ..) => replace(env, &client, &secret_cipher, key, enabled).await?,
+        (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, Vec::new()).await?,
         (None, Some(key), _) => key.clone(),
         (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
     };
@@ -147,7 +157,7 @@ fn reason_to_ignore(was_paired: bool, is_revoked: bool, is_restart: bool) -> Opt
         Some(
             "settings change no key of a site that has or had a standby. Use `cairn key add --root` and `cairn key rm KEY` \
              (KEY is in `cairn key ls`) at the primary. After a theft, first run `cairn standby rm --force` and \
-             `cairn standby set --new-site-key`",
+             `cairn standby set --new-site-key`, and stop the standby",
         )
     } else if is_revoked {
         Some(
@@ -160,13 +170,13 @@ fn reason_to_ignore(was_paired: bool, is_revoked: bool, is_restart: bool) -> Opt
     }
 }
 
-/// Stores `key`, and revokes the `known` root keys.
+/// Stores `key`, and revokes the `replaced` root keys.
 async fn replace(
     env: &Environment,
     client: &Client,
     secret_cipher: &SecretCipher,
     key: Credentials,
-    known: Vec<Credentials>,
+    replaced: Vec<String>,
 ) -> anyhow::Result<Credentials> {
     let id = key.access_key.clone();
     // Refuse a user's access key before proposing anything. The proposal below would remove the old root keys even if the new one
@@ -180,16 +190,15 @@ async fn replace(
              the original cluster.json and root key, or continue with --without"
         );
     }
-    if known.is_empty() {
+    if replaced.is_empty() {
         tracing::warn!(access_key = id, "no root key can be decrypted with this cluster file: setting one");
     } else {
-        let replaced: Vec<_> = known.iter().map(|key| &key.access_key).collect();
         tracing::warn!(access_key = id, ?replaced, "the configured root key replaces all root keys");
     }
     let encrypted_secret = ByteVec::from(secret_cipher.encrypt(&id, &key.secret_key, &*env.entropy)?);
     let mut operations = vec![Operation::PutRootKey { id, encrypted_secret }];
-    for other in known.into_iter().filter(|other| other.access_key != key.access_key) {
-        operations.push(IdentityChange::RetireKey(other.access_key).into());
+    for other in replaced.into_iter().filter(|other| *other != key.access_key) {
+        operations.push(IdentityChange::RetireKey(other).into());
     }
     for outcome in client.propose(operations).await? {
         // An unknown key was just removed by another node that starts with the same settings.
@@ -205,7 +214,7 @@ async fn replace(
 /// Waits until another node has set a root key. This node keeps voting meanwhile, because that node needs a quorum.
 async fn wait_for_root_key(client: &Client, secret_cipher: &SecretCipher) -> anyhow::Result<Credentials> {
     tracing::warn!(
-        "no root key can be decrypted with this cluster file: waiting until one is set. Start any node with \
+        "no root key can be decrypted with this cluster file: waiting until one is set. Start any node with a new \
          CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or restore the old cluster.json on every node"
     );
     loop {
@@ -234,12 +243,19 @@ fn bootstrap_operation(
     })
 }
 
+fn enabled_root_keys(rows: &impl RowSource) -> anyhow::Result<Vec<(String, AccessKeyRow)>> {
+    let (root, mut keys) = (EntityId::DEFAULT_ACCOUNT, Vec::new());
+    for source in LinkRow::sources(rows, (root, root), None, usize::MAX)? {
+        let LinkSource::Key(id) = source else { continue };
+        keys.extend(AccessKeyRow::get(rows, &id)?.filter(|row| row.active).map(|row| (id, row)));
+    }
+    Ok(keys)
+}
+
 /// The enabled root keys that can be decrypted, newest first and the site key last.
 fn decryptable_root_keys(rows: &impl RowSource, secret_cipher: &SecretCipher) -> anyhow::Result<Vec<Credentials>> {
-    let (root, mut known) = (EntityId::DEFAULT_ACCOUNT, Vec::new());
-    for source in LinkRow::sources(rows, (root, root), None, usize::MAX)? {
-        let LinkSource::Key(access_key) = source else { continue };
-        let Some(row) = AccessKeyRow::get(rows, &access_key)?.filter(|row| row.active) else { continue };
+    let mut known = Vec::new();
+    for (access_key, row) in enabled_root_keys(rows)? {
         match secret_cipher.decrypt(&access_key, &row.encrypted_secret) {
             Ok(secret) => known.push((
                 (row.is_site_key.is_none(), row.created),
@@ -251,13 +267,6 @@ fn decryptable_root_keys(rows: &impl RowSource, secret_cipher: &SecretCipher) ->
     }
     known.sort_by_key(|(rank, _)| Reverse(*rank));
     Ok(known.into_iter().map(|(_, key)| key).collect())
-}
-
-/// Whether a root key with this id was disabled or removed, or was left behind when the `known` keys were set with a new cluster
-/// secret, as after a theft. Its secret is not compared, because that may be undecryptable.
-fn is_revoked(rows: &impl RowSource, id: &String, known: &[Credentials]) -> anyhow::Result<bool> {
-    let is_left_behind = !known.is_empty() && known.iter().all(|key| key.access_key != *id);
-    Ok(AccessKeyRow::get(rows, id)?.is_some_and(|row| row.is_root() && (!row.active || is_left_behind)))
 }
 
 /// Replaces the key in `credentials.json` when it is removed or disabled, so that local commands keep working on every node.
