@@ -142,10 +142,9 @@ async fn missing_or_wrong_key_file_destroys_nothing() {
     let (file, backup) = (state.join("cluster.json"), home.path().join("backup"));
     let right = fs::read_to_string(&file).unwrap();
 
-    // The whole state directory is missing, and the root key comes from the environment.
+    // The whole state directory is missing.
     fs::rename(&state, &backup).unwrap();
-    let server = launch.clone().env("CAIRN_ROOT_ACCESS_KEY", "new").env("CAIRN_ROOT_SECRET_KEY", "new-secret").start();
-    assert_eq!(server.credentials().access_key, "new");
+    let server = launch.start();
     assert_eq!(read_status(server.endpoint(), &server.credentials()).await, 200);
     for key in [&root, &user] {
         assert_eq!(read_status(server.endpoint(), key).await, 403);

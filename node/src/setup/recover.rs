@@ -53,7 +53,7 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
             CreatedFile { path: cluster_path, purpose },
             CreatedFile {
                 path: Credentials::path_in(node_dir.path()),
-                purpose: "root key, used if the old one cannot be decrypted",
+                purpose: "root key, used if its id is new and the old one cannot be decrypted",
             },
         ],
         config: path,

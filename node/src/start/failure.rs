@@ -54,7 +54,8 @@ pub enum StartRefusal {
     TooManyMissing { missing: Vec<String>, tolerated: usize },
     #[error(
         "the configured cluster secret is not the one with which this cluster was created: correct it. If that secret is lost, start \
-         every node once with --accept-new-secret; objects are kept, but all access keys must be replaced"
+         every node once with --accept-new-secret and a root key with a new id; objects are kept, but all access keys must be \
+         replaced"
     )]
     WrongSecret,
 }

@@ -108,8 +108,9 @@ async fn choose(
     }
     let (was_paired, mut warning) = (Site::read(&view)?.is_some(), None);
     let enabled = Vec::from_iter(enabled_root_keys(&view)?.into_iter().map(|(id, _)| id));
+    let is_known = |id: &String| known.iter().any(|key| key.access_key == *id);
     let is_revoked = |id: &String| -> anyhow::Result<bool> {
-        let has_old_secret = is_cluster && known.iter().all(|key| key.access_key != *id);
+        let has_old_secret = is_cluster && !is_known(id);
         Ok(AccessKeyRow::get(&view, id)?.is_some_and(|row| row.is_root() && (!row.active || has_old_secret)))
     };
     if let Some(Credentials { access_key: id, .. }) = from_env.as_ref().filter(|key| !known.contains(key))
@@ -141,8 +142,11 @@ async fn choose(
             "the configured root key is not a root key of the cluster that this node joins: give it the same key as the \
              other nodes, or none"
         ),
-        (Some(key), ..) => replace(env, &client, &secret_cipher, key, enabled).await?,
-        (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, Vec::new()).await?,
+        (Some(key), ..) if !enabled.contains(&key.access_key) || is_known(&key.access_key) => {
+            replace(env, &client, &secret_cipher, key, enabled).await?
+        }
+        // The cluster file was lost or restored. That is not a reset, so the other root keys are kept.
+        (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, Vec::new()).await?,
         (None, Some(key), _) => key.clone(),
         (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
     };
@@ -191,7 +195,7 @@ async fn replace(
         );
     }
     if replaced.is_empty() {
-        tracing::warn!(access_key = id, "no root key can be decrypted with this cluster file: setting one");
+        tracing::warn!(access_key = id, "setting a root key for this cluster file");
     } else {
         tracing::warn!(access_key = id, ?replaced, "the configured root key replaces all root keys");
     }

@@ -110,12 +110,12 @@ async fn outdated_settings_do_not_bring_back_the_root_key_of_a_stolen_system_dis
 }
 
 #[tokio::test]
-async fn configured_root_key_survives_the_loss_and_the_restore_of_the_cluster_file() {
+async fn root_keys_survive_the_loss_and_the_restore_of_the_cluster_file() {
     let home = tempfile::tempdir().unwrap();
     let launch = with_root_key(&home, "first");
     let server = launch.start();
     let (key, path) = (server.credentials(), launch.dir.join("cluster.json"));
-    add_root_key(&server);
+    let second = add_root_key(&server);
     server.stop();
     let original = std::fs::read(&path).unwrap();
     replace_cluster_secret(&launch);
@@ -123,7 +123,8 @@ async fn configured_root_key_survives_the_loss_and_the_restore_of_the_cluster_fi
     assert!(works(&server, &key).await);
     server.stop();
     std::fs::write(&path, original).unwrap();
-    assert!(works(&launch.start(), &key).await);
+    let server = launch.start();
+    assert!(works(&server, &key).await && works(&server, &second).await);
 }
 
 fn with_root_key(home: &tempfile::TempDir, id: &str) -> Launch {
