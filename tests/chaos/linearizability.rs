@@ -22,6 +22,8 @@ use crate::{CAIRN, long};
 /// Each client has one request in flight.
 const CLIENTS: u64 = 6;
 
+const OPERATIONS_PER_ROUND_MIN: usize = 100;
+
 /// Few keys, so that conditions often fail. Each round uses new keys, so that unknown outcomes do not accumulate.
 const KEYS: usize = 4;
 
@@ -102,7 +104,11 @@ async fn send(s3: &S3, key: &str, request: &Request, body: Bytes) -> Seen {
 
 /// Repeatedly kills or pauses a minority of the nodes, and then restores them.
 async fn inject_faults(shared: &Shared, cluster: &mut Cluster, rounds: usize, generator: &mut StdRng) {
-    for _ in 0..rounds {
+    for round in 0..10 * rounds {
+        // A busy machine needs more rounds for the same number of operations.
+        if round >= rounds && shared.history.len() > OPERATIONS_PER_ROUND_MIN * rounds {
+            break;
+        }
         let nodes = cluster.nodes();
         let count = generator.random_range(1..=(nodes.len() - 1) / 2);
         let mut chosen: Vec<Node> = nodes.sample(generator, count).cloned().collect();
@@ -162,7 +168,7 @@ async fn check_linearizability(nodes: usize) {
         (0..CLIENTS).map(|number| client(&shared, number, StdRng::seed_from_u64(generator.random()))).collect();
     tokio::join!(join_all(clients), inject_faults(&shared, &mut cluster, rounds, &mut generator));
     println!("{} operations on {} keys", shared.history.len(), shared.history.keys().len());
-    assert!(shared.history.len() > 100 * rounds, "too few operations for a meaningful check");
+    assert!(shared.history.len() > OPERATIONS_PER_ROUND_MIN * rounds, "too few operations for a meaningful check");
     if let Err(violation) = shared.history.check() {
         panic!("{violation}");
     }

@@ -20,7 +20,8 @@ fn standby_page_matches_real_output() {
     testbed.run_ok("two", "cairn bucket show photos");
     // Only the site key can do this at a standby.
     testbed.run_ok("two", "mkdir /srv/d && cairn drive add /srv/d");
-    testbed.assert_fails("two", "cairn drive abandon /srv/d --yes", &["only a primary"]);
+    let (printed, code) = testbed.run("two", "cairn drive abandon /srv/d --yes");
+    assert!(code == 1 && printed.contains("only a primary"), "{printed}");
 }
 
 #[test]

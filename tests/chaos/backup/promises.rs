@@ -180,7 +180,8 @@ async fn upload_after_the_loss_of_the_packs_is_not_a_first_upload() {
     let (mut site, server) = Site::start(home.path(), "").await;
     expect(site.enable("--rate 64KiB"), 0, "");
     server.s3().make_bucket("scratch").await.ok();
-    server.s3().put("films", "slow", vec![1; 16 << 20].into()).await.ok();
+    // After each start, the rate limit lets one extent pass at once. The object needs a third.
+    server.s3().put("films", "slow", vec![1; 33 << 20].into()).await.ok();
     expect(site.run("rm ../backup/packs/* && cairn backup verify"), 3, "");
     expect(site.run("cairn status"), 3, "has lost files");
     expect(site.run("cairn backup exclude scratch --yes && cairn status"), 3, "has lost files");
