@@ -57,7 +57,7 @@ pub async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<Drain
 pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<DrainPlan> {
     let view = drainer.nodes.client.read().await?;
     require_release_0_3(&view, "abandoning a drive")?;
-    // A round could add a reference to the drive's data after the checks below.
+    // The state machine checks this too, because the sites can switch while the checks below are running.
     if Site::read(&view)?.is_some_and(|site| !site.is_primary()) {
         return Err(conflict(
             "only a primary can abandon a drive. A standby does not fetch lost data again, so build a new standby",

@@ -276,6 +276,8 @@ impl Operation {
             | Self::Atomic(..)
             | Self::CheckObject(..)
             | Self::PutReplicaMarker(..) => Scope::Objects,
+            // At a standby, a round could add a reference to the drive's data after it was found to be unneeded.
+            Self::AbandonDrive(..) => Scope::Objects,
             Self::PutRootKey { .. }
             | Self::Identity(..)
             | Self::CreateBucket { .. }
@@ -333,7 +335,6 @@ impl Operation {
             | Self::SaveJobCursor(..)
             | Self::SetLeaderZone(..)
             | Self::RecordTakeover(..)
-            | Self::AbandonDrive(..)
             | Self::SetAlerts(..)
             | Self::Standby(..)
             | Self::Receive(..) => Scope::Site,

@@ -2,10 +2,13 @@
 
 use DriveState::{Active, Draining, Lost, Removed};
 use cairn_core::ChunkName;
+use cairn_state_machine::operation::StandbyChange;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::garbage::{GarbageKey, GarbageRow};
 use cairn_state_machine::rows::manifest::{ManifestRow, ManifestState, RetirementRow};
+use cairn_state_machine::rows::role::{RoleEvent, RoleState, SiteRole};
 use cairn_state_machine::rows::spent::SpentWriteRow;
+use cairn_state_machine::rows::standby::{Pairing, PeerAddress, PeerRow, Site, SyncReport, Tokens};
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 
 use super::*;
@@ -250,6 +253,33 @@ fn drive_is_abandoned_only_if_it_has_stayed_out_of_service() {
     assert!(is_malformed(&harness.set_state(0, Removed, Active)));
     harness.one(GATEWAY, delete(bucket, "a"));
     assert_eq!(harness.ledger(0).chunks, 0);
+}
+
+#[test]
+fn standby_does_not_abandon_a_drive() {
+    let (mut harness, _) = Harness::bootstrapped();
+    let site = Site {
+        pairing: Pairing::Paired,
+        state: RoleState { role: SiteRole::Primary, term: 1 },
+        has_odd_terms: true,
+        tokens: Tokens { epoch: 1, current: 1, previous: None, has_diverged: false },
+        hold: LogIndex(0),
+        keep: 0,
+        settings_changed: LogIndex(0),
+    };
+    let peer = PeerRow {
+        address: PeerAddress { url: "https://b".into(), ca_pem: None },
+        encrypted_key: vec![1].into(),
+        report: SyncReport { synced: cairn_core::WallTime(1), is_first_copy: false, problem: None },
+    };
+    let change = |change| Operation::Standby(Box::new(change));
+    assert_eq!(harness.one(REPAIR, change(StandbyChange::Pair(site, peer))), Outcome::Done);
+    harness.set_state(0, Active, Lost);
+    let since = harness.get::<cairn_state_machine::rows::topology::DriveRow>(&DriveId(0)).unwrap().since;
+    let promoted = RoleEvent::Peer(RoleState { role: SiteRole::Primary, term: 2 });
+    assert_eq!(harness.one(REPAIR, change(StandbyChange::Role(None, promoted))), Outcome::Done);
+    let outcome = harness.one(REPAIR, Operation::AbandonDrive(DriveId(0), since));
+    assert_eq!(rejection(&outcome), Some(&Rejection::NotPrimary("https://b".into())));
 }
 
 #[test]
