@@ -7,7 +7,7 @@
 //! A root key that cannot be decrypted stays in the log until a configured key replaces it, so that restoring the right cluster
 //! file restores it.
 //!
-//! Settings can be outdated, or shared with the other site, so they must not bring a revoked key back: see [`reason_to_ignore`].
+//! Settings can be outdated, or shared with the other site, so they must not bring a revoked key back: see [`decide`].
 
 use std::cmp::Reverse;
 use std::convert::Infallible;
@@ -108,14 +108,18 @@ async fn choose(
     }
     let (was_paired, mut warning) = (Site::read(&view)?.is_some(), None);
     let enabled = Vec::from_iter(enabled_root_keys(&view)?.into_iter().map(|(id, _)| id));
-    let is_known = |id: &String| known.iter().any(|key| key.access_key == *id);
-    let is_revoked = |id: &String| -> anyhow::Result<bool> {
-        let has_old_secret = is_cluster && !is_known(id);
-        Ok(AccessKeyRow::get(&view, id)?.is_some_and(|row| row.is_root() && (!row.active || has_old_secret)))
+    let status_of = |id: &String| -> anyhow::Result<IdStatus> {
+        Ok(match AccessKeyRow::get(&view, id)?.filter(|row| row.is_root()) {
+            None => IdStatus::Unused,
+            Some(row) if !row.active => IdStatus::Revoked,
+            Some(_) if known.iter().any(|key| key.access_key == *id) => IdStatus::InForce,
+            Some(_) if is_cluster => IdStatus::Revoked,
+            Some(_) => IdStatus::Undecryptable,
+        })
     };
-    if let Some(Credentials { access_key: id, .. }) = from_env.as_ref().filter(|key| !known.contains(key))
-        && let Some(reason) = reason_to_ignore(was_paired, is_revoked(id)?, is_restart)
-    {
+    let new_id = from_env.as_ref().filter(|key| !known.contains(key)).map(|key| key.access_key.clone());
+    let decision = new_id.as_ref().map(status_of).transpose()?.map(|status| decide(status, was_paired, is_restart));
+    if let (Some(id), Some(Decision::Ignore(reason))) = (new_id, decision) {
         // Start anyway, because this site may be the only one that is left. But the operator may have configured the key in order
         // to revoke a stolen one, and must learn that this has not happened.
         tracing::warn!(access_key = id, "ignoring CAIRN_ROOT_ACCESS_KEY: this root key is not in force");
@@ -126,7 +130,7 @@ async fn choose(
     }
     saved = match saved {
         Some(key) if was_paired && !known.contains(&key) => None,
-        Some(key) if is_revoked(&key.access_key)? => Some(Credentials::generate(&*env.entropy)),
+        Some(key) if status_of(&key.access_key)? == IdStatus::Revoked => Some(Credentials::generate(&*env.entropy)),
         saved => saved,
     };
     let lacks_site_key = was_paired && Credentials::site_key(&view, &secret_cipher)?.is_none();
@@ -142,10 +146,9 @@ async fn choose(
             "the configured root key is not a root key of the cluster that this node joins: give it the same key as the \
              other nodes, or none"
         ),
-        (Some(key), ..) if !enabled.contains(&key.access_key) || is_known(&key.access_key) => {
+        (Some(key), ..) if decision == Some(Decision::ReplaceAll) => {
             replace(env, &client, &secret_cipher, key, enabled).await?
         }
-        // The cluster file was lost or restored. That is not a reset, so the other root keys are kept.
         (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, Vec::new()).await?,
         (None, Some(key), _) => key.clone(),
         (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
@@ -154,23 +157,41 @@ async fn choose(
     Ok(Some(RootKey { credentials, warning }))
 }
 
-/// Why a configured root key that is not in force may not replace those that are.
-fn reason_to_ignore(was_paired: bool, is_revoked: bool, is_restart: bool) -> Option<&'static str> {
-    if was_paired {
+/// What the log knows about the id of a root key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum IdStatus {
+    Unused,
+    InForce,
+    /// The key was set with another cluster file of this standalone server. A new cluster file alone revokes nothing.
+    Undecryptable,
+    /// The key was removed, replaced or disabled, or was set with an earlier secret of this cluster.
+    Revoked,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Decision {
+    /// Reset the root key: set this one, and revoke all others.
+    ReplaceAll,
+    /// The cluster file was lost or restored. That is not a reset, so the other root keys are kept.
+    Add,
+    Ignore(&'static str),
+}
+
+/// Decides what to do with a configured root key that is not in force.
+fn decide(id: IdStatus, was_paired: bool, is_restart: bool) -> Decision {
+    match id {
         // The other site may have revoked the key, and does not copy the record of that.
-        Some(
+        _ if was_paired => Decision::Ignore(
             "settings change no key of a site that has or had a standby. Use `cairn key add --root` and `cairn key rm KEY` \
              (KEY is in `cairn key ls`) at the primary. After a theft, first run `cairn standby rm --force` and \
              `cairn standby set --new-site-key`, and stop the standby",
-        )
-    } else if is_revoked {
-        Some(
+        ),
+        IdStatus::Revoked => Decision::Ignore(
             "a key with that id was removed, replaced or disabled, or needs another cluster.json. A new root key needs a new id",
-        )
-    } else if is_restart {
-        Some("it was replaced while the process was running")
-    } else {
-        None
+        ),
+        _ if is_restart => Decision::Ignore("it was replaced while the process was running"),
+        IdStatus::Unused | IdStatus::InForce => Decision::ReplaceAll,
+        IdStatus::Undecryptable => Decision::Add,
     }
 }
 
@@ -312,4 +333,25 @@ async fn update_saved(client: &Client, secret_cipher: &SecretCipher, dir: &Path)
         spawn_blocking(move || state_dir::save_root_key(&writing, &newest)).await??;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configured_key_is_set_only_at_the_first_start_of_a_site_without_a_standby() {
+        for (id, expected) in [
+            (IdStatus::Unused, Some(Decision::ReplaceAll)),
+            (IdStatus::InForce, Some(Decision::ReplaceAll)),
+            (IdStatus::Undecryptable, Some(Decision::Add)),
+            (IdStatus::Revoked, None),
+        ] {
+            let change = |was_paired, is_restart| {
+                Some(decide(id, was_paired, is_restart)).filter(|it| !matches!(it, Decision::Ignore(_)))
+            };
+            assert_eq!(change(false, false), expected, "{id:?}");
+            assert_eq!([change(true, false), change(false, true), change(true, true)], [None; 3], "{id:?}");
+        }
+    }
 }

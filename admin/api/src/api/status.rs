@@ -312,8 +312,8 @@ pub fn undecryptable_keys_advice(count: u64) -> Option<String> {
     let keys = if count == 1 { "key" } else { "keys" };
     (count > 0).then(|| {
         format!(
-            "{count} access {keys} cannot be decrypted: restore the previous cluster.json and restart, or replace or remove \
-             the {keys} (docs/how-to/keys.md)"
+            "{count} access {keys} cannot be decrypted: replace or remove the {keys}, or, if the previous cluster.json \
+             was not stolen, restore it and restart (docs/how-to/keys.md)"
         )
     })
 }
