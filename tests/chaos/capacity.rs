@@ -36,7 +36,9 @@ async fn fill_and_compare(home: &Path, geometry: &str, disks: &[(u64, usize)]) {
     let usable = standard(&server, "usable_bytes");
     let stranded = standard(&server, "stranded_bytes");
     let (text, _) = server.cli(&["status"]);
-    assert!(text.lines().count() <= 5 && text.contains("room for") && text.contains("stranded"), "{text}");
+    // Each disk that drives share is a finding with a line of its own.
+    let lines_max = 5 + disks.iter().filter(|(_, count)| *count > 1).count();
+    assert!(text.lines().count() <= lines_max && text.contains("room for") && text.contains("stranded"), "{text}");
     let profiles: Value = serde_json::from_str(&server.cli(&["profile", "ls", "--json"]).0).unwrap();
     let listed = profiles["profiles"][0]["usage"]["usable_bytes"].as_u64().unwrap();
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use cairn_harness::clients::Clients;
 use cairn_harness::{Testbed, page};
 
 use crate::CAIRN;
@@ -29,12 +30,11 @@ fn applications_survive_switches_and_a_failover() {
     if !cairn_harness::long_or_selected() {
         return;
     }
-    let python = Path::new(env!("CARGO_TARGET_TMPDIR")).join("tables/clients/venv/bin/python");
-    if !python.exists() || Command::new("restic").arg("version").output().is_err() {
-        return cairn_harness::skip(
-            "it needs restic from conda-forge, and the clients that `cargo verify --test s3 tables` installs",
-        );
+    if Command::new("restic").arg("version").output().is_err() {
+        return cairn_harness::skip("it needs restic from conda-forge");
     }
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("tables/clients");
+    let clients = Clients::install(&dir, include_str!("../s3/tables/requirements.txt")).unwrap();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/durability/standby.py");
-    assert!(Command::new(python).args(["-B", script, CAIRN]).status().unwrap().success());
+    assert!(clients.python().args(["-B", script, CAIRN]).status().unwrap().success());
 }
