@@ -130,8 +130,9 @@ async fn resources_stay_flat_under_mixed_load() {
     let seed = Seed::take("soak");
     let (directory, home) = (report::directory("soak", seed.0), tempfile::tempdir().unwrap());
     let drives: Vec<_> = (1..=6).map(|number| home.path().join(format!("disk-{number}"))).collect();
-    // Use small limits, so that the caches and the retained log stop growing within the first third of the run.
-    let launch = Launch::server(CAIRN, &home.path().join("state"), &drives).env(RARE_BACKUPS.0, "");
+    // Use small limits, so that the caches and the retained log stop growing within the first third of the run. The
+    // metadata backup grows until it takes a new base, after 512 rounds. With one round a second, each third has a new base.
+    let launch = Launch::server(CAIRN, &home.path().join("state"), &drives).env(RARE_BACKUPS.0, "1");
     let server = launch.args(&["--form", "--memory", "512MiB", "--log-retention-mib", "16"]).start();
     server.s3().make_bucket(BUCKET).await.ok();
     let timeline = Arc::new(Timeline::start(duration));

@@ -281,10 +281,11 @@ async fn archive_of_this_release_is_generated() {
     let mut tar = Command::new("tar");
     tar.args(options.split(' ')).args(["-cJf", "-", "."]).env("XZ_OPT", "-9").current_dir(copy.path());
     let archive = run(&mut tar);
-    assert!(archive.len() <= ARCHIVE_BYTES_MAX, "the archive has {} bytes", archive.len());
     restore_and_read(home.path(), &expected).await;
     read_audit_and_write(home.path(), &expected).await;
     if keep {
+        // The size varies from run to run, and matters only for an archive that goes into the repository.
+        assert!(archive.len() <= ARCHIVE_BYTES_MAX, "the archive has {} bytes", archive.len());
         let path = archive_dir().join(concat!(env!("CARGO_PKG_VERSION"), ".tar.xz"));
         File::create_new(path).expect("the archive of a release is never replaced").write_all(&archive).unwrap();
     }
