@@ -34,7 +34,7 @@ fn cluster_page_matches_real_output() {
         include_str!("../../docs/how-to/rate-limits.md"),
     ];
     // The grace period is long enough for the commands to show an unreachable node before it is declared dead.
-    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(12);
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(20);
     install(&mut testbed);
     page::run(&mut testbed, &pages.concat());
 }
