@@ -35,8 +35,7 @@ The results are for commit `8f0ae7b` of the suite. They are from a run on 26 Dec
 27 December and 1 January; `test_s3select.py` is missing, because S3 Select is not implemented. Those of `test_sts.py` are with `-p ceph_s3_tests_dialect`, which hides the account id in
 role ARNs and adds the missing audience to providers; without it, nearly every test in that file stops at one of these two.
 The lifecycle tests were run separately on 27 December, with `--lifecycle`: a day of ten seconds, and three storage classes.
-`test_lifecycle_expiration_newer_noncurrent` passed at the second attempt: it waits exactly two days, and rounding up to midnight can take
-as long.
+Two of them often need several attempts, because a quiet server's log time advances only every twelve seconds.
 """
 
 
