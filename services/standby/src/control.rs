@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::{StandbyError, invalid_response, refused, unavailable};
 use crate::job::{CLOSE_LAG, ROLE_INTERVAL, SWITCH_TIMEOUT};
-use crate::protocol::{Header, Overview, Request, Response};
+use crate::protocol::{Header, Overview, Request, Response, SwitchObstacle};
 use crate::round::newest_base;
 use crate::{Result, Standby, paired_site, versions};
 
@@ -311,8 +311,10 @@ impl Standby {
             "this site has not caught up; see `cairn standby status`"
         } else if own.machine_version != primary.machine_version {
             "the sites have different releases; finish the upgrade of both"
-        } else if overview.has_jobs {
+        } else if overview.obstacle == Some(SwitchObstacle::Job) {
             "the primary is rewinding or forking a bucket"
+        } else if overview.obstacle == Some(SwitchObstacle::ProvisionalDates) {
+            "the primary's clocks disagree or are behind its last date, so object locks could end early here; correct them, and try again in a minute"
         } else if let Err(error) = self.call(&Request::CallBack).await {
             &format!("the primary cannot reach this site ({error})")
         } else {

@@ -62,7 +62,7 @@ impl Follower {
     pub(crate) async fn pass(&mut self) -> Result<()> {
         let clock = self.standby.deps.clock.clone();
         let started = clock.elapsed();
-        let Some(Update { state, index, catalog, heads, has_jobs, .. }) = self.poll().await? else { return Ok(()) };
+        let Some(Update { state, index, catalog, heads, obstacle, .. }) = self.poll().await? else { return Ok(()) };
         if let Some(catalog) = catalog {
             if !catalog.buckets.keys().eq(heads.keys()) {
                 return Err(unavailable("a bucket of the primary has no history yet"));
@@ -82,7 +82,7 @@ impl Follower {
 
         let synced = WallTime(clock.wall().0.saturating_sub(clock.elapsed().since(started).as_millis() as u64));
         let report = StandbyChange::Report(SyncReport { synced, is_first_copy: false, problem: None });
-        let may_switch = self.site.state.role == SiteRole::Candidate && !has_jobs;
+        let may_switch = self.site.state.role == SiteRole::Candidate && obstacle.is_none();
         let switch = may_switch.then_some(StandbyChange::Role(Some(self.site.fence()), RoleEvent::Equal(state)));
         self.standby.change([report].into_iter().chain(switch)).await?;
         self.standby.abandon_manifests().await

@@ -135,9 +135,20 @@ pub struct Overview {
     pub root_keys: BTreeMap<String, [u8; 32]>,
     #[n(2)]
     pub bases: BTreeMap<BucketId, Base>,
-    /// Whether a rewind or a fork is running.
     #[n(3)]
-    pub has_jobs: bool,
+    pub obstacle: Option<SwitchObstacle>,
+}
+
+/// Why the primary's versions can still change after it has stopped accepting writes. A planned switch would lose those changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum SwitchObstacle {
+    /// A rewind or a fork is running.
+    #[n(0)]
+    Job,
+    /// The newest dates are provisional and a bucket has Object Lock. Correcting the dates will extend retention periods.
+    #[n(1)]
+    ProvisionalDates,
 }
 
 /// The response to a poll: what has changed at the primary, up to the log index `index`.
@@ -157,7 +168,7 @@ pub struct Update {
     #[n(4)]
     pub heads: BTreeMap<BucketId, Head>,
     #[n(5)]
-    pub has_jobs: bool,
+    pub obstacle: Option<SwitchObstacle>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]

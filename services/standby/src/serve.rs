@@ -19,7 +19,9 @@ use cairn_state_machine::rows::standby::{Pairing, Site, Tokens};
 use http::HeaderMap;
 
 use crate::error::{refused, unavailable};
-use crate::protocol::{Head, Header, NO_REQUEST, Overview, PASS_HEADER, RESPONSE_BYTES_MAX, Request, Response, Update};
+use crate::protocol::{
+    Head, Header, NO_REQUEST, Overview, PASS_HEADER, RESPONSE_BYTES_MAX, Request, Response, SwitchObstacle, Update,
+};
 use crate::{Result, Standby, paired_site, settings, versions};
 
 /// The extent bytes of a response, and the memory that is reserved for them and for their encrypted copy.
@@ -123,7 +125,7 @@ impl Standby {
             master_keys: self.master_keys(),
             root_keys: keys.map(|(id, key)| (id, blake3::hash(key.secret.as_bytes()).into())).collect(),
             bases: settings::bases(view, site)?,
-            has_jobs: has_jobs(view)?,
+            obstacle: switch_obstacle(view)?,
         })
     }
 
@@ -181,7 +183,7 @@ impl Standby {
             token,
             catalog,
             heads,
-            has_jobs: has_jobs(&view)?,
+            obstacle: switch_obstacle(&view)?,
         })
     }
 
@@ -216,8 +218,13 @@ impl Standby {
     }
 }
 
-fn has_jobs(view: &View) -> Result<bool> {
-    Ok(JobRow::all(view)?.iter().any(|(_, job)| job.state == JobState::Running))
+fn switch_obstacle(view: &View) -> Result<Option<SwitchObstacle>> {
+    if JobRow::all(view)?.iter().any(|(_, job)| job.state == JobState::Running) {
+        return Ok(Some(SwitchObstacle::Job));
+    }
+    let may_extend_locks =
+        ClockRow::read(view)?.provisional.is_some() && BucketRow::all(view)?.iter().any(|(_, row)| row.lock.is_some());
+    Ok(may_extend_locks.then_some(SwitchObstacle::ProvisionalDates))
 }
 
 fn heads(view: &View) -> Result<BTreeMap<BucketId, Head>> {

@@ -529,6 +529,36 @@ fn switch_waits_until_the_standby_has_checked_its_data() {
 }
 
 #[test]
+fn switch_waits_until_a_wrong_clock_can_no_longer_extend_a_lock() {
+    story(async |pair| {
+        let default = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+            <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+        pair.put_locked("a").await;
+        ok(&pair.client(A), "PUT /locked?object-lock=", &[], default).await;
+        pair.sites[A].clock.jump(-3_600_000);
+        // The log's date stands still, so the object is dated two minutes early, and its retention ends that much too soon.
+        wait(120).await;
+        ok(&pair.client(A), "PUT /locked/b", &[], "a record").await;
+        wait_for_sync(&pair.client(B)).await;
+        assert_refused(pair.run(B, "promote", json!({})).await, "object locks could end early");
+
+        // The clock can also go wrong after the first check.
+        pair.forge(|_, mut response| {
+            if let Response::Overview(overview) = &mut response {
+                overview.obstacle = None;
+            }
+            Some(response)
+        });
+        assert_refused(pair.run(B, "promote", json!({})).await, "the switch did not finish");
+
+        pair.sites[A].clock.jump(3_600_000);
+        wait(15).await;
+        pair.run(B, "promote", json!({})).await.unwrap();
+        pair.assert_equal(A).await;
+    });
+}
+
+#[test]
 fn pairing_again_does_not_shorten_the_received_history() {
     story(async |pair| {
         pair.run(A, "settings", json!({ "keep_seconds": 9_000_000 })).await.unwrap();
