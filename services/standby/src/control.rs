@@ -313,8 +313,8 @@ impl Standby {
             "the sites have different releases; finish the upgrade of both"
         } else if overview.obstacle == Some(SwitchObstacle::Job) {
             "the primary is rewinding or forking a bucket"
-        } else if overview.obstacle == Some(SwitchObstacle::ProvisionalDates) {
-            "the primary's clocks disagree or are behind its last date, so object locks could end early here; correct them, and try again in a minute"
+        } else if overview.obstacle == Some(SwitchObstacle::UncertainDates) {
+            "the primary's time is uncertain, so object locks could end early here; wait a minute, or follow the advice of `cairn status` at the primary"
         } else if let Err(error) = self.call(&Request::CallBack).await {
             &format!("the primary cannot reach this site ({error})")
         } else {

@@ -146,9 +146,9 @@ pub enum SwitchObstacle {
     /// A rewind or a fork is running.
     #[n(0)]
     Job,
-    /// The newest dates are provisional and a bucket has Object Lock. Correcting the dates will extend retention periods.
+    /// A bucket has Object Lock, and the log's dates may be too early. Correcting them would extend retention periods.
     #[n(1)]
-    ProvisionalDates,
+    UncertainDates,
 }
 
 /// The response to a poll: what has changed at the primary, up to the log index `index`.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cairn_core::units::{EXTENT_BYTES_MAX, STRIPE_EXTENTS_MAX};
 use cairn_core::{BucketId, ExtentId, LogIndex};
-use cairn_metadata::View;
+use cairn_metadata::{CLOCK_TOLERANCE_MS, View};
 use cairn_objects::budget::Reservation;
 use cairn_state_machine::Row;
 use cairn_state_machine::operation::StandbyChange;
@@ -125,8 +125,19 @@ impl Standby {
             master_keys: self.master_keys(),
             root_keys: keys.map(|(id, key)| (id, blake3::hash(key.secret.as_bytes()).into())).collect(),
             bases: settings::bases(view, site)?,
-            obstacle: switch_obstacle(view)?,
+            obstacle: self.switch_obstacle(view)?,
         })
+    }
+
+    fn switch_obstacle(&self, view: &View) -> Result<Option<SwitchObstacle>> {
+        if JobRow::all(view)?.iter().any(|(_, job)| job.state == JobState::Running) {
+            return Ok(Some(SwitchObstacle::Job));
+        }
+        // A sole clock that has jumped ahead leaves the confirmed time behind, until an operator says whether it was wrong before.
+        let unconfirmed_ms = self.deps.client.applied_time().0.saturating_sub(self.deps.client.confirmed_time().0);
+        let is_uncertain = unconfirmed_ms > CLOCK_TOLERANCE_MS || ClockRow::read(view)?.provisional.is_some();
+        let may_extend_locks = is_uncertain && BucketRow::all(view)?.iter().any(|(_, row)| row.lock.is_some());
+        Ok(may_extend_locks.then_some(SwitchObstacle::UncertainDates))
     }
 
     pub(crate) fn master_keys(&self) -> Vec<(String, String)> {
@@ -183,7 +194,7 @@ impl Standby {
             token,
             catalog,
             heads,
-            obstacle: switch_obstacle(&view)?,
+            obstacle: self.switch_obstacle(&view)?,
         })
     }
 
@@ -216,15 +227,6 @@ impl Standby {
             .run(bytes, move || extents.iter().map(|parts| blake3::hash(&parts.concat()).into()).collect())
             .await)
     }
-}
-
-fn switch_obstacle(view: &View) -> Result<Option<SwitchObstacle>> {
-    if JobRow::all(view)?.iter().any(|(_, job)| job.state == JobState::Running) {
-        return Ok(Some(SwitchObstacle::Job));
-    }
-    let may_extend_locks =
-        ClockRow::read(view)?.provisional.is_some() && BucketRow::all(view)?.iter().any(|(_, row)| row.lock.is_some());
-    Ok(may_extend_locks.then_some(SwitchObstacle::ProvisionalDates))
 }
 
 fn heads(view: &View) -> Result<BTreeMap<BucketId, Head>> {

@@ -94,6 +94,13 @@ impl Pair {
         ok(&self.client(A), &format!("PUT /locked/{key}"), &COMPLIANCE, "a record").await;
     }
 
+    async fn lock_by_default(&self) {
+        let default = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+            <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+        self.put_locked("a").await;
+        ok(&self.client(A), "PUT /locked?object-lock=", &[], default).await;
+    }
+
     /// Changes or drops the responses of site A, like an attacker who has the key that the two sites share.
     fn forge(&self, mut change: impl FnMut(Request, Response) -> Option<Response> + Send + 'static) {
         let token = base64::engine::general_purpose::URL_SAFE_NO_PAD
@@ -531,10 +538,7 @@ fn switch_waits_until_the_standby_has_checked_its_data() {
 #[test]
 fn switch_waits_until_a_wrong_clock_can_no_longer_extend_a_lock() {
     story(async |pair| {
-        let default = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
-            <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
-        pair.put_locked("a").await;
-        ok(&pair.client(A), "PUT /locked?object-lock=", &[], default).await;
+        pair.lock_by_default().await;
         pair.sites[A].clock.jump(-3_600_000);
         // The log's date stands still, so the object is dated two minutes early, and its retention ends that much too soon.
         wait(120).await;
@@ -553,7 +557,30 @@ fn switch_waits_until_a_wrong_clock_can_no_longer_extend_a_lock() {
 
         pair.sites[A].clock.jump(3_600_000);
         wait(15).await;
+        assert!(admin(&pair.client(A), "status", Value::Null).await.unwrap().to_string().contains("--was-off"));
+        admin(&pair.client(A), "clock", json!({ "was_off": true })).await.unwrap();
         pair.run(B, "promote", json!({})).await.unwrap();
+        pair.assert_equal(A).await;
+    });
+}
+
+#[test]
+fn switch_waits_until_a_jump_of_the_only_clock_is_explained() {
+    story(async |pair| {
+        pair.lock_by_default().await;
+        ok(&pair.client(A), "PUT /locked/b", &[], "a record").await;
+        let until = async |at| {
+            s3(&pair.client(at), "GET /locked/b", &[], "").await.1["x-amz-object-lock-retain-until-date"].clone()
+        };
+        let uncorrected = until(A).await;
+        pair.sites[A].clock.jump(3_600_000);
+        wait(15).await;
+        assert_refused(pair.run(B, "promote", json!({})).await, "object locks could end early");
+        assert!(admin(&pair.client(A), "status", Value::Null).await.unwrap().to_string().contains("--was-behind"));
+
+        admin(&pair.client(A), "clock", json!({ "was_behind_since_ms": 0 })).await.unwrap();
+        pair.run(B, "promote", json!({})).await.unwrap();
+        assert!(until(B).await > uncorrected);
         pair.assert_equal(A).await;
     });
 }
