@@ -1,6 +1,7 @@
 //! A standalone server as the standby of the simulated cluster, which it reaches through the unreliable remote network.
 
 use cairn_admin_api::api::standby::StandbyRole;
+use cairn_core::Clock;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -20,10 +21,21 @@ async fn succeed(world: &World, site: &Site, path: &str, request: Value) {
     let repeat = async {
         while let Err(error) = admin(&site.own(), path, request.clone()).await {
             world.note(&format!("{path}: {error}"));
+            if error.contains("time is uncertain") {
+                synchronize_clocks(world).await;
+            }
             sleep(POLL_INTERVAL).await;
         }
     };
     world.within(REPAIR_TIMEOUT, path, repeat).await;
+}
+
+/// Advances all clocks to the latest of them, or to the log's date. Faults can leave them a day apart, which prevents a switch.
+async fn synchronize_clocks(world: &World) {
+    let date = world.machines[0].wait_until_running().await.log.applied_time();
+    let clocks = || world.machines.iter().map(|machine| &machine.clock);
+    let latest = clocks().map(|clock| clock.wall()).fold(date, Ord::max);
+    clocks().for_each(|clock| clock.jump(i64::try_from(latest.0 - clock.wall().0).unwrap()));
 }
 
 /// Compares the standby with the cluster, whose objects the caller has already compared with the model.
