@@ -295,15 +295,15 @@ impl ModelClient<'_> {
                 // After a recovery, objects that exist only at the replica stay there until the operator discards them.
                 let is_extra = |difference: &Value| difference["kind"] == "extra";
                 // So does a version that the client has deleted by its id. The source then has an older version than the replica,
-                // exactly as if the recovery had lost the newer one (invariant 27).
+                // exactly as if the recovery had lost the newer one (invariant 27). That also holds for a rule that was added after
+                // the recovery, because it may replace a rule that was lost.
                 let seems_lost = |failure: &Value| {
                     failure["reason"].as_str().unwrap().contains("may have lost in a rollback")
                         && KEYS.iter().any(|key| failure["key"] == *key && self.deleted_by_id.contains(&(number, key)))
                 };
-                let is_recovered = self.generator.has(Kind::Recovery)
-                    && comparison["after_rollback"] == true
-                    && (comparison["differences"].as_array().is_some_and(|all| all.iter().any(is_extra))
-                        || failed.iter().any(seems_lost));
+                let has_extra = comparison["after_rollback"] == true
+                    && comparison["differences"].as_array().is_some_and(|all| all.iter().any(is_extra));
+                let is_recovered = self.generator.has(Kind::Recovery) && (has_extra || failed.iter().any(seems_lost));
                 let is_late = consumer["lag_changes"] == 0 && self.differs_by_late_writes(&replica, &wanted, &found);
                 if comparison["finished"] == true && (is_recovered || is_late) {
                     self.verify_or_repair(&bucket, comparison).await;
