@@ -271,7 +271,8 @@ fn failure(code: &str) -> Outcome {
         "InsufficientCapacity" | "ConditionalRequestConflict" | "NotImplemented" | "OperationAborted" => {
             Outcome::Refused
         }
-        "NoSuchHistory" => failure("NoSuchSnapshot"),
+        // A copy gets `HistoryExpired` if its snapshot is deleted between its read and its commit.
+        "NoSuchHistory" | "HistoryExpired" => failure("NoSuchSnapshot"),
         "InternalError" | "ServiceUnavailable" | "SlowDown" => Outcome::Unknown,
         _ => Outcome::Replied(Reply { error: Some(code.into()), ..Reply::default() }),
     }
