@@ -172,9 +172,16 @@ fn only_missing_or_corrupt_chunks_count_as_damage() {
         cluster.set_fault(&[at(2).0.0, at(3).0.0], None);
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(known(cluster).await, [0, 1, 2]);
-        // A chunk that reappears is cleared at the next recheck.
+        // A chunk that reappears at once is cleared within a minute, and one that reappears later within ten minutes.
         assert!(drive.misdirect(hidden, chunk));
-        tokio::time::sleep(Duration::from_secs(700)).await;
+        tokio::time::sleep(Duration::from_secs(65)).await;
+        assert_eq!(known(cluster).await, [0, 1]);
+        assert!(drive.lose(chunk));
+        readers.report(stripe, 2, at(2).0, &ChunkError::NotFound(chunk, at(2).0));
+        tokio::time::sleep(Duration::from_secs(200)).await;
+        assert_eq!(known(cluster).await, [0, 1, 2]);
+        assert!(drive.misdirect(hidden, chunk));
+        tokio::time::sleep(Duration::from_secs(600)).await;
         assert_eq!(known(cluster).await, [0, 1]);
         order(cluster, RepairCommand::Pause(false)).await;
         cluster.until(&daemon, "full redundancy", |_, found| found.stripes_degraded == 0).await;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cairn_core::{ChunkError, ChunkName, DriveId, LogIndex, MonotonicTime};
 use futures::future::join_all;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::ReportingDeps;
@@ -30,6 +31,10 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval at which some known damage is checked again, in case the disk has recovered.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The next check is brought forward to this long after the damage has changed. A chunk that was unreadable only briefly is never
+/// rebuilt, because the repair leader finds it intact, and so it lowers this node's verdict until it is checked again.
+const EARLY_RECHECK_DELAY: Duration = Duration::from_secs(60);
 
 /// Number of chunks checked again each time.
 const RECHECK_MAX: usize = 64;
@@ -54,22 +59,27 @@ impl FaultVerifier {
     }
 
     pub(super) async fn run(self) {
-        let (mut pending, mut last_recheck, mut after) = (Pending::default(), self.deps.clock.elapsed(), None);
+        let (mut pending, mut after) = (Pending::default(), None);
+        let (mut next_recheck, mut seen_version) = (Instant::now() + RECHECK_INTERVAL, self.deps.damage.version());
         loop {
+            let version = self.deps.damage.version();
+            if version != seen_version {
+                (next_recheck, seen_version) = (next_recheck.min(Instant::now() + EARLY_RECHECK_DELAY), version);
+            }
             let idle =
                 pending.untried.is_empty() && pending.deferred.is_empty() && self.deps.damage.to_survey().is_empty();
-            let due = if idle { RECHECK_INTERVAL } else { self.interval };
+            let due = if idle { next_recheck } else { Instant::now() + self.interval };
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,
                 () = self.deps.faults.arrived() => {}
                 () = self.deps.damage.survey_requested() => {}
-                () = tokio::time::sleep(due) => {}
+                () = tokio::time::sleep_until(due) => {}
             }
             let mut known = Vec::new();
-            if self.deps.clock.elapsed().since(last_recheck) >= RECHECK_INTERVAL {
-                (known, last_recheck) = (self.deps.damage.page(after, RECHECK_MAX), self.deps.clock.elapsed());
-                after = known.last().copied();
+            if Instant::now() >= next_recheck {
+                (known, next_recheck) = (self.deps.damage.page(after, RECHECK_MAX), Instant::now() + RECHECK_INTERVAL);
+                after = known.last().copied().filter(|_| known.len() == RECHECK_MAX);
             }
             let round = async {
                 if let Err(error) = self.round(&mut pending, known).await {
@@ -89,14 +99,15 @@ impl FaultVerifier {
         if pending.untried.len() + pending.deferred.len() < WAITING_MAX {
             pending.untried.extend(self.deps.faults.take());
         }
+        pending.untried.extend(known.into_iter().filter(|position| !pending.deferred.contains(position)));
         let view = self.deps.client.read().await?;
         let mut by_drive: BTreeMap<DriveId, Vec<(Position, ChunkName)>> = BTreeMap::new();
         if !self.deps.damage.to_survey().is_empty() {
             // Called for its side effect: it drops the entries of chunks that were rebuilt before their bad blocks were located.
             self.deps.damage.current(&view, view.index())?;
         }
-        let known = self.deps.damage.to_survey().into_iter().chain(known);
-        pending.untried.extend(known.filter(|position| !pending.deferred.contains(position)).take(WAITING_MAX / 2));
+        let to_survey = self.deps.damage.to_survey().into_iter().filter(|it| !pending.deferred.contains(it));
+        pending.untried.extend(to_survey.take(WAITING_MAX / 2));
         for &position in pending.untried.iter().chain(pending.deferred.difference(&pending.untried)) {
             // A chunk that is no longer referenced does not matter.
             if let Some((drive, chunk)) = chunk_at(&view, position)? {
