@@ -2,11 +2,13 @@
 
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_core::Clock;
+use cairn_state_machine::rows::clock::ClockRow;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
-use crate::pair::site::{Site, admin, assert_equal, invite, wait_for_sync};
+use crate::client::Client;
+use crate::pair::site::{Site, admin, assert_same_contents, contents, invite, wait_for_sync};
 
 pub(super) async fn pair(world: &World) -> Site {
     let mut site = Site::new(world.env.seed, 3, world.remote_site.standby.clone(), world.remote_site.clone());
@@ -57,9 +59,21 @@ pub(super) async fn compare(world: &World, site: Option<Site>, switches_first: b
     if switches_first {
         succeed(world, &site, "standby/promote", json!({})).await;
     }
-    wait_for_sync(&site.own()).await;
-    assert_equal(&cluster.s3, &crate::client::Client { credentials: cluster.s3.credentials.clone(), ..site.own() })
-        .await;
+    let standby = Client { credentials: cluster.s3.credentials.clone(), ..site.own() };
+    let corrections = async || ClockRow::read(&cluster.log.read().await.unwrap()).unwrap().corrections;
+    // A correction of the dates extends locks, which is a change that the standby must receive first.
+    let read_both = async {
+        loop {
+            let before = corrections().await;
+            wait_for_sync(&site.own()).await;
+            let both = (contents(&cluster.s3).await, contents(&standby).await);
+            if corrections().await == before {
+                return both;
+            }
+        }
+    };
+    let (at_cluster, at_standby) = world.within(2 * REPAIR_TIMEOUT, "both sites are read", Box::pin(read_both)).await;
+    assert_same_contents(&at_cluster, &at_standby);
     assert_eq!(admin(&cluster.s3, "standby", Value::Null).await.unwrap()["unsent"], json!([]));
     super::features::audit(world).await;
     site.audit();

@@ -300,7 +300,10 @@ pub async fn contents(client: &Client) -> Vec<String> {
 }
 
 pub async fn assert_equal(one: &Client, other: &Client) {
-    let (one, other) = (contents(one).await, contents(other).await);
-    one.iter().zip(&other).for_each(|(one, other)| assert_eq!(one, other));
+    assert_same_contents(&contents(one).await, &contents(other).await);
+}
+
+pub fn assert_same_contents(one: &[String], other: &[String]) {
+    one.iter().zip(other).for_each(|(one, other)| assert_eq!(one, other));
     assert_eq!(one.len(), other.len());
 }
