@@ -17,6 +17,7 @@ use cairn_events::WebhookSink;
 use cairn_gateway::GatewayConfig;
 use cairn_journal::WriterMode;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation, Snapshot};
+use cairn_journal::files::reserve::Reserve;
 use cairn_lsm::LsmSizes;
 use cairn_metadata::{MetadataNode, SessionPolicy};
 use cairn_node::config::cluster_file::ClusterFile;
@@ -439,13 +440,16 @@ impl Machine {
         result
     }
 
-    /// Deletes the log and the runs. The machine must be off.
+    /// Deletes the log and the runs, including those that a full disk has put into its reserve. The machine must be off.
     pub fn destroy_metadata(&self) {
         use cairn_journal::FileSystem as _;
-        for dir in self.drives.borrow().iter().flat_map(|drive| ["log", "runs"].map(|dir| drive.join(dir))) {
-            let disk = self.disks.disk_for(&dir).unwrap_or_else(|| self.disk());
-            disk.list(&dir).unwrap().iter().for_each(|entry| disk.remove(&dir.join(&entry.name)).unwrap());
-            disk.sync_dir(&dir).unwrap();
+        for drive in self.drives.borrow().iter() {
+            let disk = self.disks.disk_for(drive).unwrap_or_else(|| self.disk());
+            let files = Reserve::load(disk.shared(), drive).unwrap();
+            for dir in ["log", "runs"].map(|dir| drive.join(dir)) {
+                files.list(&dir).unwrap().iter().for_each(|entry| files.remove(&dir.join(&entry.name)).unwrap());
+                files.sync_dir(&dir).unwrap();
+            }
         }
     }
 
