@@ -77,7 +77,8 @@ impl FaultVerifier {
                 () = tokio::time::sleep_until(due) => {}
             }
             let mut known = Vec::new();
-            if Instant::now() >= next_recheck {
+            // Finish the backlog first. On a slow drive, repeated rechecks would otherwise starve the new reports.
+            if Instant::now() >= next_recheck && pending.untried.is_empty() {
                 (known, next_recheck) = (self.deps.damage.page(after, RECHECK_MAX), Instant::now() + RECHECK_INTERVAL);
                 after = known.last().copied().filter(|_| known.len() == RECHECK_MAX);
             }
