@@ -417,8 +417,9 @@ impl MainLoop {
         scan.redundancy.as_of_index = Some(index);
         scan.redundancy.as_of = Some(deps.clock.wall());
         scan.unavailable.truncated |= deps.damage.is_truncated();
-        let relied_on: BTreeSet<_> = scan.relied_on.drain(..).collect();
-        relied_on.difference(&self.relied_on).for_each(|position| deps.faults.add(*position));
+        let mut relied_on: BTreeSet<_> = scan.relied_on.drain(..).collect();
+        // A position for which the queue has no room is offered again after the next scan.
+        relied_on.retain(|position| self.relied_on.contains(position) || deps.faults.add(*position));
         self.relied_on = relied_on;
         self.watched = std::mem::take(&mut scan.broken.watched);
         Ok(Some(scan))

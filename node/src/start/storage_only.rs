@@ -15,7 +15,7 @@ use std::time::Duration;
 use cairn_cluster::Members;
 use cairn_core::idle::IdleTracker;
 use cairn_core::units::MIB;
-use cairn_core::{ChunkStore as _, NodeId, watch};
+use cairn_core::{ChunkName, ChunkStore as _, NodeId, watch};
 use cairn_repair::MoveWorker;
 use cairn_repair::scan::damage::DamageSet;
 use cairn_state_machine::Row as _;
@@ -244,9 +244,7 @@ impl StorageNode {
                     }
                 }
                 for &(stripe, position, write, _) in batch.iter().filter(|chunk| !sent.contains(*chunk)) {
-                    if self.damage.contains(&(stripe, position), write) {
-                        self.damage.remove(&(stripe, position));
-                    }
+                    self.damage.remove(ChunkName { stripe, position, write });
                 }
             }
         }

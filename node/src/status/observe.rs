@@ -57,6 +57,8 @@ pub struct RepairReport {
 impl StatusService {
     pub async fn local_report(&self) -> Result<RepairReport> {
         let status = self.local().await?;
+        // Count the reports before reading the damage, so that one that is confirmed in between is not missed by both.
+        let faults_waiting = self.faults.waiting();
         let mut damage = Damage::reported(&self.damage, &self.client.read_stale()).await?;
         let scan = self.repair_status.redundancy();
         damage.merge(&scan.damage);
@@ -68,7 +70,7 @@ impl StatusService {
             status,
             damage,
             unresponsive: self.repair_status.unavailable().unresponsive_drives().collect(),
-            faults_waiting: self.faults.waiting(),
+            faults_waiting,
             healing: self.repair_status.progress().healing,
             has_scanned_blocks,
         })
@@ -79,9 +81,9 @@ impl StatusService {
         let Some((cluster, leader)) = leader else { return Ok((self.local_report().await?, None)) };
         match request_report(cluster, leader).await {
             Ok(mut report) => {
+                report.faults_waiting += self.faults.waiting();
                 // Use a linearizable read, so that the margins computed afterwards cover every acknowledged stripe.
                 report.damage.merge(&Damage::reported(&self.damage, &self.client.read().await?).await?);
-                report.faults_waiting += self.faults.waiting();
                 Ok((report, None))
             }
             Err(error) => {

@@ -151,7 +151,9 @@ impl Dispatcher {
     }
 
     fn accept(&self, report: BatchReport) -> Vec<Result<(), TaskError>> {
-        report.faults.into_iter().for_each(|position| self.faults.add(position));
+        for position in report.faults {
+            self.faults.add(position);
+        }
         report.results
     }
 }

@@ -316,7 +316,9 @@ impl Rewriter {
     }
 
     fn accept(&self, report: RewriteReport) -> RewriteOutcome {
-        report.faults.into_iter().for_each(|position| self.faults.add(position));
+        for position in report.faults {
+            self.faults.add(position);
+        }
         if let RewriteOutcome::TargetsFailed(targets) = &report.outcome {
             for (&drive, fault) in targets {
                 tracing::warn!(%drive, ?fault, "cannot store a rewritten chunk; trying another drive");

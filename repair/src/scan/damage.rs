@@ -9,6 +9,7 @@
 //! free. The verifier also surveys each chunk for its bad blocks, and the node stores the set on its drives.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use cairn_core::lock::Mutex;
@@ -81,6 +82,8 @@ impl DamageSet {
                 entry.needs_survey |= record.index > entry.record.index;
                 entry.record.index = entry.record.index.max(record.index);
             }
+            // A slow check of a chunk that has since been replaced must not hide the damage of its replacement. A scrub knows no index.
+            Some(entry) if record.index > LogIndex(0) && record.index < entry.record.index => {}
             None if is_full => {
                 state.is_truncated = true;
                 return false;
@@ -114,19 +117,27 @@ impl DamageSet {
         }
     }
 
+    /// Requests another survey of up to `count` chunks that follow `after`. Returns the last of them, if others remain.
+    pub(crate) fn request_surveys(&self, after: Option<Position>, count: usize) -> Option<Position> {
+        let mut state = self.state.lock();
+        let mut entries = state.entries.range_mut((after.map_or(Unbounded, Excluded), Unbounded));
+        let mut last = None;
+        for (position, entry) in entries.by_ref().take(count) {
+            (entry.needs_survey, last) = (true, Some(*position));
+        }
+        last.filter(|_| entries.next().is_some())
+    }
+
     pub(crate) async fn survey_requested(&self) {
         self.survey_requested.notified().await;
     }
 
-    /// The positions for which a search for bad blocks was requested and has not finished.
-    pub(crate) fn to_survey(&self) -> Vec<Position> {
-        self.state
-            .lock()
-            .entries
-            .iter()
-            .filter(|(_, entry)| entry.needs_survey)
-            .map(|(position, _)| *position)
-            .collect()
+    /// The chunks for which a search for bad blocks was requested and has not finished, each with whether it is the first search.
+    pub(crate) fn to_survey(&self) -> Vec<(ChunkName, bool)> {
+        let named = |(&(stripe, position), entry): (&Position, &Entry)| {
+            (ChunkName { stripe, position, write: entry.record.write }, entry.blocks.is_none())
+        };
+        self.state.lock().entries.iter().filter(|(_, entry)| entry.needs_survey).map(named).collect()
     }
 
     /// Records the result of a survey. If the bad blocks have changed, advances the entry's log index to `index`, which makes the
@@ -143,9 +154,10 @@ impl DamageSet {
         }
     }
 
-    /// Removes a position whose chunk is readable again.
-    pub fn remove(&self, position: &Position) {
-        if self.state.lock().remove(position) {
+    /// Removes a chunk that is readable again or no longer referenced.
+    pub fn remove(&self, chunk: ChunkName) {
+        let mut state = self.state.lock();
+        if state.entry(chunk).is_some() && state.remove(&(chunk.stripe, chunk.position)) {
             self.changed.notify_one();
         }
     }
@@ -180,10 +192,8 @@ impl DamageSet {
         self.state.lock().entries.iter().map(|(position, entry)| (*position, entry.record)).collect()
     }
 
-    pub fn page(&self, after: Option<Position>, count: usize) -> Vec<Position> {
-        use std::ops::Bound::{Excluded, Unbounded};
-        let range = (after.map_or(Unbounded, Excluded), Unbounded);
-        self.state.lock().entries.range(range).take(count).map(|(position, _)| *position).collect()
+    pub fn is_empty(&self) -> bool {
+        self.state.lock().entries.is_empty()
     }
 
     /// Returns the damaged chunks that `rows`, which are at `index`, still reference. Entries for chunks that have been

@@ -3,7 +3,7 @@
 //! The queue is bounded, because a drive that fails every read would otherwise exhaust memory. A dropped report is
 //! repeated by a later read or scrub.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::lock::Mutex;
 use cairn_core::{ChunkError, DriveId, StripeId};
@@ -15,28 +15,52 @@ use crate::scan::damage::Position;
 /// Maximum number of queued reports: a few hundred KiB at about 40 bytes each.
 pub(super) const WAITING_MAX: usize = 8 * 1024;
 
-/// Unverified fault reports, shared by all readers.
+/// Unverified fault reports, shared by all readers. A report stays here while it is being verified.
 #[derive(Debug, Default)]
 pub struct FaultQueue {
-    waiting: Mutex<BTreeSet<Position>>,
+    state: Mutex<State>,
     arrived: Notify,
 }
 
+#[derive(Debug, Default)]
+struct State {
+    /// The reported positions, each with the serial number of its latest report.
+    waiting: BTreeMap<Position, u64>,
+    last_serial: u64,
+}
+
 impl FaultQueue {
-    pub(crate) fn add(&self, position: Position) {
-        let mut waiting = self.waiting.lock();
-        if waiting.len() < WAITING_MAX && waiting.insert(position) {
-            drop(waiting);
-            self.arrived.notify_one();
+    /// Returns `false` if the report was dropped, because the queue is full.
+    pub fn add(&self, position: Position) -> bool {
+        let state = &mut *self.state.lock();
+        if state.waiting.len() >= WAITING_MAX && !state.waiting.contains_key(&position) {
+            return false;
+        }
+        state.last_serial += 1;
+        state.waiting.insert(position, state.last_serial);
+        self.arrived.notify_one();
+        true
+    }
+
+    /// Empties a queue that has no verifier of its own.
+    pub fn take(&self) -> BTreeSet<Position> {
+        std::mem::take(&mut self.state.lock().waiting).into_keys().collect()
+    }
+
+    pub fn snapshot(&self) -> BTreeMap<Position, u64> {
+        self.state.lock().waiting.clone()
+    }
+
+    /// Removes a verified position, unless it was reported again after the snapshot that showed `serial`.
+    pub fn finish(&self, position: Position, serial: u64) {
+        let waiting = &mut self.state.lock().waiting;
+        if waiting.get(&position) == Some(&serial) {
+            waiting.remove(&position);
         }
     }
 
-    pub fn take(&self) -> BTreeSet<Position> {
-        std::mem::take(&mut *self.waiting.lock())
-    }
-
     pub fn waiting(&self) -> usize {
-        self.waiting.lock().len()
+        self.state.lock().waiting.len()
     }
 
     /// Waits until a report has arrived since the last call.

@@ -33,7 +33,7 @@ pub struct DamageReporter {
 }
 
 impl DamageReporter {
-    /// Starts the tasks, which pause for `interval` between rounds.
+    /// Starts the tasks, which begin a round at most once per `interval`.
     pub fn start(deps: ReportingDeps, interval: Duration) -> Self {
         let runner = Runner::default();
         let stop = runner.stop_token();

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_core::{ChunkError, ChunkName, DriveId, NodeId, StripeId};
+use cairn_core::{ChunkError, ChunkName, ChunkStore as _, DriveId, LogIndex, NodeId, StripeId};
 use cairn_erasure::FaultReporter;
 use cairn_erasure::testing::DriveFault;
 use cairn_placement::BlockSize;
@@ -12,9 +12,11 @@ use cairn_repair::execute::worker::{BatchReport, MoveTask};
 use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
 use cairn_repair::status::jobs::Amount;
 use cairn_repair::throttle::peers::WorkerError;
-use cairn_repair::{DamageReporter, FaultQueue, Leadership, RepairConfig, RepairDaemon, RepairPeers, ReportingDeps};
+use cairn_repair::{
+    DamageReporter, FaultQueue, Leadership, NodeLiveness, RepairConfig, RepairDaemon, RepairPeers, ReportingDeps,
+};
 use cairn_state_machine::operation::RepairCommand;
-use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::rows::topology::DriveState;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -164,6 +166,7 @@ fn only_missing_or_corrupt_chunks_count_as_damage() {
         };
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(known(cluster).await, [0, 1]);
+        assert_eq!(readers.waiting(), 2, "the verdict must still count the reports that could not be checked");
         // The reports for positions 2 and 3 are checked once their drives respond again. Hide chunk 2 first, so that its report
         // is confirmed.
         let (drive, chunk) = (cluster.drives.drive(at(2).0), at(2).1);
@@ -171,7 +174,7 @@ fn only_missing_or_corrupt_chunks_count_as_damage() {
         assert!(drive.misdirect(chunk, hidden) && drive.lose(chunk));
         cluster.set_fault(&[at(2).0.0, at(3).0.0], None);
         tokio::time::sleep(Duration::from_secs(5)).await;
-        assert_eq!(known(cluster).await, [0, 1, 2]);
+        assert_eq!((known(cluster).await, readers.waiting()), (vec![0, 1, 2], 0));
         // A chunk that reappears at once is cleared within a minute, and one that reappears later within ten minutes.
         assert!(drive.misdirect(hidden, chunk));
         tokio::time::sleep(Duration::from_secs(65)).await;
@@ -187,6 +190,171 @@ fn only_missing_or_corrupt_chunks_count_as_damage() {
         cluster.until(&daemon, "full redundancy", |_, found| found.stripes_degraded == 0).await;
         assert!(known(cluster).await.is_empty());
         cluster.read_all().await;
+        daemon.daemon.stop().await;
+    });
+}
+
+/// The chunks of one drive, ordered by stripe.
+fn chunks_on(cluster: &TestCluster, drive: DriveId) -> Vec<ChunkName> {
+    let on_drive = |(stripe, row): (StripeId, StripeRow)| {
+        let position = row.positions.iter().position(|placed| placed.drive == drive)?;
+        row.chunk(stripe, u8::try_from(position).unwrap())
+    };
+    cluster.rows().into_iter().filter_map(on_drive).collect()
+}
+
+fn report(faults: &FaultQueue, drive: DriveId, chunk: ChunkName) {
+    faults.report(chunk.stripe, chunk.position, drive, &ChunkError::NotFound(chunk, drive));
+}
+
+/// Pauses repair, and damages all chunks of a drive that then has `fault`. Such a fault affects only the search for bad blocks.
+async fn failing_drive(cluster: &mut TestCluster, drive: DriveId, fault: DriveFault) -> Vec<ChunkName> {
+    cluster.fill().await;
+    order(cluster, RepairCommand::Pause(true)).await;
+    let chunks = chunks_on(cluster, drive);
+    assert!(chunks.len() >= 8 && chunks.iter().all(|&chunk| cluster.drives.drive(drive).damage(chunk, 0)));
+    cluster.set_fault(&[drive.0], Some(fault));
+    chunks
+}
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// A survey reads a damaged chunk block by block, so each one takes longer than a round, and all of them about twenty minutes.
+const SLOW: DriveFault = DriveFault::Slow(Duration::from_secs(15));
+
+#[test]
+fn repeated_reports_do_not_starve_others_on_a_slow_drive() {
+    run(async |cluster| {
+        let chunks = failing_drive(cluster, DriveId(2), SLOW).await;
+        let (daemon, readers, damage) = daemon(cluster, None).await;
+        chunks.iter().for_each(|&chunk| report(&readers, DriveId(2), chunk));
+        for _ in 0..120 {
+            report(&readers, DriveId(2), chunks[0]);
+            tokio::time::sleep(MINUTE).await;
+        }
+        assert_eq!(damage.snapshot().len(), chunks.len());
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn known_damage_does_not_delay_a_new_report_on_a_slow_drive() {
+    run(async |cluster| {
+        let mut chunks = failing_drive(cluster, DriveId(2), SLOW).await;
+        let (daemon, readers, damage) = daemon(cluster, None).await;
+        let new = chunks.pop().unwrap();
+        for chunk in chunks {
+            damage.record((chunk.stripe, chunk.position), DamageRecord { write: chunk.write, index: LogIndex(0) });
+        }
+        tokio::time::sleep(3 * MINUTE).await;
+        report(&readers, DriveId(2), new);
+        tokio::time::sleep(5 * MINUTE).await;
+        assert!(damage.snapshot().contains_key(&new));
+        // The known damage is not starved either, although the new chunk is reported again and again.
+        for _ in 0..120 {
+            report(&readers, DriveId(2), new);
+            tokio::time::sleep(MINUTE).await;
+        }
+        assert!(damage.snapshot().values().all(Option::is_some), "some bad blocks were not located");
+        daemon.daemon.stop().await;
+    });
+}
+
+/// Makes a chunk unreadable for ten seconds, and expects its damage to be cleared within two minutes.
+async fn brief_damage_is_cleared(cluster: &TestCluster, readers: &FaultQueue, damage: &DamageSet) {
+    let (drive, chunk) = (cluster.drives.drive(DriveId(2)), chunks_on(cluster, DriveId(2))[0]);
+    let hidden = ChunkName { position: 9, ..chunk };
+    assert!(drive.misdirect(chunk, hidden) && drive.lose(chunk));
+    report(readers, DriveId(2), chunk);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(damage.snapshot().contains_key(&chunk));
+    assert!(drive.misdirect(hidden, chunk) && drive.lose(hidden));
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert!(!damage.snapshot().contains_key(&chunk));
+}
+
+#[test]
+fn hung_drive_delays_no_check_on_other_drives() {
+    run(async |cluster| {
+        let chunks = failing_drive(cluster, DriveId(3), DriveFault::HoldingReads).await;
+        let (daemon, readers, damage) = daemon(cluster, None).await;
+        chunks.into_iter().for_each(|chunk| report(&readers, DriveId(3), chunk));
+        tokio::time::sleep(MINUTE).await;
+        brief_damage_is_cleared(cluster, &readers, &damage).await;
+        cluster.set_fault(&[3], None);
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn damage_found_just_before_a_periodic_check_is_checked_again_early() {
+    run(async |cluster| {
+        cluster.fill().await;
+        order(cluster, RepairCommand::Pause(true)).await;
+        let (daemon, readers, damage) = daemon(cluster, None).await;
+        tokio::time::sleep(Duration::from_secs(595)).await;
+        brief_damage_is_cleared(cluster, &readers, &damage).await;
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn report_is_answered_before_the_search_for_bad_blocks() {
+    run(async |cluster| {
+        let chunks = failing_drive(cluster, DriveId(2), DriveFault::HoldingReads).await;
+        let (daemon, readers, damage) = daemon(cluster, None).await;
+        report(&readers, DriveId(2), chunks[0]);
+        tokio::time::sleep(MINUTE).await;
+        assert_eq!((readers.waiting(), damage.snapshot()), (0, [(chunks[0], None)].into()));
+        cluster.set_fault(&[2], None);
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn report_that_cannot_be_checked_ends_when_its_chunk_is_rebuilt() {
+    run(async |cluster| {
+        cluster.add_nodes(1).await;
+        cluster.fill().await;
+        let (daemon, readers, _) = daemon(cluster, None).await;
+        cluster.set_fault(&[2], Some(DriveFault::Unavailable));
+        report(&readers, DriveId(2), chunks_on(cluster, DriveId(2))[0]);
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(readers.waiting(), 1);
+        cluster.set_liveness(&[2], NodeLiveness::Dead);
+        cluster.until(&daemon, "the rebuild", |cluster, _| chunks_on(cluster, DriveId(2)).is_empty()).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(readers.waiting(), 0);
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn rechecks_reach_all_of_a_large_damage_set() {
+    run(async |cluster| {
+        cluster.fill().await;
+        order(cluster, RepairCommand::Pause(true)).await;
+        let (daemon, readers, damage) = daemon(cluster, None).await;
+        let mut hidden = Vec::new();
+        for drive in &cluster.drives.each {
+            for chunk in chunks_on(cluster, drive.drive()) {
+                let other = ChunkName { position: 9, ..chunk };
+                assert!(drive.misdirect(chunk, other) && drive.lose(chunk));
+                report(&readers, drive.drive(), chunk);
+                hidden.push((chunk, other, drive));
+            }
+        }
+        tokio::time::sleep(5 * MINUTE).await;
+        assert!(damage.snapshot().len() == hidden.len() && hidden.len() > 65, "{}", hidden.len());
+        // Only the last chunk reappears, so the checks must get past a full page that stays damaged.
+        hidden.sort_by_key(|(chunk, ..)| (chunk.stripe, chunk.position));
+        for count in [1, hidden.len() - 1] {
+            for (chunk, other, drive) in hidden.split_off(hidden.len() - count) {
+                assert!(drive.misdirect(other, chunk) && drive.lose(other));
+            }
+            tokio::time::sleep(25 * MINUTE).await;
+            assert_eq!(damage.snapshot().len(), hidden.len());
+        }
         daemon.daemon.stop().await;
     });
 }

@@ -37,7 +37,7 @@ impl DamageForwarder {
 
     pub(super) async fn run(mut self, interval: Duration, stop: CancellationToken) {
         while stop.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
-            if self.deps.damage.page(None, 1).is_empty() {
+            if self.deps.damage.is_empty() {
                 continue;
             }
             match stop.run_until_cancelled(self.forward()).await {

@@ -2,14 +2,17 @@
 //! not data loss. A chunk that is damaged is then surveyed for its bad blocks.
 //!
 //! This runs separately from the main loop, because a disk can take a minute to fail a read and may have thousands of
-//! bad sectors. Drives are checked concurrently, in time-limited rounds.
+//! bad sectors. Each drive has its own time-limited rounds, so that a slow drive does not delay the checks on the others.
+//!
+//! The work stays in the `FaultQueue` and the `DamageSet` until it is done. A drive's rounds take the kinds of check in turn, and
+//! each continues after the chunk that was tried last. No chunk can therefore starve another, however often it is reported or fails.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::{ChunkError, ChunkName, DriveId, LogIndex, MonotonicTime};
-use futures::future::join_all;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -23,9 +26,6 @@ const READ_TIMEOUT: Duration = Duration::from_secs(150);
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// No more reports are taken from the queue while this many are pending.
-const WAITING_MAX: usize = 8 * 1024;
-
 /// Time limit per drive and round. The drive's remaining chunks wait for the next round.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -34,23 +34,71 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The next check is brought forward to this long after the damage has changed. A chunk that was unreadable only briefly is never
 /// rebuilt, because the repair leader finds it intact, and so it lowers this node's verdict until it is checked again.
+/// If more than `RECHECK_MAX` chunks are damaged, it can take several checks to reach that one.
 const EARLY_RECHECK_DELAY: Duration = Duration::from_secs(60);
 
 /// Number of chunks checked again each time.
 const RECHECK_MAX: usize = 64;
 
+#[derive(Clone)]
 pub(super) struct FaultVerifier {
     deps: ReportingDeps,
-    /// The pause between rounds, which coalesces repeated reports.
+    /// The minimum time between the starts of a drive's rounds, which coalesces repeated reports.
     interval: Duration,
     stop: CancellationToken,
 }
 
-#[derive(Debug, Default)]
-struct Pending {
-    untried: BTreeSet<Position>,
-    /// Positions whose drive did not respond. They are tried last, so that they do not block the others.
-    deferred: BTreeSet<Position>,
+struct Check {
+    chunk: ChunkName,
+    /// The serial number of the report that this check answers, if any.
+    report: Option<u64>,
+}
+
+impl Check {
+    fn position(&self) -> Position {
+        (self.chunk.stripe, self.chunk.position)
+    }
+}
+
+#[derive(Clone, Copy)]
+enum CheckKind {
+    Report,
+    /// Damage whose bad blocks are not known yet.
+    FirstSurvey,
+    Recheck,
+}
+
+const KINDS: usize = 3;
+
+/// The checks that wait for one drive, by `CheckKind` and in the order of their positions.
+type Backlog = [Vec<Check>; KINDS];
+
+/// Where a drive's next round continues.
+#[derive(Default, Clone, Copy)]
+struct Cursor {
+    next_kind: usize,
+    last_tried: [Option<Position>; KINDS],
+}
+
+#[derive(Default)]
+struct Rounds {
+    running: JoinSet<(DriveId, Cursor)>,
+    /// The cursor is `None` while a round is running on the drive.
+    cursors: BTreeMap<DriveId, Option<Cursor>>,
+}
+
+impl Rounds {
+    /// Releases the drive of a round that has ended, and those of any others that have ended too.
+    fn finish(&mut self, first: Result<(DriveId, Cursor), JoinError>) {
+        for ended in std::iter::once(first).chain(std::iter::from_fn(|| self.running.try_join_next())) {
+            match ended.map_err(JoinError::try_into_panic) {
+                Ok((drive, cursor)) => drop(self.cursors.insert(drive, Some(cursor))),
+                Err(Ok(panic)) => std::panic::resume_unwind(panic),
+                // The runtime is shutting down.
+                Err(Err(_)) => {}
+            }
+        }
+    }
 }
 
 impl FaultVerifier {
@@ -59,111 +107,142 @@ impl FaultVerifier {
     }
 
     pub(super) async fn run(self) {
-        let (mut pending, mut after) = (Pending::default(), None);
-        let (mut next_recheck, mut seen_version) = (Instant::now() + RECHECK_INTERVAL, self.deps.damage.version());
+        let mut rounds = Rounds::default();
+        self.stop.run_until_cancelled(self.schedule(&mut rounds)).await;
+        rounds.running.shutdown().await;
+    }
+
+    async fn schedule(&self, rounds: &mut Rounds) {
+        let damage = &self.deps.damage;
+        let (mut next_recheck, mut after) = (Instant::now() + RECHECK_INTERVAL, None);
+        // Rechecks stay frequent until one has been requested after `settled_at`.
+        let (mut seen_version, mut settled_at) = (damage.version(), Instant::now());
         loop {
-            let version = self.deps.damage.version();
+            let (now, version) = (Instant::now(), damage.version());
             if version != seen_version {
-                (next_recheck, seen_version) = (next_recheck.min(Instant::now() + EARLY_RECHECK_DELAY), version);
+                settled_at = now + EARLY_RECHECK_DELAY;
+                (next_recheck, seen_version) = (next_recheck.min(settled_at), version);
             }
-            let idle =
-                pending.untried.is_empty() && pending.deferred.is_empty() && self.deps.damage.to_survey().is_empty();
-            let due = if idle { next_recheck } else { Instant::now() + self.interval };
+            if now >= next_recheck {
+                after = damage.request_surveys(after, RECHECK_MAX);
+                next_recheck = now + if now < settled_at { EARLY_RECHECK_DELAY } else { RECHECK_INTERVAL };
+            }
+            let started = self.start_rounds(rounds).await;
+            let due = if started.is_ok() { next_recheck } else { now };
+            if let Err(error) = started {
+                tracing::debug!(%error, "cannot verify fault reports yet");
+            }
+            tokio::time::sleep(self.interval).await;
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return,
+                Some(ended) = rounds.running.join_next() => rounds.finish(ended),
                 () = self.deps.faults.arrived() => {}
-                () = self.deps.damage.survey_requested() => {}
+                () = damage.survey_requested() => {}
                 () = tokio::time::sleep_until(due) => {}
-            }
-            let mut known = Vec::new();
-            // Finish the backlog first. On a slow drive, repeated rechecks would otherwise starve the new reports.
-            if Instant::now() >= next_recheck && pending.untried.is_empty() {
-                (known, next_recheck) = (self.deps.damage.page(after, RECHECK_MAX), Instant::now() + RECHECK_INTERVAL);
-                after = known.last().copied().filter(|_| known.len() == RECHECK_MAX);
-            }
-            let round = async {
-                if let Err(error) = self.round(&mut pending, known).await {
-                    tracing::debug!(%error, "cannot verify fault reports yet");
-                }
-                tokio::time::sleep(self.interval).await;
-            };
-            if self.stop.run_until_cancelled(round).await.is_none() {
-                return;
             }
         }
     }
 
-    /// Verifies the pending reports, and checks the `known` damage again.
-    async fn round(&self, pending: &mut Pending, known: Vec<Position>) -> Result<(), RepairError> {
-        // Take the reports before the read, which may block while there is no metadata leader.
-        if pending.untried.len() + pending.deferred.len() < WAITING_MAX {
-            pending.untried.extend(self.deps.faults.take());
+    /// Starts a round on each drive that has work and no running round.
+    async fn start_rounds(&self, rounds: &mut Rounds) -> Result<(), RepairError> {
+        // List the work before the read, so that the view is at least as new as the one in which a fault was found.
+        let (reports, surveys) = (self.deps.faults.snapshot(), self.deps.damage.to_survey());
+        if reports.is_empty() && surveys.is_empty() {
+            return Ok(());
         }
-        pending.untried.extend(known.into_iter().filter(|position| !pending.deferred.contains(position)));
         let view = self.deps.client.read().await?;
-        let mut by_drive: BTreeMap<DriveId, Vec<(Position, ChunkName)>> = BTreeMap::new();
-        if !self.deps.damage.to_survey().is_empty() {
-            // Called for its side effect: it drops the entries of chunks that were rebuilt before their bad blocks were located.
-            self.deps.damage.current(&view, view.index())?;
-        }
-        let to_survey = self.deps.damage.to_survey().into_iter().filter(|it| !pending.deferred.contains(it));
-        pending.untried.extend(to_survey.take(WAITING_MAX / 2));
-        for &position in pending.untried.iter().chain(pending.deferred.difference(&pending.untried)) {
-            // A chunk that is no longer referenced does not matter.
-            if let Some((drive, chunk)) = chunk_at(&view, position)? {
-                by_drive.entry(drive).or_default().push((position, chunk));
+        let mut backlogs: BTreeMap<DriveId, Backlog> = BTreeMap::new();
+        let mut add = |drive, kind: CheckKind, check| backlogs.entry(drive).or_default()[kind as usize].push(check);
+        for (position, serial) in reports {
+            match chunk_at(&view, position)? {
+                Some((drive, chunk)) => add(drive, CheckKind::Report, Check { chunk, report: Some(serial) }),
+                // A chunk that is no longer referenced does not matter.
+                None => self.deps.faults.finish(position, serial),
             }
         }
-        let index = view.index();
-        // Holding the view would block garbage collection.
-        drop(view);
-        *pending = Pending::default();
-        for left in join_all(by_drive.into_iter().map(|(drive, chunks)| self.verify_drive(drive, chunks, index))).await
-        {
-            pending.untried.extend(left.untried);
-            pending.deferred.extend(left.deferred);
+        let mut has_replaced = false;
+        for (chunk, is_first) in surveys {
+            let kind = if is_first { CheckKind::FirstSurvey } else { CheckKind::Recheck };
+            match chunk_at(&view, (chunk.stripe, chunk.position))? {
+                Some((drive, current)) if current == chunk => add(drive, kind, Check { chunk, report: None }),
+                _ => has_replaced = true,
+            }
+        }
+        if has_replaced {
+            // Called for its side effect: it drops the entries of chunks that have been rebuilt or deleted.
+            self.deps.damage.current(&view, view.index())?;
+        }
+        for (drive, backlog) in backlogs {
+            if let Some(cursor) = rounds.cursors.entry(drive).or_insert(Some(Cursor::default())).take() {
+                // A round gets only the index, because holding the view would block garbage collection.
+                let (this, index) = (self.clone(), view.index());
+                rounds.running.spawn(async move { (drive, this.round(drive, backlog, cursor, index).await) });
+            }
         }
         Ok(())
     }
 
-    /// Verifies the chunks of one drive and returns those left undone.
-    async fn verify_drive(&self, drive: DriveId, chunks: Vec<(Position, ChunkName)>, index: LogIndex) -> Pending {
-        let (started, mut left) = (self.deps.clock.elapsed(), Pending::default());
-        let mut chunks = chunks.into_iter();
-        for (position, chunk) in chunks.by_ref() {
-            if let Err(error) = self.verify(drive, chunk, index).await {
+    /// Makes checks of one kind on one drive, until the time is over or the drive does not respond.
+    async fn round(&self, drive: DriveId, mut backlog: Backlog, mut cursor: Cursor, index: LogIndex) -> Cursor {
+        let mut kinds = (0..KINDS).cycle().skip(cursor.next_kind).take(KINDS);
+        let Some(kind) = kinds.find(|&kind| !backlog[kind].is_empty()) else { return cursor };
+        cursor.next_kind = kind + 1;
+        let (checks, last_tried) = (&mut backlog[kind], &mut cursor.last_tried[kind]);
+        let next = checks.partition_point(|check| Some(check.position()) <= *last_tried);
+        checks.rotate_left(next);
+        let started = self.deps.clock.elapsed();
+        for check in checks {
+            *last_tried = Some(check.position());
+            if let Err(error) = self.verify(drive, check, index).await {
                 // Retry later, so that a drive that is merely busy causes no rebuild. Only the log decides that a drive is lost.
-                tracing::debug!(%chunk, %drive, %error, "cannot verify a reported chunk");
-                left.deferred.insert(position);
+                tracing::debug!(chunk = %check.chunk, %drive, %error, "cannot verify a reported chunk");
                 break;
             }
             if self.is_round_over(started) {
                 break;
             }
         }
-        left.untried.extend(chunks.map(|(position, _)| position));
-        left
+        cursor
     }
 
-    async fn verify(&self, drive: DriveId, chunk: ChunkName, index: LogIndex) -> Result<(), ChunkError> {
-        let damage = &self.deps.damage;
-        let position = (chunk.stripe, chunk.position);
-        let error = match self.read_back(drive, chunk).await {
-            Err(error @ (ChunkError::NotFound(..) | ChunkError::Damaged { .. })) => error,
-            read => return read.map(|()| damage.remove(&position)),
-        };
-        if !damage.contains(&position, chunk.write) {
-            tracing::warn!(%chunk, %drive, %error, "a reported chunk is damaged");
-            if !damage.record(position, DamageRecord { write: chunk.write, index }) {
-                tracing::warn!(%chunk, "the damage table is full; this chunk will be found again by a later read or scrub");
-                return Ok(());
+    async fn verify(&self, drive: DriveId, check: &Check, index: LogIndex) -> Result<(), ChunkError> {
+        let (damage, chunk) = (&self.deps.damage, check.chunk);
+        let needs_survey = match self.read_back(drive, chunk).await {
+            Ok(()) => {
+                damage.remove(chunk);
+                false
             }
+            Err(error @ (ChunkError::NotFound(..) | ChunkError::Damaged { .. })) => {
+                self.record(drive, check, index, &error)
+            }
+            Err(error) => return Err(error),
+        };
+        if let Some(serial) = check.report {
+            self.deps.faults.finish(check.position(), serial);
         }
+        if needs_survey { self.survey(drive, chunk, index).await } else { Ok(()) }
+    }
+
+    /// Records confirmed damage as waiting for a survey. Returns `false` if the table is full.
+    fn record(&self, drive: DriveId, check: &Check, index: LogIndex, error: &ChunkError) -> bool {
+        let (damage, chunk) = (&self.deps.damage, check.chunk);
+        if damage.contains(&check.position(), chunk.write) {
+            damage.request_survey(chunk);
+            return true;
+        }
+        tracing::warn!(%chunk, %drive, %error, "a reported chunk is damaged");
+        let is_recorded = damage.record(check.position(), DamageRecord { write: chunk.write, index });
+        if !is_recorded {
+            tracing::warn!(%chunk, "the damage table is full; this chunk will be found again by a later read or scrub");
+        }
+        is_recorded
+    }
+
+    async fn survey(&self, drive: DriveId, chunk: ChunkName, index: LogIndex) -> Result<(), ChunkError> {
         let store = self.deps.drives.get(drive)?;
         // Limit the time, because each bad sector can take seconds to fail. After a timeout, the bad blocks remain unknown.
         let blocks = with_timeout(drive, SURVEY_TIMEOUT, BadBlocks::survey(&*store, chunk)).await?;
-        damage.set_bad_blocks(chunk, blocks, index);
+        self.deps.damage.set_bad_blocks(chunk, blocks, index);
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 mod damage;
 mod drive_timers;
+mod faults;
 mod garbage;
 mod quarantine;
 

@@ -1,6 +1,6 @@
 //! Tests of `scan::damage`.
 
-use cairn_core::{DriveId, Geometry, LogIndex, SessionId, StripeId, StripeShape, WriteId};
+use cairn_core::{ChunkName, DriveId, Geometry, LogIndex, SessionId, StripeId, StripeShape, WriteId};
 use cairn_repair::scan::damage::{DamageRecord, DamageSet, ENTRIES_MAX};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::{MapRows, Row};
@@ -27,7 +27,7 @@ fn damage_is_tracked_until_the_chunk_is_replaced() {
     let damaged =
         |rows: &MapRows, index| damage.current(rows, LogIndex(index)).unwrap().into_keys().collect::<Vec<_>>();
     assert_eq!(damaged(&rows, 5), [(stripe, 0), (stripe, 2)]);
-    assert_eq!(damage.page(None, 9).len(), 2, "the third entry was dropped");
+    assert_eq!(damage.all().len(), 2, "the third entry was dropped");
     positions[0].write = write(7);
     put(&mut rows, &positions);
     assert_eq!(damaged(&rows, 6), [(stripe, 2)], "one was rebuilt");
@@ -38,7 +38,11 @@ fn damage_is_tracked_until_the_chunk_is_replaced() {
     positions[1].write = write(8);
     put(&mut rows, &positions);
     assert_eq!(damaged(&rows, 9), [(stripe, 1), (stripe, 2)]);
-    damage.remove(&(stripe, 1));
+    // A late check of the chunk that was replaced changes nothing, whatever its result.
+    damage.remove(ChunkName { stripe, position: 1, write: write(2) });
+    damage.record((stripe, 1), found(2, 8));
+    assert!(damage.contains(&(stripe, 1), write(8)));
+    damage.remove(ChunkName { stripe, position: 1, write: write(8) });
     assert!(!damage.contains(&(stripe, 1), write(8)) && damage.contains(&(stripe, 2), write(3)));
 }
 

@@ -1,0 +1,33 @@
+//! Tests of `scan::faults`.
+
+use cairn_core::{SessionId, StripeId, WriteId};
+use cairn_repair::FaultQueue;
+use cairn_repair::scan::damage::Position;
+
+fn position(counter: u64) -> Position {
+    (StripeId(WriteId { session: SessionId(1), counter }), 0)
+}
+
+#[test]
+fn check_answers_only_the_reports_before_it() {
+    let (queue, position) = (FaultQueue::default(), position(1));
+    queue.add(position);
+    let first = queue.snapshot()[&position];
+    queue.add(position);
+    queue.finish(position, first);
+    assert_eq!(queue.waiting(), 1);
+    queue.finish(position, queue.snapshot()[&position]);
+    assert_eq!(queue.waiting(), 0);
+    // A check that ends late, for example on the position's former drive, does not answer a new report.
+    queue.add(position);
+    queue.finish(position, first);
+    assert_eq!(queue.waiting(), 1);
+}
+
+#[test]
+fn full_queue_refuses_only_new_positions() {
+    let queue = FaultQueue::default();
+    let refused = (0..100_000).find(|&counter| !queue.add(position(counter))).unwrap();
+    assert_eq!(queue.waiting() as u64, refused);
+    assert!(queue.add(position(0)));
+}
