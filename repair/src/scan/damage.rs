@@ -48,7 +48,10 @@ struct State {
 struct Entry {
     record: DamageRecord,
     blocks: Option<Arc<BadBlocks>>,
+    /// There is reason to think that `blocks` is incomplete.
     needs_survey: bool,
+    /// The chunk is due for a routine survey, in case the disk has recovered.
+    needs_recheck: bool,
 }
 
 impl State {
@@ -82,14 +85,17 @@ impl DamageSet {
                 entry.needs_survey |= record.index > entry.record.index;
                 entry.record.index = entry.record.index.max(record.index);
             }
-            // A slow check of a chunk that has since been replaced must not hide the damage of its replacement. A scrub knows no index.
+            // A slow check of a chunk that has since been replaced must not hide the damage of its replacement.
+            // A scrub knows no index, so its records cannot be ordered. Damage that is displaced is found by a later read or scrub.
             Some(entry) if record.index > LogIndex(0) && record.index < entry.record.index => {}
             None if is_full => {
                 state.is_truncated = true;
                 return false;
             }
             _ => {
-                state.entries.insert(position, Entry { record, blocks: None, needs_survey: true });
+                state
+                    .entries
+                    .insert(position, Entry { record, blocks: None, needs_survey: true, needs_recheck: false });
                 state.version += 1;
                 self.changed.notify_one();
             }
@@ -105,7 +111,8 @@ impl DamageSet {
         state.is_truncated |= is_truncated;
         for (chunk, blocks) in chunks.into_iter().take(ENTRIES_MAX.saturating_sub(state.entries.len())) {
             let record = DamageRecord { write: chunk.write, index: LogIndex(0) };
-            state.entries.insert((chunk.stripe, chunk.position), Entry { record, blocks, needs_survey: true });
+            let entry = Entry { record, needs_survey: blocks.is_none(), needs_recheck: true, blocks };
+            state.entries.insert((chunk.stripe, chunk.position), entry);
         }
     }
 
@@ -117,13 +124,13 @@ impl DamageSet {
         }
     }
 
-    /// Requests another survey of up to `count` chunks that follow `after`. Returns the last of them, if others remain.
-    pub(crate) fn request_surveys(&self, after: Option<Position>, count: usize) -> Option<Position> {
+    /// Requests a routine survey of up to `count` chunks that follow `after`. Returns the last of them, if others remain.
+    pub(crate) fn request_rechecks(&self, after: Option<Position>, count: usize) -> Option<Position> {
         let mut state = self.state.lock();
         let mut entries = state.entries.range_mut((after.map_or(Unbounded, Excluded), Unbounded));
         let mut last = None;
         for (position, entry) in entries.by_ref().take(count) {
-            (entry.needs_survey, last) = (true, Some(*position));
+            (entry.needs_recheck, last) = (true, Some(*position));
         }
         last.filter(|_| entries.next().is_some())
     }
@@ -132,12 +139,18 @@ impl DamageSet {
         self.survey_requested.notified().await;
     }
 
-    /// The chunks for which a search for bad blocks was requested and has not finished, each with whether it is the first search.
+    /// The chunks for which a search for bad blocks was requested and has not finished, each with whether it is merely routine.
     pub(crate) fn to_survey(&self) -> Vec<(ChunkName, bool)> {
         let named = |(&(stripe, position), entry): (&Position, &Entry)| {
-            (ChunkName { stripe, position, write: entry.record.write }, entry.blocks.is_none())
+            (ChunkName { stripe, position, write: entry.record.write }, !entry.needs_survey)
         };
-        self.state.lock().entries.iter().filter(|(_, entry)| entry.needs_survey).map(named).collect()
+        self.state
+            .lock()
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.needs_survey || entry.needs_recheck)
+            .map(named)
+            .collect()
     }
 
     /// Records the result of a survey. If the bad blocks have changed, advances the entry's log index to `index`, which makes the
@@ -145,7 +158,7 @@ impl DamageSet {
     pub(crate) fn set_bad_blocks(&self, chunk: ChunkName, blocks: BadBlocks, index: LogIndex) {
         let state = &mut *self.state.lock();
         let Some(entry) = state.entry(chunk) else { return };
-        entry.needs_survey = false;
+        (entry.needs_survey, entry.needs_recheck) = (false, false);
         if entry.blocks.as_deref() != Some(&blocks) {
             entry.blocks = Some(Arc::new(blocks));
             entry.record.index = entry.record.index.max(index);

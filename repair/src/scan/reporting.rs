@@ -49,7 +49,7 @@ impl DamageReporter {
         Self { runner }
     }
 
-    /// Stops the tasks immediately. Pending reports are dropped; later reads or scrubs repeat them.
+    /// Stops the tasks immediately. Reports that are lost with the process are repeated by later reads or scrubs.
     pub async fn stop(self) {
         self.runner.stop().await;
     }

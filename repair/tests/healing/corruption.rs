@@ -232,7 +232,7 @@ fn repeated_reports_do_not_starve_others_on_a_slow_drive() {
             report(&readers, DriveId(2), chunks[0]);
             tokio::time::sleep(MINUTE).await;
         }
-        assert_eq!(damage.snapshot().len(), chunks.len());
+        assert_eq!(damage.snapshot().into_values().flatten().count(), chunks.len());
         daemon.daemon.stop().await;
     });
 }
@@ -299,13 +299,20 @@ fn damage_found_just_before_a_periodic_check_is_checked_again_early() {
 }
 
 #[test]
-fn report_is_answered_before_the_search_for_bad_blocks() {
+fn reports_are_answered_before_the_search_for_bad_blocks() {
     run(async |cluster| {
         let chunks = failing_drive(cluster, DriveId(2), DriveFault::HoldingReads).await;
         let (daemon, readers, damage) = daemon(cluster, None).await;
-        report(&readers, DriveId(2), chunks[0]);
+        chunks.iter().for_each(|&chunk| report(&readers, DriveId(2), chunk));
         tokio::time::sleep(MINUTE).await;
-        assert_eq!((readers.waiting(), damage.snapshot()), (0, [(chunks[0], None)].into()));
+        assert_eq!((readers.waiting(), damage.snapshot()), (0, chunks.iter().map(|&chunk| (chunk, None)).collect()));
+        // A report that waits behind the hung survey ends when its chunk is deleted.
+        report(&readers, DriveId(2), *chunks.last().unwrap());
+        tokio::time::sleep(MINUTE).await;
+        assert_eq!(readers.waiting(), 1);
+        cluster.delete("large-2").await;
+        tokio::time::sleep(MINUTE).await;
+        assert_eq!(readers.waiting(), 0);
         cluster.set_fault(&[2], None);
         daemon.daemon.stop().await;
     });

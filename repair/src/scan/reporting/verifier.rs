@@ -5,7 +5,8 @@
 //! bad sectors. Each drive has its own time-limited rounds, so that a slow drive does not delay the checks on the others.
 //!
 //! The work stays in the `FaultQueue` and the `DamageSet` until it is done. A drive's rounds take the kinds of check in turn, and
-//! each continues after the chunk that was tried last. No chunk can therefore starve another, however often it is reported or fails.
+//! each continues after the chunk that was tried last. A chunk that is reported often or always fails thus cannot starve the others.
+//! Only the capacity of the `FaultQueue` is shared between the drives. While it holds reports, the verdict is at best "degraded".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The next check is brought forward to this long after the damage has changed. A chunk that was unreadable only briefly is never
 /// rebuilt, because the repair leader finds it intact, and so it lowers this node's verdict until it is checked again.
-/// If more than `RECHECK_MAX` chunks are damaged, it can take several checks to reach that one.
+/// If more than `RECHECK_MAX` chunks are or were damaged, it can take several checks to reach that one.
 const EARLY_RECHECK_DELAY: Duration = Duration::from_secs(60);
 
 /// Number of chunks checked again each time.
@@ -63,12 +64,15 @@ impl Check {
 #[derive(Clone, Copy)]
 enum CheckKind {
     Report,
-    /// Damage whose bad blocks are not known yet.
-    FirstSurvey,
+    /// Damage whose bad blocks are not all known.
+    Survey,
     Recheck,
 }
 
 const KINDS: usize = 3;
+
+/// A survey can take much longer than the check of a report, so the reports get every second round.
+const TURNS: [CheckKind; 4] = [CheckKind::Report, CheckKind::Survey, CheckKind::Report, CheckKind::Recheck];
 
 /// The checks that wait for one drive, by `CheckKind` and in the order of their positions.
 type Backlog = [Vec<Check>; KINDS];
@@ -76,7 +80,7 @@ type Backlog = [Vec<Check>; KINDS];
 /// Where a drive's next round continues.
 #[derive(Default, Clone, Copy)]
 struct Cursor {
-    next_kind: usize,
+    next_turn: usize,
     last_tried: [Option<Position>; KINDS],
 }
 
@@ -124,12 +128,17 @@ impl FaultVerifier {
                 (next_recheck, seen_version) = (next_recheck.min(settled_at), version);
             }
             if now >= next_recheck {
-                after = damage.request_surveys(after, RECHECK_MAX);
+                after = damage.request_rechecks(after, RECHECK_MAX);
                 next_recheck = now + if now < settled_at { EARLY_RECHECK_DELAY } else { RECHECK_INTERVAL };
             }
             let started = self.start_rounds(rounds).await;
-            let due = if started.is_ok() { next_recheck } else { now };
+            let mut due = next_recheck;
+            if self.deps.faults.waiting() > 0 {
+                // A chunk can be rebuilt or deleted while its report waits for a hung drive.
+                due = due.min(now + ROUND_TIMEOUT);
+            }
             if let Err(error) = started {
+                due = now;
                 tracing::debug!(%error, "cannot verify fault reports yet");
             }
             tokio::time::sleep(self.interval).await;
@@ -161,8 +170,8 @@ impl FaultVerifier {
             }
         }
         let mut has_replaced = false;
-        for (chunk, is_first) in surveys {
-            let kind = if is_first { CheckKind::FirstSurvey } else { CheckKind::Recheck };
+        for (chunk, is_routine) in surveys {
+            let kind = if is_routine { CheckKind::Recheck } else { CheckKind::Survey };
             match chunk_at(&view, (chunk.stripe, chunk.position))? {
                 Some((drive, current)) if current == chunk => add(drive, kind, Check { chunk, report: None }),
                 _ => has_replaced = true,
@@ -184,9 +193,10 @@ impl FaultVerifier {
 
     /// Makes checks of one kind on one drive, until the time is over or the drive does not respond.
     async fn round(&self, drive: DriveId, mut backlog: Backlog, mut cursor: Cursor, index: LogIndex) -> Cursor {
-        let mut kinds = (0..KINDS).cycle().skip(cursor.next_kind).take(KINDS);
-        let Some(kind) = kinds.find(|&kind| !backlog[kind].is_empty()) else { return cursor };
-        cursor.next_kind = kind + 1;
+        let mut turns = (0..TURNS.len()).cycle().skip(cursor.next_turn).take(TURNS.len());
+        let Some(turn) = turns.find(|&turn| !backlog[TURNS[turn] as usize].is_empty()) else { return cursor };
+        let kind = TURNS[turn] as usize;
+        cursor.next_turn = turn + 1;
         let (checks, last_tried) = (&mut backlog[kind], &mut cursor.last_tried[kind]);
         let next = checks.partition_point(|check| Some(check.position()) <= *last_tried);
         checks.rotate_left(next);
@@ -207,35 +217,28 @@ impl FaultVerifier {
 
     async fn verify(&self, drive: DriveId, check: &Check, index: LogIndex) -> Result<(), ChunkError> {
         let (damage, chunk) = (&self.deps.damage, check.chunk);
-        let needs_survey = match self.read_back(drive, chunk).await {
-            Ok(()) => {
-                damage.remove(chunk);
-                false
-            }
+        match self.read_back(drive, chunk).await {
+            Ok(()) => damage.remove(chunk),
             Err(error @ (ChunkError::NotFound(..) | ChunkError::Damaged { .. })) => {
-                self.record(drive, check, index, &error)
+                if check.report.is_none() {
+                    return self.survey(drive, chunk, index).await;
+                }
+                // The survey waits for its own round, so that it does not delay the other reports.
+                if damage.contains(&check.position(), chunk.write) {
+                    damage.request_survey(chunk);
+                } else {
+                    tracing::warn!(%chunk, %drive, %error, "a reported chunk is damaged");
+                    if !damage.record(check.position(), DamageRecord { write: chunk.write, index }) {
+                        tracing::warn!(%chunk, "the damage table is full; this chunk will be found again by a later read or scrub");
+                    }
+                }
             }
             Err(error) => return Err(error),
-        };
+        }
         if let Some(serial) = check.report {
             self.deps.faults.finish(check.position(), serial);
         }
-        if needs_survey { self.survey(drive, chunk, index).await } else { Ok(()) }
-    }
-
-    /// Records confirmed damage as waiting for a survey. Returns `false` if the table is full.
-    fn record(&self, drive: DriveId, check: &Check, index: LogIndex, error: &ChunkError) -> bool {
-        let (damage, chunk) = (&self.deps.damage, check.chunk);
-        if damage.contains(&check.position(), chunk.write) {
-            damage.request_survey(chunk);
-            return true;
-        }
-        tracing::warn!(%chunk, %drive, %error, "a reported chunk is damaged");
-        let is_recorded = damage.record(check.position(), DamageRecord { write: chunk.write, index });
-        if !is_recorded {
-            tracing::warn!(%chunk, "the damage table is full; this chunk will be found again by a later read or scrub");
-        }
-        is_recorded
+        Ok(())
     }
 
     async fn survey(&self, drive: DriveId, chunk: ChunkName, index: LogIndex) -> Result<(), ChunkError> {
