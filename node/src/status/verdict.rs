@@ -322,7 +322,7 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
             scan.stripes_unreachable,
             "stripe",
             "stripes",
-            "cannot be read, because drives are unreachable",
+            "cannot be read, because drives are unreachable or damaged chunks are still being examined",
         ),
         (Degraded, degraded, "stripe is", "stripes are", "degraded"),
         (

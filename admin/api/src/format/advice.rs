@@ -55,7 +55,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
     add(
         data.stripes_lost + data.stripes_unreachable > 0,
-        "`cairn unreadable` lists the objects that cannot be read. If no missing drive can return, upload them again from a replica or another copy, or delete them.",
+        "`cairn unreadable` lists the objects that cannot be read. If no missing drive can return and downloading them fails, upload them again from a replica or another copy, or delete them.",
     );
     add(
         data.stripes_lost > 0 && status.standby.as_ref().is_some_and(|site| site.role == StandbyRole::Standby),
