@@ -375,7 +375,13 @@ impl World {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        join_all(self.members().map(|machine| serves(machine))).await;
+        // The faults may still be running, and can take a machine away for good during the wait.
+        let is_lost = async |machine: &Machine| {
+            while !machine.is_lost.get() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        join_all(self.members().map(|it| futures::future::select(Box::pin(serves(it)), Box::pin(is_lost(it))))).await;
         while self.machines.iter().any(|machine| machine.storage_only.get() && machine.storage_node.get().is_none()) {
             sleep(POLL_INTERVAL).await;
         }
