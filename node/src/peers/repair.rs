@@ -83,7 +83,9 @@ impl RepairService {
         if !referenced.iter().all(|(position, found)| self.damage.record(*position, *found)) {
             return Err(RegistryError::unavailable("too many damaged chunks are waiting for repair"));
         }
-        damaged.retain(|&(stripe, position, ..)| referenced.contains_key(&(stripe, position)));
+        damaged.retain(|&(stripe, position, write, _)| {
+            referenced.get(&(stripe, position)).is_some_and(|found| found.write == write)
+        });
         Ok(damaged)
     }
 }

@@ -38,7 +38,8 @@ pub struct DamageSet {
 
 #[derive(Debug, Default)]
 struct State {
-    entries: BTreeMap<Position, Entry>,
+    /// Keyed by name, because a chunk and its replacement at the same position can both be damaged.
+    entries: BTreeMap<ChunkName, Entry>,
     /// Rises when a chunk is added or removed, or its bad blocks change.
     version: u64,
     is_truncated: bool,
@@ -46,7 +47,8 @@ struct State {
 
 #[derive(Debug)]
 struct Entry {
-    record: DamageRecord,
+    /// See [`DamageRecord::index`].
+    index: LogIndex,
     blocks: Option<Arc<BadBlocks>>,
     /// There is reason to think that `blocks` is incomplete.
     needs_survey: bool,
@@ -55,19 +57,15 @@ struct Entry {
 }
 
 impl State {
-    fn entry(&mut self, chunk: ChunkName) -> Option<&mut Entry> {
-        self.entries.get_mut(&(chunk.stripe, chunk.position)).filter(|entry| entry.record.write == chunk.write)
-    }
-
-    fn remove(&mut self, position: &Position) -> bool {
-        let was_present = self.entries.remove(position).is_some();
+    fn remove(&mut self, chunk: ChunkName) -> bool {
+        let was_present = self.entries.remove(&chunk).is_some();
         self.version += u64::from(was_present);
         self.is_truncated &= !self.entries.is_empty();
         was_present
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DamageRecord {
     pub write: WriteId,
     /// A log index at which the stripe referenced the damaged chunk.
@@ -76,26 +74,22 @@ pub struct DamageRecord {
 
 impl DamageSet {
     /// Records a missing or corrupt chunk. Returns `false` if the table is full.
-    pub fn record(&self, position: Position, record: DamageRecord) -> bool {
+    pub fn record(&self, (stripe, position): Position, DamageRecord { write, index }: DamageRecord) -> bool {
+        let chunk = ChunkName { stripe, position, write };
         let state = &mut *self.state.lock();
         let is_full = state.entries.len() >= ENTRIES_MAX;
-        match state.entries.get_mut(&position) {
+        match state.entries.get_mut(&chunk) {
             // The chunk is already known to be damaged. A newer report may concern another of its blocks, so survey it again.
-            Some(entry) if entry.record.write == record.write => {
-                entry.needs_survey |= record.index > entry.record.index;
-                entry.record.index = entry.record.index.max(record.index);
+            Some(entry) => {
+                entry.needs_survey |= index > entry.index;
+                entry.index = entry.index.max(index);
             }
-            // A slow check of a chunk that has since been replaced must not hide the damage of its replacement.
-            // A scrub knows no index, so its records cannot be ordered. Damage that is displaced is found by a later read or scrub.
-            Some(entry) if record.index > LogIndex(0) && record.index < entry.record.index => {}
             None if is_full => {
                 state.is_truncated = true;
                 return false;
             }
-            _ => {
-                state
-                    .entries
-                    .insert(position, Entry { record, blocks: None, needs_survey: true, needs_recheck: false });
+            None => {
+                state.entries.insert(chunk, Entry { index, blocks: None, needs_survey: true, needs_recheck: false });
                 state.version += 1;
                 self.changed.notify_one();
             }
@@ -110,27 +104,26 @@ impl DamageSet {
         let state = &mut *self.state.lock();
         state.is_truncated |= is_truncated;
         for (chunk, blocks) in chunks.into_iter().take(ENTRIES_MAX.saturating_sub(state.entries.len())) {
-            let record = DamageRecord { write: chunk.write, index: LogIndex(0) };
-            let entry = Entry { record, needs_survey: blocks.is_none(), needs_recheck: true, blocks };
-            state.entries.insert((chunk.stripe, chunk.position), entry);
+            let entry = Entry { index: LogIndex(0), needs_survey: blocks.is_none(), needs_recheck: true, blocks };
+            state.entries.insert(chunk, entry);
         }
     }
 
     /// Requests another survey of a damaged chunk, because more of its blocks may be bad now.
     pub fn request_survey(&self, chunk: ChunkName) {
-        if let Some(entry) = self.state.lock().entry(chunk) {
+        if let Some(entry) = self.state.lock().entries.get_mut(&chunk) {
             entry.needs_survey = true;
             self.survey_requested.notify_one();
         }
     }
 
     /// Requests a routine survey of up to `count` chunks that follow `after`. Returns the last of them, if others remain.
-    pub(crate) fn request_rechecks(&self, after: Option<Position>, count: usize) -> Option<Position> {
+    pub(crate) fn request_rechecks(&self, after: Option<ChunkName>, count: usize) -> Option<ChunkName> {
         let mut state = self.state.lock();
         let mut entries = state.entries.range_mut((after.map_or(Unbounded, Excluded), Unbounded));
         let mut last = None;
-        for (position, entry) in entries.by_ref().take(count) {
-            (entry.needs_recheck, last) = (true, Some(*position));
+        for (chunk, entry) in entries.by_ref().take(count) {
+            (entry.needs_recheck, last) = (true, Some(*chunk));
         }
         last.filter(|_| entries.next().is_some())
     }
@@ -141,27 +134,20 @@ impl DamageSet {
 
     /// The chunks for which a search for bad blocks was requested and has not finished, each with whether it is merely routine.
     pub(crate) fn to_survey(&self) -> Vec<(ChunkName, bool)> {
-        let named = |(&(stripe, position), entry): (&Position, &Entry)| {
-            (ChunkName { stripe, position, write: entry.record.write }, !entry.needs_survey)
-        };
-        self.state
-            .lock()
-            .entries
-            .iter()
-            .filter(|(_, entry)| entry.needs_survey || entry.needs_recheck)
-            .map(named)
-            .collect()
+        let state = self.state.lock();
+        let waiting = state.entries.iter().filter(|(_, entry)| entry.needs_survey || entry.needs_recheck);
+        waiting.map(|(chunk, entry)| (*chunk, !entry.needs_survey)).collect()
     }
 
     /// Records the result of a survey. If the bad blocks have changed, advances the entry's log index to `index`, which makes the
     /// forwarder send the entry to the repair leader again.
     pub(crate) fn set_bad_blocks(&self, chunk: ChunkName, blocks: BadBlocks, index: LogIndex) {
         let state = &mut *self.state.lock();
-        let Some(entry) = state.entry(chunk) else { return };
+        let Some(entry) = state.entries.get_mut(&chunk) else { return };
         (entry.needs_survey, entry.needs_recheck) = (false, false);
         if entry.blocks.as_deref() != Some(&blocks) {
             entry.blocks = Some(Arc::new(blocks));
-            entry.record.index = entry.record.index.max(index);
+            entry.index = entry.index.max(index);
             state.version += 1;
             self.changed.notify_one();
         }
@@ -169,14 +155,13 @@ impl DamageSet {
 
     /// Removes a chunk that is readable again or no longer referenced.
     pub fn remove(&self, chunk: ChunkName) {
-        let mut state = self.state.lock();
-        if state.entry(chunk).is_some() && state.remove(&(chunk.stripe, chunk.position)) {
+        if self.state.lock().remove(chunk) {
             self.changed.notify_one();
         }
     }
 
-    pub fn contains(&self, position: &Position, write: WriteId) -> bool {
-        self.state.lock().entries.get(position).is_some_and(|entry| entry.record.write == write)
+    pub fn contains(&self, chunk: ChunkName) -> bool {
+        self.state.lock().entries.contains_key(&chunk)
     }
 
     /// Whether damage was left out for lack of room, since the set was last empty.
@@ -190,10 +175,7 @@ impl DamageSet {
     }
 
     pub fn snapshot(&self) -> DamagedChunks {
-        let named = |(&(stripe, position), entry): (&Position, &Entry)| {
-            (ChunkName { stripe, position, write: entry.record.write }, entry.blocks.clone())
-        };
-        self.state.lock().entries.iter().map(named).collect()
+        self.state.lock().entries.iter().map(|(chunk, entry)| (*chunk, entry.blocks.clone())).collect()
     }
 
     /// Waits until a verification or a report has changed the set since the last call.
@@ -201,8 +183,11 @@ impl DamageSet {
         self.changed.notified().await;
     }
 
-    pub fn all(&self) -> BTreeMap<Position, DamageRecord> {
-        self.state.lock().entries.iter().map(|(position, entry)| (*position, entry.record)).collect()
+    pub fn all(&self) -> Vec<(Position, DamageRecord)> {
+        let record = |(&ChunkName { stripe, position, write }, entry): (&ChunkName, &Entry)| {
+            ((stripe, position), DamageRecord { write, index: entry.index })
+        };
+        self.state.lock().entries.iter().map(record).collect()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -221,9 +206,10 @@ impl DamageSet {
             if chunk_at(rows, position)?.is_some_and(|(_, chunk)| chunk.write == found.write) {
                 damaged.insert(position, found);
             } else if found.index <= index {
+                let chunk = ChunkName { stripe: position.0, position: position.1, write: found.write };
                 let mut state = self.state.lock();
-                if state.entries.get(&position).is_some_and(|entry| entry.record == found) {
-                    state.remove(&position);
+                if state.entries.get(&chunk).is_some_and(|entry| entry.index == found.index) {
+                    state.remove(chunk);
                 }
             }
         }
@@ -234,7 +220,8 @@ impl DamageSet {
     pub(crate) fn chunks(&self, view: &View) -> Result<DamagedChunks, RowError> {
         let current = self.current(view, view.index())?;
         let mut chunks = self.snapshot();
-        chunks.retain(|chunk, _| current.contains_key(&(chunk.stripe, chunk.position)));
+        chunks
+            .retain(|chunk, _| current.get(&(chunk.stripe, chunk.position)).is_some_and(|it| it.write == chunk.write));
         Ok(chunks)
     }
 }

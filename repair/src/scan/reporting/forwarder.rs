@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{LogIndex, MonotonicTime, SessionId};
+use cairn_core::{MonotonicTime, SessionId};
 use tokio_util::sync::CancellationToken;
 
 use super::ReportingDeps;
@@ -27,7 +27,7 @@ pub(super) struct DamageForwarder {
     peers: Arc<dyn RepairPeers>,
     /// The session of the leader that receives the reports, and when `sent` was last cleared to send them all again.
     recipient: Option<(SessionId, MonotonicTime)>,
-    sent: BTreeSet<(Position, LogIndex)>,
+    sent: BTreeSet<(Position, DamageRecord)>,
 }
 
 impl DamageForwarder {
@@ -61,13 +61,13 @@ impl DamageForwarder {
         if !self.recipient.is_some_and(is_current) {
             (self.recipient, self.sent) = (Some((leader.session, now)), BTreeSet::new());
         }
-        let unsent = damaged.into_iter().filter(|(position, found)| !self.sent.contains(&(*position, found.index)));
+        let unsent = damaged.into_iter().filter(|(position, found)| !self.sent.contains(&(*position, *found)));
         let unsent: Vec<(Position, DamageRecord)> = unsent.collect();
         for batch in unsent.chunks(BATCH_MAX) {
             if !self.peers.report_damage(leader.node, batch).await {
                 break;
             }
-            self.sent.extend(batch.iter().map(|(position, found)| (*position, found.index)));
+            self.sent.extend(batch.iter().map(|(position, found)| (*position, *found)));
         }
         Ok(())
     }

@@ -224,7 +224,7 @@ impl FaultVerifier {
                     return self.survey(drive, chunk, index).await;
                 }
                 // The survey waits for its own round, so that it does not delay the other reports.
-                if damage.contains(&check.position(), chunk.write) {
+                if damage.contains(chunk) {
                     damage.request_survey(chunk);
                 } else {
                     tracing::warn!(%chunk, %drive, %error, "a reported chunk is damaged");

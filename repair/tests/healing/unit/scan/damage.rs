@@ -38,12 +38,16 @@ fn damage_is_tracked_until_the_chunk_is_replaced() {
     positions[1].write = write(8);
     put(&mut rows, &positions);
     assert_eq!(damaged(&rows, 9), [(stripe, 1), (stripe, 2)]);
-    // A late check of the chunk that was replaced changes nothing, whatever its result.
-    damage.remove(ChunkName { stripe, position: 1, write: write(2) });
-    damage.record((stripe, 1), found(2, 8));
-    assert!(damage.contains(&(stripe, 1), write(8)));
-    damage.remove(ChunkName { stripe, position: 1, write: write(8) });
-    assert!(!damage.contains(&(stripe, 1), write(8)) && damage.contains(&(stripe, 2), write(3)));
+    // Neither a late check nor a scrub of the chunk that was replaced hides the damage of its replacement.
+    let name = |position, counter| ChunkName { stripe, position, write: write(counter) };
+    damage.remove(name(1, 2));
+    for index in [8, 0] {
+        assert!(damage.record((stripe, 1), found(2, index)));
+        assert_eq!(damaged(&rows, 9), [(stripe, 1), (stripe, 2)]);
+        assert!(damage.contains(name(1, 8)) && !damage.contains(name(1, 2)));
+    }
+    damage.remove(name(1, 8));
+    assert!(!damage.contains(name(1, 8)) && damage.contains(name(2, 3)));
 }
 
 #[test]
