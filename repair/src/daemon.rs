@@ -239,7 +239,7 @@ struct MainLoop {
     watched: Vec<(StripeId, u32)>,
     /// The chunks on lost drives that the last scan queued for verification. They are not queued again, so that a failing disk is
     /// not reread after every scan.
-    relied_on: BTreeSet<Position>,
+    relied_on: BTreeSet<(DriveId, Position)>,
 }
 
 #[derive(Debug)]
@@ -419,7 +419,7 @@ impl MainLoop {
         scan.unavailable.truncated |= deps.damage.is_truncated();
         let mut relied_on: BTreeSet<_> = scan.relied_on.drain(..).collect();
         // A position for which the queue has no room is offered again after the next scan.
-        relied_on.retain(|position| self.relied_on.contains(position) || deps.faults.add(*position));
+        relied_on.retain(|&(drive, at)| self.relied_on.contains(&(drive, at)) || deps.faults.add_for(Some(drive), at));
         self.relied_on = relied_on;
         self.watched = std::mem::take(&mut scan.broken.watched);
         Ok(Some(scan))

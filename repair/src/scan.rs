@@ -126,7 +126,7 @@ pub struct ScanResult {
     pub(crate) broken: BrokenStripes,
     /// The chunks on lost but still readable drives without which a stripe could not be decoded. They should be verified even if
     /// repair is paused.
-    pub(crate) relied_on: Vec<damage::Position>,
+    pub(crate) relied_on: Vec<(DriveId, damage::Position)>,
 }
 
 #[derive(Debug)]
@@ -470,7 +470,7 @@ impl ScanResult {
             && self.relied_on.len() < faults::WAITING_MAX
         {
             let supplied = self.unavailable.supplied_by_lost_drives(id, row, &missing);
-            self.relied_on.extend(supplied.into_iter().map(|position| (id, position)));
+            self.relied_on.extend(supplied.into_iter().map(|at| (row.positions[usize::from(at)].drive, (id, at))));
         }
         for &position in missing.iter().filter(|&&at| !matches!(contents[on[usize::from(at)]], RangeContents::Lost)) {
             let placed = row.positions[usize::from(position)];

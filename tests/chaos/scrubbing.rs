@@ -132,3 +132,42 @@ async fn scrub_finds_corruption_and_repair_rebuilds_it() {
     assert_eq!(code, 0, "{audit}");
     assert_eq!(rebuilt(&cluster.status()), Some(1));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_warns_of_a_bad_block_before_the_repair_leader_knows_it() {
+    let home = tempfile::tempdir().unwrap();
+    let data = home.path().join("data");
+    let cluster = Cluster::start(CAIRN, &data, 3);
+    let nodes = cluster.nodes();
+    let body = seed::bytes(&mut Seed::take("bad blocks").generator(), OBJECT_BYTES);
+    cluster.s3(&nodes[0]).make_bucket(BUCKET).await.ok();
+    cluster.s3(&nodes[0]).put(BUCKET, "object", body.clone()).await.ok();
+    cluster.wait_until("fully redundant", TIMEOUT, |status| status["fully_redundant"] == true);
+    cli_json(&cluster, &["repair", "pause"]);
+
+    // Both data chunks of the 2+1 stripe get a bad block, but at different offsets, so the object stays readable.
+    let corrupt = |offset: usize| try_corrupt(&data, &body[offset..][..64]).expect("the object is in a file");
+    assert_ne!(corrupt(OBJECT_BYTES / 4 + 9000), corrupt(OBJECT_BYTES - 9000));
+    cli_json(&cluster, &["scrub", "start", "--bytes-per-second", "1GiB"]);
+    let status =
+        |node| serde_json::from_str::<Value>(&cluster.cli_on(node, &["status", "--json"]).0).unwrap_or_default();
+    cluster.wait_until("both chunks are examined", TIMEOUT, |_| {
+        let found = nodes.iter().map(status).collect::<Vec<_>>();
+        found.iter().all(|it| it["data"]["chunks_missing"] == 2 && it["verdict"]["level"] == "at_risk")
+    });
+
+    let found = cluster.status();
+    let leader = found["repair"]["node"].as_str().unwrap_or_else(|| panic!("{found:#}"));
+    let follower = nodes.iter().find(|node| node.id != leader).unwrap();
+    // Advance the log, so that the leader takes the next report for a new one and does not wait for its routine check.
+    cluster.s3(follower).put(BUCKET, "other", body.slice(..1)).await.ok();
+    corrupt(OBJECT_BYTES / 2 - 9000);
+    let range = format!("bytes={0}-{0}", OBJECT_BYTES - 9000);
+    let (s3, path) = (cluster.s3(follower), format!("/{BUCKET}/object"));
+    assert!(s3.request("GET", &path, "", &[("range", &range)], Default::default()).await.status() >= Some(500));
+    cluster.wait_until("the loss is reported", TIMEOUT, |_| {
+        let verdict = status(follower)["verdict"].take();
+        assert!(matches!(verdict["level"].as_str(), None | Some("may_be_unreadable" | "lost")), "{verdict:#}");
+        verdict["level"] == "lost"
+    });
+}

@@ -55,6 +55,8 @@ const DAMAGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Damage that is not repaired is reported again, because the member that relays it keeps it only in memory.
 const DAMAGE_RESEND_INTERVAL: Duration = Duration::from_secs(60);
 
+const DAMAGE_RECHECK_INTERVAL: Duration = Duration::from_secs(600);
+
 /// A registration that takes longer is explained to the operator.
 const NOTICE_AFTER: Duration = Duration::from_secs(5);
 
@@ -199,6 +201,7 @@ impl StorageNode {
             newer = self.peers.recovery.superseded() => newer.into(),
             error = follow => StartFailure::Other(error),
             never = self.report_damage() => match never {},
+            never = self.recheck_damage() => match never {},
             never = self.keep_reserves() => match never {},
         }
     }
@@ -247,6 +250,14 @@ impl StorageNode {
                     self.damage.remove(ChunkName { stripe, position, write });
                 }
             }
+        }
+    }
+
+    /// Forgets the findings whose chunks are intact again. Repair does not replace those, so they would be reported forever.
+    async fn recheck_damage(&self) -> Infallible {
+        loop {
+            sleep(DAMAGE_RECHECK_INTERVAL).await;
+            self.damage.remove_intact(|| self.local_drives.opened()).await;
         }
     }
 

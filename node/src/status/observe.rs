@@ -16,6 +16,7 @@ use cairn_metadata::query;
 use cairn_placement::Layout;
 use cairn_repair::execute::profile_change;
 use cairn_repair::margins::{Conditions, Damage};
+use cairn_repair::scan::damage::fingerprints;
 use cairn_repair::status::HealingReport;
 use cairn_state_machine::rows::alert::AlertSettingsRow;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
@@ -48,24 +49,32 @@ pub struct RepairReport {
     unresponsive: BTreeSet<DriveId>,
     faults_waiting: usize,
     healing: Option<HealingReport>,
-    /// Whether the last scan found damaged chunks, and is still up to date: no bad block was found and no drive has changed its
-    /// state since.
+    /// Whether the last scan found damaged chunks, and is still up to date: no bad block was reported or found since, and no drive
+    /// has changed its state.
     #[serde(default)]
     has_scanned_blocks: bool,
+    /// The fingerprints of the damaged chunks that the last scan has examined.
+    #[serde(default)]
+    scanned_chunks: BTreeSet<u64>,
 }
+
+/// The limit on `RepairReport::scanned_chunks`. A node that knows of other damaged chunks counts all as wholly missing.
+const SCANNED_CHUNKS_MAX: usize = 4096;
 
 impl StatusService {
     pub async fn local_report(&self) -> Result<RepairReport> {
+        // Read these first, so that the status comes from no earlier scan. It has none if this node stops leading meanwhile.
+        let as_of_index = self.repair_status.redundancy().as_of_index;
+        let scanned = fingerprints(&self.repair_status.unavailable().damaged);
         let status = self.local().await?;
         // Count the reports before reading the damage, so that one that is confirmed in between is not missed by both.
         let faults_waiting = self.faults.waiting();
         let mut damage = Damage::reported(&self.damage, &self.client.read_stale()).await?;
-        let scan = self.repair_status.redundancy();
-        damage.merge(&scan.damage);
-        let scanned = self.repair_status.unavailable();
-        let has_scanned_blocks = !scanned.damaged.is_empty()
-            && self.damage.snapshot().iter().all(|(chunk, blocks)| scanned.damaged.get(chunk) == Some(blocks))
-            && DriveRow::all(&self.client.read_stale())?.iter().all(|(_, row)| Some(row.since) <= scan.as_of_index);
+        damage.merge(&self.repair_status.redundancy().damage);
+        let has_scanned_blocks = !scanned.is_empty()
+            && status.data.as_of_index.is_some()
+            && self.knows_only(&scanned)
+            && DriveRow::all(&self.client.read_stale())?.iter().all(|(_, row)| Some(row.since) <= as_of_index);
         Ok(RepairReport {
             status,
             damage,
@@ -73,7 +82,16 @@ impl StatusService {
             faults_waiting,
             healing: self.repair_status.progress().healing,
             has_scanned_blocks,
+            scanned_chunks: scanned.into_iter().take(SCANNED_CHUNKS_MAX).collect(),
         })
+    }
+
+    /// Whether this node has no evidence of bad blocks other than the `scanned` ones.
+    fn knows_only(&self, scanned: &BTreeSet<u64>) -> bool {
+        // Evidence moves from the reports to the surveys, and from there to the bad blocks, so read them in that order.
+        self.faults.waiting() == 0
+            && self.damage.is_complete()
+            && fingerprints(&self.damage.snapshot()).is_subset(scanned)
     }
 
     /// The repair leader's report. If the leader does not respond, the local report and an error message.
@@ -84,6 +102,7 @@ impl StatusService {
                 report.faults_waiting += self.faults.waiting();
                 // Use a linearizable read, so that the margins computed afterwards cover every acknowledged stripe.
                 report.damage.merge(&Damage::reported(&self.damage, &self.client.read().await?).await?);
+                report.has_scanned_blocks &= self.knows_only(&report.scanned_chunks);
                 Ok((report, None))
             }
             Err(error) => {
@@ -112,7 +131,7 @@ impl StatusService {
         let (report, probes, broken_links) =
             futures::join!(Box::pin(self.report_from(leader)), Probes::of_alive(cluster), self.broken_links());
         let (report, leader_problem) = report?;
-        let RepairReport { mut status, damage, mut unresponsive, faults_waiting, healing, has_scanned_blocks } = report;
+        let RepairReport { mut status, damage, mut unresponsive, faults_waiting, healing, .. } = report;
         unresponsive.extend(self.earlier.unreadable.lock().iter().copied());
         let (view, metadata) = (self.client.read_stale().into_rows_only(), self.node.status());
         let is_log_stalled = *self.earlier.stalled_at.lock() == Some(metadata.applied_index);
@@ -134,7 +153,7 @@ impl StatusService {
         let mut margins = self.margins.margins(&conditions).await?;
         // The margins count a damaged chunk as wholly missing, so they can be negative although the other blocks still suffice.
         // If the scan has examined the bad blocks, it decides what is unreadable, so clamp the margins at zero.
-        if has_scanned_blocks && !status.drives.iter().any(|drive| drive.has_failed()) {
+        if report.has_scanned_blocks && !status.drives.iter().any(|drive| drive.has_failed()) {
             margins.iter_mut().flatten().for_each(|(_, margin)| margin.drives = margin.drives.max(0));
         }
         let shared_disks = durability::drives_per_shared_disk(&status, &conditions.disks);

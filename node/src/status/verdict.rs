@@ -226,7 +226,7 @@ fn check_excess(status: &ClusterStatus, mut margins: impl Iterator<Item = i32>, 
     }
     let failed = status.drives.iter().filter(|it| it.has_failed() || (is_unavailable(it) && it.chunks > 0)).count();
     let mut message = match failed {
-        0 => "more is damaged or unavailable than some of the data tolerates".to_owned(),
+        0 => "more may be damaged or unavailable than some of the data tolerates".to_owned(),
         _ => format!("{} failed, and some of the data may be unreadable", counted(failed, "drive")),
     };
     if status.nodes.len() == 1 && status.drives.iter().any(Drive::has_failed) {
@@ -322,7 +322,7 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
             scan.stripes_unreachable,
             "stripe",
             "stripes",
-            "cannot be read, because drives are unreachable or damaged chunks are still being examined",
+            "may be unreadable, because drives are unreachable or damaged chunks are still being examined",
         ),
         (Degraded, degraded, "stripe is", "stripes are", "degraded"),
         (

@@ -15,7 +15,7 @@ use minicbor::{Decode, Encode};
 const SURVEY_STEP_BLOCKS: u32 = 64;
 
 /// The blocks of one chunk that cannot be read, or fail verification.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum BadBlocks {
     #[n(0)]
     All,

@@ -8,12 +8,14 @@
 //! Damage is therefore not forgotten when it cannot be rebuilt, for example while repair is paused or no drive is
 //! free. The verifier also surveys each chunk for its bad blocks, and the node stores the set on its drives.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_core::lock::Mutex;
-use cairn_core::{ChunkName, DriveId, LogIndex, StripeId, WriteId};
+use cairn_core::{ChunkName, ChunkStore, DriveId, LogIndex, StripeId, WriteId};
 use cairn_metadata::View;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Row, RowError, RowSource};
@@ -24,10 +26,21 @@ use super::blocks::BadBlocks;
 /// Maximum number of entries, at about 100 bytes each and a bit for each block. Any excess is found again by a later read or scrub.
 pub const ENTRIES_MAX: usize = 64 * 1024;
 
+/// Timeout for reading one chunk back. A disk retries for a long time before it reports an error, and the read is attempted twice.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(150);
+
+/// Limits how often [`DamageSet::remove_intact`] reads bad blocks, which is slow and can harm a dying disk.
+const PAUSE_AFTER_DAMAGE: Duration = Duration::from_secs(10);
+
 pub type Position = (StripeId, u8);
 
 /// Damaged chunks with their bad blocks, which are `None` until `BadBlocks::survey` has located them.
 pub type DamagedChunks = BTreeMap<ChunkName, Option<Arc<BadBlocks>>>;
+
+/// A hash of each chunk with its bad blocks, by which two nodes compare what they know. The hashes of different releases may differ.
+pub fn fingerprints(chunks: &DamagedChunks) -> BTreeSet<u64> {
+    chunks.iter().map(|chunk| BuildHasherDefault::<DefaultHasher>::default().hash_one(chunk)).collect()
+}
 
 #[derive(Debug, Default)]
 pub struct DamageSet {
@@ -50,10 +63,18 @@ struct Entry {
     /// See [`DamageRecord::index`].
     index: LogIndex,
     blocks: Option<Arc<BadBlocks>>,
-    /// There is reason to think that `blocks` is incomplete.
-    needs_survey: bool,
+    survey: Survey,
     /// The chunk is due for a routine survey, in case the disk has recovered.
     needs_recheck: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Survey {
+    /// There is reason to think that the known bad blocks are incomplete.
+    Requested,
+    /// A read of the chunk has begun since the last request. A read that began earlier may have passed the block in question.
+    Begun,
+    Done,
 }
 
 impl State {
@@ -81,15 +102,18 @@ impl DamageSet {
         match state.entries.get_mut(&chunk) {
             // The chunk is already known to be damaged. A newer report may concern another of its blocks, so survey it again.
             Some(entry) => {
-                entry.needs_survey |= index > entry.index;
-                entry.index = entry.index.max(index);
+                if index > entry.index {
+                    (entry.survey, entry.index) = (Survey::Requested, index);
+                }
             }
             None if is_full => {
                 state.is_truncated = true;
                 return false;
             }
             None => {
-                state.entries.insert(chunk, Entry { index, blocks: None, needs_survey: true, needs_recheck: false });
+                state
+                    .entries
+                    .insert(chunk, Entry { index, blocks: None, survey: Survey::Requested, needs_recheck: false });
                 state.version += 1;
                 self.changed.notify_one();
             }
@@ -104,15 +128,15 @@ impl DamageSet {
         let state = &mut *self.state.lock();
         state.is_truncated |= is_truncated;
         for (chunk, blocks) in chunks.into_iter().take(ENTRIES_MAX.saturating_sub(state.entries.len())) {
-            let entry = Entry { index: LogIndex(0), needs_survey: blocks.is_none(), needs_recheck: true, blocks };
-            state.entries.insert(chunk, entry);
+            let survey = if blocks.is_none() { Survey::Requested } else { Survey::Done };
+            state.entries.insert(chunk, Entry { index: LogIndex(0), blocks, survey, needs_recheck: true });
         }
     }
 
     /// Requests another survey of a damaged chunk, because more of its blocks may be bad now.
     pub fn request_survey(&self, chunk: ChunkName) {
         if let Some(entry) = self.state.lock().entries.get_mut(&chunk) {
-            entry.needs_survey = true;
+            entry.survey = Survey::Requested;
             self.survey_requested.notify_one();
         }
     }
@@ -132,11 +156,50 @@ impl DamageSet {
         self.survey_requested.notified().await;
     }
 
+    /// Whether the set has all damaged chunks that were found, and the bad blocks of each have been located.
+    pub fn is_complete(&self) -> bool {
+        let state = self.state.lock();
+        !state.is_truncated && state.entries.values().all(|entry| entry.survey == Survey::Done)
+    }
+
     /// The chunks for which a search for bad blocks was requested and has not finished, each with whether it is merely routine.
     pub(crate) fn to_survey(&self) -> Vec<(ChunkName, bool)> {
         let state = self.state.lock();
-        let waiting = state.entries.iter().filter(|(_, entry)| entry.needs_survey || entry.needs_recheck);
-        waiting.map(|(chunk, entry)| (*chunk, !entry.needs_survey)).collect()
+        let waiting = state.entries.iter().filter(|(_, entry)| entry.survey != Survey::Done || entry.needs_recheck);
+        waiting.map(|(chunk, entry)| (*chunk, entry.survey == Survey::Done)).collect()
+    }
+
+    /// Called before a chunk is read back. The result of that read answers only the requests made so far.
+    pub(crate) fn begin_check(&self, chunk: ChunkName) {
+        if let Some(entry) = self.state.lock().entries.get_mut(&chunk).filter(|it| it.survey == Survey::Requested) {
+            entry.survey = Survey::Begun;
+        }
+    }
+
+    /// Removes a chunk that was read back intact, unless it was found damaged again meanwhile. Returns whether it has recovered, that
+    /// is, whether it was removed although a survey had confirmed its damage.
+    pub(crate) fn set_intact(&self, chunk: ChunkName) -> bool {
+        let state = &mut *self.state.lock();
+        let Some(entry) = state.entries.get(&chunk).filter(|it| it.survey != Survey::Requested) else { return false };
+        let has_recovered = entry.blocks.is_some();
+        state.remove(chunk);
+        self.changed.notify_one();
+        has_recovered
+    }
+
+    /// Reads each chunk back, and removes those that one of `drives` has intact. This is for a storage-only node, which has neither
+    /// rows nor a verifier.
+    pub async fn remove_intact<S: ChunkStore>(&self, drives: impl Fn() -> Vec<Arc<S>>) {
+        'chunks: for chunk in self.snapshot().into_keys() {
+            self.begin_check(chunk);
+            for drive in drives() {
+                if let Ok(Ok(_)) = tokio::time::timeout(READ_TIMEOUT, drive.read_back(chunk)).await {
+                    self.set_intact(chunk);
+                    continue 'chunks;
+                }
+            }
+            tokio::time::sleep(PAUSE_AFTER_DAMAGE).await;
+        }
     }
 
     /// Records the result of a survey. If the bad blocks have changed, advances the entry's log index to `index`, which makes the
@@ -144,7 +207,10 @@ impl DamageSet {
     pub(crate) fn set_bad_blocks(&self, chunk: ChunkName, blocks: BadBlocks, index: LogIndex) {
         let state = &mut *self.state.lock();
         let Some(entry) = state.entries.get_mut(&chunk) else { return };
-        (entry.needs_survey, entry.needs_recheck) = (false, false);
+        entry.needs_recheck = false;
+        if entry.survey == Survey::Begun {
+            entry.survey = Survey::Done;
+        }
         if entry.blocks.as_deref() != Some(&blocks) {
             entry.blocks = Some(Arc::new(blocks));
             entry.index = entry.index.max(index);

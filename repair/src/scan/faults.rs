@@ -12,8 +12,11 @@ use tokio::sync::Notify;
 
 use crate::scan::damage::Position;
 
-/// Maximum number of queued reports: a few hundred KiB at about 40 bytes each.
+/// The number of reports at which the queue is full: a few hundred KiB at about 60 bytes each.
 pub(super) const WAITING_MAX: usize = 8 * 1024;
+
+/// A full queue still accepts this many reports about each drive, so that one failing drive cannot hide the faults of another.
+const RESERVED_PER_DRIVE: usize = 64;
 
 /// Unverified fault reports, shared by all readers. A report stays here while it is being verified.
 #[derive(Debug, Default)]
@@ -24,20 +27,36 @@ pub struct FaultQueue {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The reported positions, each with the serial number of its latest report.
-    waiting: BTreeMap<Position, u64>,
+    waiting: BTreeMap<Position, Report>,
     last_serial: u64,
+}
+
+#[derive(Debug)]
+struct Report {
+    /// The serial number of the latest report about the position.
+    serial: u64,
+    /// `None` for the reports of repair's workers, which do not name the drive and so share one reserve.
+    drive: Option<DriveId>,
 }
 
 impl FaultQueue {
     /// Returns `false` if the report was dropped, because the queue is full.
     pub fn add(&self, position: Position) -> bool {
+        self.add_for(None, position)
+    }
+
+    pub(crate) fn add_for(&self, drive: Option<DriveId>, position: Position) -> bool {
         let state = &mut *self.state.lock();
-        if state.waiting.len() >= WAITING_MAX && !state.waiting.contains_key(&position) {
+        if state.waiting.len() >= WAITING_MAX
+            && !state.waiting.contains_key(&position)
+            && state.waiting.values().filter(|it| it.drive == drive).take(RESERVED_PER_DRIVE).count()
+                == RESERVED_PER_DRIVE
+        {
             return false;
         }
         state.last_serial += 1;
-        state.waiting.insert(position, state.last_serial);
+        let serial = state.last_serial;
+        state.waiting.entry(position).or_insert(Report { serial, drive }).serial = serial;
         self.arrived.notify_one();
         true
     }
@@ -47,14 +66,15 @@ impl FaultQueue {
         std::mem::take(&mut self.state.lock().waiting).into_keys().collect()
     }
 
+    /// The reported positions, each with the serial number of its latest report.
     pub fn snapshot(&self) -> BTreeMap<Position, u64> {
-        self.state.lock().waiting.clone()
+        self.state.lock().waiting.iter().map(|(position, report)| (*position, report.serial)).collect()
     }
 
     /// Removes a verified position, unless it was reported again after the snapshot that showed `serial`.
     pub fn finish(&self, position: Position, serial: u64) {
         let waiting = &mut self.state.lock().waiting;
-        if waiting.get(&position) == Some(&serial) {
+        if waiting.get(&position).is_some_and(|report| report.serial == serial) {
             waiting.remove(&position);
         }
     }
@@ -76,7 +96,7 @@ impl FaultReporter for FaultQueue {
         let permanent = matches!(error, ChunkError::NotFound(..) | ChunkError::Damaged { .. });
         tracing::debug!(%stripe, position, %drive, %error, permanent, "degraded read: a chunk was unreadable");
         if permanent {
-            self.add((stripe, position));
+            self.add_for(Some(drive), (stripe, position));
         }
     }
 }

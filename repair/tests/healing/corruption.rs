@@ -367,6 +367,64 @@ fn rechecks_reach_all_of_a_large_damage_set() {
 }
 
 #[test]
+fn many_chunks_that_recover_together_are_cleared_within_minutes() {
+    run(async |cluster| {
+        for number in 0..120 {
+            cluster.put(BlockSize::Large, &[(&format!("object-{number}"), 5000)]).await;
+        }
+        order(cluster, RepairCommand::Pause(true)).await;
+        let (daemon, readers, damage) = daemon(cluster, None).await;
+        let mut hidden = Vec::new();
+        for drive in &cluster.drives.each {
+            for chunk in chunks_on(cluster, drive.drive()) {
+                let other = ChunkName { position: 9, ..chunk };
+                assert!(drive.misdirect(chunk, other) && drive.lose(chunk));
+                report(&readers, drive.drive(), chunk);
+                hidden.push((chunk, other, drive));
+            }
+        }
+        tokio::time::sleep(SOON).await;
+        assert!(damage.snapshot().len() == hidden.len() && hidden.len() > 600, "{}", hidden.len());
+        assert!(hidden.into_iter().all(|(chunk, other, drive)| drive.misdirect(other, chunk) && drive.lose(other)));
+        tokio::time::sleep(4 * MINUTE).await;
+        assert_eq!(damage.snapshot().len(), 0);
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn request_that_arrives_during_a_survey_causes_another() {
+    run(async |cluster| {
+        let chunk = failing_drive(cluster, DriveId(2), SLOW).await[0];
+        let (daemon, readers, damage) = daemon(cluster, None).await;
+        report(&readers, DriveId(2), chunk);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        damage.request_survey(chunk);
+        while damage.snapshot()[&chunk].is_none() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        assert!(!damage.is_complete());
+        tokio::time::sleep(10 * MINUTE).await;
+        assert!(damage.is_complete());
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn node_without_rows_forgets_only_the_chunks_that_are_intact() {
+    run(async |cluster| {
+        cluster.fill().await;
+        let (damage, chunks) = (DamageSet::default(), chunks_on(cluster, DriveId(2)));
+        for chunk in &chunks {
+            damage.record((chunk.stripe, chunk.position), DamageRecord { write: chunk.write, index: LogIndex(0) });
+        }
+        assert!(cluster.drives.drive(DriveId(2)).damage(chunks[1], 0));
+        damage.remove_intact(|| cluster.drives.each.clone()).await;
+        assert_eq!(damage.snapshot().into_keys().collect::<Vec<_>>(), [chunks[1]]);
+    });
+}
+
+#[test]
 fn drive_unreachable_only_from_leader_is_not_lost() {
     run(async |cluster| {
         cluster.add_nodes(1).await;

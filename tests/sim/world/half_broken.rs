@@ -9,6 +9,7 @@ use bytes::Bytes;
 use cairn_admin_api::api::drive::{Drive, DriveCondition, DriveState};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel;
+use cairn_admin_api::format::safety::sentence;
 use cairn_core::clock::SimulatedClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{Clock as _, DriveId, Geometry};
@@ -478,6 +479,27 @@ fn stripe_whose_chunks_are_all_damaged_is_rebuilt_row_by_row() {
             assert_eq!(machine.check_unreadable(client).await, BTreeSet::new());
             post(client, "repair", json!({ "action": "resume" })).await;
             until(client, "full redundancy", |status| status.fully_redundant).await;
+        });
+    });
+}
+
+#[test]
+fn verdict_warns_at_once_of_another_bad_block_in_a_damaged_chunk() {
+    with_shared_stripes(2, |machine| {
+        let key = machine.damage_object(1, 7, false);
+        machine.damage_object(2, 8, false);
+        machine.boot(async |machine, client| {
+            post(client, "repair", json!({ "action": "pause" })).await;
+            scrub(client).await;
+            assert_eq!(status(client).await.verdict().level, SafetyLevel::AtRisk);
+            machine.damage_object(2, 7, false);
+            assert_ne!(client.send("GET", &format!("/{BUCKET}/{key}"), "", Bytes::new()).await.0, 200);
+            assert_eq!(sentence(&status(client).await), "Some of your data may be unreadable");
+            for _ in 0..300 {
+                assert!(status(client).await.verdict().level >= SafetyLevel::MayBeUnreadable);
+                sleep(Duration::from_millis(100)).await;
+            }
+            assert_eq!(status(client).await.verdict().level, SafetyLevel::Lost);
         });
     });
 }

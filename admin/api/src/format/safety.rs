@@ -36,11 +36,20 @@ fn redundancy_headline(verdict: &Verdict) -> String {
         SafetyLevel::Degraded => "NOT FULLY REDUNDANT",
         SafetyLevel::AtRisk if verdict.depends_on_backup() => "AT RISK: some data is only in the backup",
         SafetyLevel::AtRisk => "AT RISK: one more drive failure can lose data",
+        SafetyLevel::MayBeUnreadable if !names_a_failure(verdict) => "DATA MAY BE UNREADABLE",
         SafetyLevel::MayBeUnreadable => "TOO MANY DRIVES HAVE FAILED",
         SafetyLevel::Diverged => "DIVERGED: the nodes do not have the same metadata",
         SafetyLevel::Lost => "DATA LOST: some objects cannot be read",
     };
     headline.to_owned()
+}
+
+/// Whether a drive or a node has failed, as opposed to being full or having some bad blocks.
+fn names_a_failure(verdict: &Verdict) -> bool {
+    verdict.findings.iter().any(|finding| match finding.kind {
+        FindingKind::DriveFailed => finding.subject.as_ref().is_some_and(|drive| verdict.failed_drives.contains(drive)),
+        kind => kind == FindingKind::NodeDown,
+    })
 }
 
 fn limitation(verdict: &Verdict) -> &'static str {
@@ -86,6 +95,7 @@ pub fn sentence(status: &ClusterStatus) -> String {
             "Your data is at risk: some of it is only in the backup"
         }
         (SafetyLevel::AtRisk, _) => "Your data is at risk: one more drive failure can lose some or all of it",
+        (SafetyLevel::MayBeUnreadable, _) if !names_a_failure(&verdict) => "Some of your data may be unreadable",
         (SafetyLevel::MayBeUnreadable, _) => "More drives have failed than your data tolerates: some of it may be lost",
         (SafetyLevel::Diverged, _) => "A node has diverged: its metadata differs from that of the others",
         (SafetyLevel::Lost, _) => "Some of your data is lost",

@@ -6,10 +6,11 @@
 //!
 //! The work stays in the `FaultQueue` and the `DamageSet` until it is done. A drive's rounds take the kinds of check in turn, and
 //! each continues after the chunk that was tried last. A chunk that is reported often or always fails thus cannot starve the others.
-//! Only the capacity of the `FaultQueue` is shared between the drives. While it holds reports, the verdict is at best "degraded".
+//! While the `FaultQueue` holds reports, the verdict is at best "degraded".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cairn_core::{ChunkError, ChunkName, DriveId, LogIndex, MonotonicTime};
@@ -20,10 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::ReportingDeps;
 use crate::error::RepairError;
 use crate::scan::blocks::BadBlocks;
-use crate::scan::damage::{DamageRecord, Position, chunk_at};
-
-/// Timeout for one chunk. A disk retries for a long time before it reports an error, and the read is attempted twice.
-const READ_TIMEOUT: Duration = Duration::from_secs(150);
+use crate::scan::damage::{DamageRecord, Position, READ_TIMEOUT, chunk_at};
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -35,17 +33,22 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The next check is brought forward to this long after the damage has changed. A chunk that was unreadable only briefly is never
 /// rebuilt, because the repair leader finds it intact, and so it lowers this node's verdict until it is checked again.
-/// If more than `RECHECK_MAX` chunks are or were damaged, it can take several checks to reach that one.
 const EARLY_RECHECK_DELAY: Duration = Duration::from_secs(60);
 
 /// Number of chunks checked again each time.
-const RECHECK_MAX: usize = 64;
+const RECHECKS: usize = 64;
+
+/// Each chunk that has recovered adds this many to the next recheck. The records of a disk that works again are thus cleared within
+/// minutes, while the extra reads of the disks that stay bad are bounded by the number of recoveries.
+const RECHECKS_PER_RECOVERY: usize = 8;
 
 #[derive(Clone)]
 pub(super) struct FaultVerifier {
     deps: ReportingDeps,
     /// The minimum time between the starts of a drive's rounds, which coalesces repeated reports.
     interval: Duration,
+    /// The number of damaged chunks that were found intact since the last request for rechecks.
+    recovered: Arc<AtomicUsize>,
     stop: CancellationToken,
 }
 
@@ -107,7 +110,7 @@ impl Rounds {
 
 impl FaultVerifier {
     pub(super) fn new(deps: ReportingDeps, interval: Duration, stop: CancellationToken) -> Self {
-        Self { deps, interval, stop }
+        Self { deps, interval, recovered: Arc::default(), stop }
     }
 
     pub(super) async fn run(self) {
@@ -128,7 +131,8 @@ impl FaultVerifier {
                 (next_recheck, seen_version) = (next_recheck.min(settled_at), version);
             }
             if now >= next_recheck {
-                after = damage.request_rechecks(after, RECHECK_MAX);
+                let count = RECHECKS + RECHECKS_PER_RECOVERY * self.recovered.swap(0, Ordering::Relaxed);
+                after = damage.request_rechecks(after, count);
                 next_recheck = now + if now < settled_at { EARLY_RECHECK_DELAY } else { RECHECK_INTERVAL };
             }
             let started = self.start_rounds(rounds).await;
@@ -217,8 +221,9 @@ impl FaultVerifier {
 
     async fn verify(&self, drive: DriveId, check: &Check, index: LogIndex) -> Result<(), ChunkError> {
         let (damage, chunk) = (&self.deps.damage, check.chunk);
+        damage.begin_check(chunk);
         match self.read_back(drive, chunk).await {
-            Ok(()) => damage.remove(chunk),
+            Ok(()) => _ = self.recovered.fetch_add(usize::from(damage.set_intact(chunk)), Ordering::Relaxed),
             Err(error @ (ChunkError::NotFound(..) | ChunkError::Damaged { .. })) => {
                 if check.report.is_none() {
                     return self.survey(drive, chunk, index).await;

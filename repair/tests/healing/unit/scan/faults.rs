@@ -1,6 +1,7 @@
 //! Tests of `scan::faults`.
 
-use cairn_core::{SessionId, StripeId, WriteId};
+use cairn_core::{ChunkError, ChunkName, DriveId, SessionId, StripeId, WriteId};
+use cairn_erasure::FaultReporter as _;
 use cairn_repair::FaultQueue;
 use cairn_repair::scan::damage::Position;
 
@@ -30,4 +31,19 @@ fn full_queue_refuses_only_new_positions() {
     let refused = (0..100_000).find(|&counter| !queue.add(position(counter))).unwrap();
     assert_eq!(queue.waiting() as u64, refused);
     assert!(queue.add(position(0)));
+}
+
+#[test]
+fn drive_that_fills_the_queue_does_not_hide_another() {
+    let queue = FaultQueue::default();
+    let report = |drive, counter| {
+        let (stripe, position) = position(counter);
+        let error = ChunkError::NotFound(ChunkName { stripe, position, write: stripe.0 }, drive);
+        queue.report(stripe, position, drive, &error);
+    };
+    (0..10_000).for_each(|counter| report(DriveId(1), counter));
+    let full = queue.waiting();
+    assert!(full < 10_000);
+    (10_000..10_100).for_each(|counter| report(DriveId(2), counter));
+    assert_eq!(queue.waiting(), full + 64);
 }
