@@ -32,7 +32,8 @@ pub fn files(directory: &Path) -> Vec<PathBuf> {
 /// Flips one bit in the first occurrence of `bytes`. Returns the file.
 pub fn try_corrupt(directory: &Path, bytes: &[u8]) -> Option<PathBuf> {
     for path in files(directory) {
-        if let Some(at) = memmem::find(&fs::read(&path).unwrap(), bytes) {
+        // A running node may have renamed a temporary file since it was listed.
+        if let Some(at) = memmem::find(&fs::read(&path).unwrap_or_default(), bytes) {
             let file: File = OpenOptions::new().write(true).open(&path).unwrap();
             file.write_all_at(&[bytes[0] ^ 1], at as u64).unwrap();
             return Some(path);

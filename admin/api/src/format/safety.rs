@@ -48,7 +48,7 @@ fn redundancy_headline(verdict: &Verdict) -> String {
 fn names_a_failure(verdict: &Verdict) -> bool {
     verdict.findings.iter().any(|finding| match finding.kind {
         FindingKind::DriveFailed => finding.subject.as_ref().is_some_and(|drive| verdict.failed_drives.contains(drive)),
-        kind => kind == FindingKind::NodeDown,
+        kind => kind == FindingKind::NodeDown && finding.subject.is_some(),
     })
 }
 
