@@ -146,6 +146,7 @@ impl Worker<'_> {
         let properties = newest.as_ref().and_then(|row| {
             Some(state::properties(row.object()?.0, rule, &Source::new(self.deps.cluster, key, row), corrected, now))
         });
+        // Use the local clock, which the target has just accepted in a signature. The log's time follows a wrong majority.
         let is_lock_ahead = corrected.is_some()
             && clock.corrections.last().is_some_and(|it| it.date.0.saturating_sub(now.0) > CORRECTION_AHEAD_MS_MAX);
         let may_await_import = BucketRow::get(view, &self.id.0)?.is_none_or(|bucket| bucket.migration.is_some())
