@@ -160,8 +160,6 @@ async fn follower_warns_of_a_bad_block_before_the_repair_leader_knows_it() {
     let found = cluster.status();
     let leader = found["repair"]["node"].as_str().unwrap_or_else(|| panic!("{found:#}"));
     let follower = nodes.iter().find(|node| node.id != leader).unwrap();
-    // Advance the log, so that the leader takes the next report for a new one and does not wait for its routine check.
-    cluster.s3(follower).put(BUCKET, "other", body.slice(..1)).await.ok();
     corrupt(OBJECT_BYTES / 2 - 9000);
     let range = format!("bytes={0}-{0}", OBJECT_BYTES - 9000);
     let (s3, path) = (cluster.s3(follower), format!("/{BUCKET}/object"));

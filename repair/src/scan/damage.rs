@@ -89,7 +89,8 @@ impl State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DamageRecord {
     pub write: WriteId,
-    /// A log index at which the stripe referenced the damaged chunk.
+    /// A log index at which the stripe referenced the damaged chunk. Zero if none is known, or if the report only repeats an earlier
+    /// one. Such a report causes no further survey of a known chunk.
     pub index: LogIndex,
 }
 
@@ -100,10 +101,10 @@ impl DamageSet {
         let state = &mut *self.state.lock();
         let is_full = state.entries.len() >= ENTRIES_MAX;
         match state.entries.get_mut(&chunk) {
-            // The chunk is already known to be damaged. A newer report may concern another of its blocks, so survey it again.
+            // The chunk is already known to be damaged. A new report may concern another of its blocks, so survey it again.
             Some(entry) => {
-                if index > entry.index {
-                    (entry.survey, entry.index) = (Survey::Requested, index);
+                if index > LogIndex(0) {
+                    (entry.survey, entry.index) = (Survey::Requested, entry.index.max(index));
                 }
             }
             None if is_full => {
@@ -202,8 +203,8 @@ impl DamageSet {
         }
     }
 
-    /// Records the result of a survey. If the bad blocks have changed, advances the entry's log index to `index`, which makes the
-    /// forwarder send the entry to the repair leader again.
+    /// Records the result of a survey. If the bad blocks have changed, advances the entry's log index to `index`, so that the
+    /// repair leader takes the forwarded entry for a new report.
     pub(crate) fn set_bad_blocks(&self, chunk: ChunkName, blocks: BadBlocks, index: LogIndex) {
         let state = &mut *self.state.lock();
         let Some(entry) = state.entries.get_mut(&chunk) else { return };

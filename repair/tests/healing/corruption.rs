@@ -411,6 +411,35 @@ fn request_that_arrives_during_a_survey_causes_another() {
 }
 
 #[test]
+fn new_report_causes_another_survey_and_a_repeated_one_does_not() {
+    run(async |cluster| {
+        cluster.fill().await;
+        order(cluster, RepairCommand::Pause(true)).await;
+        let (leader, _, damage) = daemon(cluster, None).await;
+        cluster.until(&leader, "the first scan", |_, found| found.stripes_degraded == 0).await;
+        let peers = Arc::new(FakePeers(Mutex::new(Some(damage.clone())), Vec::new()));
+        let (other, readers, _) = daemon(cluster, Some(peers.clone())).await;
+        corrupt_chunk(cluster, &readers);
+        tokio::time::sleep(SOON).await;
+        let [(position, found)] = damage.all()[..] else { panic!("{damage:?}") };
+        assert!(damage.is_complete());
+        // The index of a new report can equal the known one, because the log of an idle cluster stands still.
+        damage.record(position, found);
+        assert!(!damage.is_complete());
+        // A leader that has lost the report gets it again, marked as a repetition.
+        let received = Arc::new(DamageSet::default());
+        *peers.0.lock().unwrap() = Some(received.clone());
+        tokio::time::sleep(11 * MINUTE).await;
+        let repeated = DamageRecord { index: LogIndex(0), ..found };
+        assert_eq!(received.all(), [(position, repeated)]);
+        damage.record(position, repeated);
+        assert!(damage.is_complete());
+        other.daemon.stop().await;
+        leader.daemon.stop().await;
+    });
+}
+
+#[test]
 fn node_without_rows_forgets_only_the_chunks_that_are_intact() {
     run(async |cluster| {
         cluster.fill().await;

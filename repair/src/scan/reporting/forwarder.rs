@@ -3,16 +3,17 @@
 //! A node stores only the damage that it knows of, so the leader may lack a report or have lost it. Reports are therefore
 //! repeated periodically, and sent to a new leader immediately. An entry is kept until the log replaces its chunk.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{MonotonicTime, SessionId};
+use cairn_core::{ChunkName, LogIndex, MonotonicTime, SessionId};
 use tokio_util::sync::CancellationToken;
 
 use super::ReportingDeps;
 use crate::error::RepairError;
 use crate::lease;
+use crate::scan::blocks::BadBlocks;
 use crate::scan::damage::{DamageRecord, Position};
 use crate::throttle::peers::RepairPeers;
 
@@ -25,14 +26,15 @@ const BATCH_MAX: usize = 4096;
 pub(super) struct DamageForwarder {
     deps: ReportingDeps,
     peers: Arc<dyn RepairPeers>,
-    /// The session of the leader that receives the reports, and when `sent` was last cleared to send them all again.
+    /// The session of the leader that receives the reports, and when it was last sent all of them.
     recipient: Option<(SessionId, MonotonicTime)>,
-    sent: BTreeSet<(Position, DamageRecord)>,
+    /// The entries that the leader has received, each with the bad blocks that were known then.
+    sent: BTreeMap<(Position, DamageRecord), Option<Arc<BadBlocks>>>,
 }
 
 impl DamageForwarder {
     pub(super) fn new(deps: ReportingDeps, peers: Arc<dyn RepairPeers>) -> Self {
-        Self { deps, peers, recipient: None, sent: BTreeSet::new() }
+        Self { deps, peers, recipient: None, sent: BTreeMap::new() }
     }
 
     pub(super) async fn run(mut self, interval: Duration, stop: CancellationToken) {
@@ -50,24 +52,38 @@ impl DamageForwarder {
 
     /// Sends the leader the entries that it has not received yet.
     async fn forward(&mut self) -> Result<(), RepairError> {
+        // Read the bad blocks before the entries, so that a change in between is sent again.
+        let known = self.deps.damage.snapshot();
+        let blocks_of = |&((stripe, position), found): &(Position, DamageRecord)| {
+            known.get(&ChunkName { stripe, position, write: found.write }).cloned().flatten()
+        };
         let view = self.deps.client.read().await?;
         let (leader, damaged) = (lease::leader(&view)?, self.deps.damage.current(&view, view.index())?);
         drop(view);
         let Some(leader) = leader else { return Ok(()) };
         let now = self.deps.clock.elapsed();
-        let is_current = |(session, since): (SessionId, MonotonicTime)| {
-            session == leader.session && now.since(since) < RESEND_INTERVAL
-        };
-        if !self.recipient.is_some_and(is_current) {
-            (self.recipient, self.sent) = (Some((leader.session, now)), BTreeSet::new());
+        if self.recipient.is_none_or(|(session, _)| session != leader.session) {
+            (self.recipient, self.sent) = (Some((leader.session, now)), BTreeMap::new());
         }
-        let unsent = damaged.into_iter().filter(|(position, found)| !self.sent.contains(&(*position, *found)));
-        let unsent: Vec<(Position, DamageRecord)> = unsent.collect();
-        for batch in unsent.chunks(BATCH_MAX) {
+        self.sent.retain(|(position, found), _| damaged.get(position) == Some(found));
+        let (repeated, new): (Vec<_>, Vec<_>) =
+            damaged.into_iter().partition(|entry| self.sent.get(entry) == Some(&blocks_of(entry)));
+        for batch in new.chunks(BATCH_MAX) {
             if !self.peers.report_damage(leader.node, batch).await {
-                break;
+                return Ok(());
             }
-            self.sent.extend(batch.iter().map(|(position, found)| (*position, *found)));
+            self.sent.extend(batch.iter().map(|entry| (*entry, blocks_of(entry))));
+        }
+        if self.recipient.is_some_and(|(_, since)| now.since(since) >= RESEND_INTERVAL) {
+            // Omit the indexes, so that the leader does not read the disks again.
+            let without_index = |(position, found)| (position, DamageRecord { index: LogIndex(0), ..found });
+            let repeated: Vec<_> = repeated.into_iter().map(without_index).collect();
+            for batch in repeated.chunks(BATCH_MAX) {
+                if !self.peers.report_damage(leader.node, batch).await {
+                    return Ok(());
+                }
+            }
+            self.recipient = Some((leader.session, now));
         }
         Ok(())
     }
