@@ -64,9 +64,9 @@ impl RepairService {
             return Err(Declined::NotReady.into());
         }
         for (stripe, position, write, index) in damaged {
-            if !self.damage.record((stripe, position), DamageRecord { write, index }) {
-                return Err(Declined::Busy.into());
-            }
+            // A full set notes that it is truncated, and the sender repeats its reports later. Refusing the batch would have its
+            // known chunks surveyed again with every retry.
+            self.damage.record((stripe, position), DamageRecord { write, index });
         }
         Ok(Reply::head(Bytes::new()))
     }

@@ -40,6 +40,7 @@ impl DamageForwarder {
     pub(super) async fn run(mut self, interval: Duration, stop: CancellationToken) {
         while stop.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
             if self.deps.damage.is_empty() {
+                self.sent.clear();
                 continue;
             }
             match stop.run_until_cancelled(self.forward()).await {
@@ -59,6 +60,7 @@ impl DamageForwarder {
         };
         let view = self.deps.client.read().await?;
         let (leader, damaged) = (lease::leader(&view)?, self.deps.damage.current(&view, view.index())?);
+        let index = view.index();
         drop(view);
         let Some(leader) = leader else { return Ok(()) };
         let now = self.deps.clock.elapsed();
@@ -69,17 +71,15 @@ impl DamageForwarder {
         let (repeated, new): (Vec<_>, Vec<_>) =
             damaged.into_iter().partition(|entry| self.sent.get(entry) == Some(&blocks_of(entry)));
         for batch in new.chunks(BATCH_MAX) {
-            if !self.peers.report_damage(leader.node, batch).await {
+            if !self.peers.report_damage(leader.node, &with_index(batch, index)).await {
                 return Ok(());
             }
             self.sent.extend(batch.iter().map(|entry| (*entry, blocks_of(entry))));
         }
         if self.recipient.is_some_and(|(_, since)| now.since(since) >= RESEND_INTERVAL) {
             // Omit the indexes, so that the leader does not read the disks again.
-            let without_index = |(position, found)| (position, DamageRecord { index: LogIndex(0), ..found });
-            let repeated: Vec<_> = repeated.into_iter().map(without_index).collect();
             for batch in repeated.chunks(BATCH_MAX) {
-                if !self.peers.report_damage(leader.node, batch).await {
+                if !self.peers.report_damage(leader.node, &with_index(batch, LogIndex(0))).await {
                     return Ok(());
                 }
             }
@@ -87,4 +87,8 @@ impl DamageForwarder {
         }
         Ok(())
     }
+}
+
+fn with_index(entries: &[(Position, DamageRecord)], index: LogIndex) -> Vec<(Position, DamageRecord)> {
+    entries.iter().map(|&(position, found)| (position, DamageRecord { index, ..found })).collect()
 }
