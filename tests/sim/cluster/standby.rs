@@ -33,7 +33,7 @@ async fn succeed(world: &World, site: &Site, path: &str, request: Value) {
 }
 
 /// Advances all clocks to the latest of them, or to the log's date. Faults can leave them a day apart, which prevents a switch.
-async fn synchronize_clocks(world: &World) {
+pub(super) async fn synchronize_clocks(world: &World) {
     let date = world.machines[0].wait_until_running().await.log.applied_time();
     let clocks = || world.machines.iter().map(|machine| &machine.clock);
     let latest = clocks().map(|clock| clock.wall()).fold(date, Ord::max);

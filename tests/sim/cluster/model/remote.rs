@@ -28,7 +28,7 @@ use super::request::{KEYS, Outcome, Request};
 use super::wire::{self, Call, Response};
 use super::{Deadline, ModelClient, admin, bucket_name, describe, random_node, send};
 use crate::cluster::workload::REQUEST_TIMEOUT;
-use crate::cluster::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
+use crate::cluster::{POLL_INTERVAL, REPAIR_TIMEOUT, World, standby};
 use crate::coverage;
 
 /// How long a migration runs with a quota that is too small.
@@ -281,6 +281,10 @@ impl ModelClient<'_> {
                 let failures =
                     self.until_success(&admin("GET", &format!("consumers/failures?{query}"), &Value::Null)).await;
                 let failed = failures.as_array().unwrap();
+                // A real target would refuse the signatures of a node whose clock is far behind, until the operator has set it.
+                if failed.iter().any(|failure| failure["reason"].as_str().unwrap().contains("the clocks were ahead")) {
+                    standby::synchronize_clocks(self.world).await;
+                }
                 if !failed.is_empty() {
                     self.call(&admin(
                         "POST",
