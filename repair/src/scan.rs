@@ -37,6 +37,7 @@ pub mod garbage;
 mod inventory;
 pub(crate) mod probe;
 pub mod quarantine;
+pub mod relay;
 pub mod reporting;
 pub(crate) mod reshapes;
 

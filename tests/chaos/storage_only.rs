@@ -156,6 +156,39 @@ async fn storage_only_nodes_are_operated_like_other_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn further_bad_block_in_a_damaged_chunk_changes_the_verdict() {
+    const CHUNK_BYTES: usize = 512 << 10;
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    let (s3, _) = start(&mut testbed, &STORAGE).await;
+    let body = seed::bytes(&mut Seed::take("bad blocks").generator(), 4 * CHUNK_BYTES);
+    s3.put(BUCKET, "object", body.clone()).await.ok();
+    wait_until(&mut testbed, "the cluster is healthy", is_healthy);
+    testbed.run_ok("one", "cairn repair pause");
+
+    // Two chunks of the 4+2 stripe lose their first block, and one on a storage-only node loses its last.
+    let block = |position: usize, offset: usize| &body[position * CHUNK_BYTES + offset..][..64];
+    let dirs = STORAGE.map(|machine| testbed.path(machine, "/srv"));
+    let corrupt = |position| dirs.iter().any(|dir| try_corrupt(dir, block(position, CHUNK_BYTES - 9000)).is_some());
+    let position = (0..4).position(corrupt).expect("three members cannot have all four data chunks");
+    let corrupt_first_block = |position| try_corrupt(home.path(), block(position % 4, 9000)).unwrap();
+    assert_ne!(corrupt_first_block(position + 1), corrupt_first_block(position + 2));
+    testbed.run_ok("one", "cairn scrub start --bytes-per-second 1GiB");
+    wait_until(&mut testbed, "the chunks are examined", |it| {
+        it["data"]["chunks_missing"] == 3 && it["verdict"]["level"] == "at_risk"
+    });
+
+    // Members check new damage again for two minutes, which would find the block too. The next check is ten minutes later.
+    std::thread::sleep(Duration::from_secs(150));
+    corrupt_first_block(position);
+    testbed.run_ok("one", "cairn scrub start --bytes-per-second 1GiB");
+    wait_until(&mut testbed, "the loss is reported", |it| it["verdict"]["level"] == "lost");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_deletes_its_log_only_after_its_vote_has_moved() {
     if !crate::long() {
         return;

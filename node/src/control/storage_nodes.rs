@@ -6,15 +6,17 @@
 //! commit     change its own drives and its address
 //! ```
 
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, Class, Liveness, Members, Method, Pool, Service, ServiceId};
+use cairn_core::lock::Mutex;
 use cairn_core::{DriveId, NodeId, watch};
 use cairn_metadata::{Client, MetadataNode};
+use cairn_repair::scan::relay::DamagedChunk;
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{MapRows, Operation, Row, RowError, RowSource};
@@ -25,7 +27,6 @@ use minicbor::{Decode, Encode};
 use crate::control::voters;
 use crate::drives::registry::{DriveRegistry, RegistryError, Selection};
 use crate::peers::registration::{self, RegistrationRequest};
-use crate::peers::repair::DamagedChunk;
 use crate::peers::rpc::{COMMIT_DRIVES, REGISTER_STORAGE, RELAY_DAMAGE, SELECT_DRIVES};
 use crate::peers::view::ClusterView;
 use cairn_admin_api::format::counted;
@@ -44,23 +45,26 @@ const REQUEST_BYTES_MAX: usize = 64 * 1024;
 pub struct RemoteRegistry {
     pool: Arc<Pool>,
     members: watch::Receiver<Arc<Members>>,
-    /// The member to call, as an index modulo the live members. It starts at the node id, so that nodes choose different ones.
-    current: AtomicUsize,
+    /// The member that responded last, or the one that follows a member that has failed.
+    current: Mutex<Option<SocketAddr>>,
 }
 
 impl RemoteRegistry {
     pub fn new(pool: Arc<Pool>, members: watch::Receiver<Arc<Members>>) -> Self {
-        Self { current: AtomicUsize::new(pool.node().0 as usize), pool, members }
+        Self { current: Mutex::default(), pool, members }
     }
 
     /// After success, the node is registered and is not a Raft member, so its operation log is no longer needed.
     pub async fn register(&self, request: &RegistrationRequest) -> Result<(), RegistryError> {
-        self.call(REGISTER_STORAGE, encode(request), ATTEMPTS_MAX).await
+        self.call(REGISTER_STORAGE, encode(request), ATTEMPTS_MAX).await.map(|(_, done)| done)
     }
 
-    /// Passes damage on to the repair leader. Returns the chunks that the metadata still references.
-    pub async fn relay_damage(&self, damaged: &[DamagedChunk]) -> Result<Vec<DamagedChunk>, RegistryError> {
-        self.call(RELAY_DAMAGE, encode(damaged), ATTEMPTS_MAX).await
+    /// Passes damage on to the repair leader. Returns the member that took it, and the chunks that the metadata still references.
+    pub async fn relay_damage(
+        &self,
+        damaged: Vec<DamagedChunk>,
+    ) -> Result<(SocketAddr, Vec<DamagedChunk>), RegistryError> {
+        self.call(RELAY_DAMAGE, encode(&damaged), ATTEMPTS_MAX).await
     }
 
     async fn call<R: for<'b> Decode<'b, ()>>(
@@ -68,23 +72,30 @@ impl RemoteRegistry {
         method: Method,
         head: Bytes,
         attempts: usize,
-    ) -> Result<R, RegistryError> {
+    ) -> Result<(SocketAddr, R), RegistryError> {
         let members = self.members.borrow().clone();
         let alive = members.with_liveness(Liveness::Alive).filter_map(|member| member.info.as_ref());
         let addresses: Vec<_> = alive.filter(|info| info.member.is_some()).map(|info| info.address).collect();
         let mut last = "no node with metadata is reachable".to_owned();
-        for _ in 0..attempts.min(addresses.len()) {
-            let address = addresses[self.current.load(Ordering::Relaxed) % addresses.len()];
+        let current = *self.current.lock();
+        // Without a current member, start at the node id, so that nodes choose different ones.
+        let first = addresses.iter().position(|it| Some(*it) == current).unwrap_or(self.pool.node().0 as usize);
+        for attempt in 0..attempts.min(addresses.len()) {
+            let index = first % addresses.len() + attempt;
+            let [address, next] = [index, index + 1].map(|index| addresses[index % addresses.len()]);
             let call = Call::new(ServiceId::CONTROL, method, head.clone());
             let reply = self.pool.call(cairn_cluster::Target::Address(address), Class::Control, call, TIMEOUT).await;
             let reason = match reply.map(|reply| minicbor::decode::<Result<R, RegistryError>>(&reply.head)) {
                 Ok(Ok(Err(RegistryError::Unavailable(reason)))) => reason,
-                Ok(Ok(decided)) => return decided,
+                Ok(Ok(decided)) => {
+                    *self.current.lock() = Some(address);
+                    return Ok((address, decided?));
+                }
                 Ok(Err(error)) => format!("invalid response: {error}"),
                 Err(error) => error.to_string(),
             };
             last = format!("{address}: {reason}");
-            self.current.fetch_add(1, Ordering::Relaxed);
+            *self.current.lock() = Some(next);
         }
         Err(RegistryError::Unavailable(last))
     }
@@ -93,13 +104,13 @@ impl RemoteRegistry {
 #[async_trait::async_trait]
 impl DriveRegistry for RemoteRegistry {
     async fn select(&self, selection: Selection) -> Result<MapRows, RegistryError> {
-        let rows: Vec<(ByteVec, ByteVec)> = self.call(SELECT_DRIVES, encode(selection), ATTEMPTS_MAX).await?;
+        let (_, rows) = self.call::<Vec<(ByteVec, ByteVec)>>(SELECT_DRIVES, encode(selection), ATTEMPTS_MAX).await?;
         Ok(MapRows(rows.into_iter().map(|(key, value)| (Vec::from(key).into(), Vec::from(value).into())).collect()))
     }
 
     /// Tries only one member. If the first attempt was committed but its reply lost, a retry would be rejected as a conflict.
     async fn commit(&self, operations: Vec<Operation>) -> Result<(), RegistryError> {
-        self.call(COMMIT_DRIVES, encode(operations), 1).await
+        self.call(COMMIT_DRIVES, encode(operations), 1).await.map(|(_, done)| done)
     }
 }
 

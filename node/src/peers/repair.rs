@@ -11,11 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, Class, Liveness, Service, ServiceId};
-use cairn_core::{LogIndex, NodeId, StripeId, WriteId};
+use cairn_core::NodeId;
 use cairn_metadata::Client;
 use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BatchReport, MoveTask};
 use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
+use cairn_repair::scan::relay::{DamagedChunk, RELAY_CHUNKS_MAX};
 use cairn_repair::status::jobs::Amount;
 use cairn_repair::throttle::peers::WorkerError;
 use cairn_repair::{Leadership, RateLimiter, RepairPeers, StatusTracker};
@@ -39,12 +40,6 @@ fn client_report(has_clients: bool) -> ClientReport {
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A damaged chunk on the wire: its stripe and position, its write, and the log index at which it was referenced.
-pub type DamagedChunk = (StripeId, u8, WriteId, LogIndex);
-
-/// The limit on the chunks in one relayed report. Each costs a read of its stripe's row.
-pub const RELAY_CHUNKS_MAX: usize = 256;
 
 #[derive(Debug)]
 pub struct RepairService {
@@ -80,9 +75,8 @@ impl RepairService {
         }
         let view = self.client.read().await.map_err(RegistryError::unavailable)?;
         let referenced = reported.current(&view, view.index()).map_err(RegistryError::unavailable)?;
-        if !referenced.iter().all(|(position, found)| self.damage.record(*position, *found)) {
-            return Err(RegistryError::unavailable("too many damaged chunks are waiting for repair"));
-        }
+        // As in `record_damage`, a full set refuses nothing.
+        referenced.iter().for_each(|(position, found)| _ = self.damage.record(*position, *found));
         damaged.retain(|&(stripe, position, write, _)| {
             referenced.get(&(stripe, position)).is_some_and(|found| found.write == write)
         });

@@ -15,13 +15,14 @@ use std::time::Duration;
 use cairn_cluster::Members;
 use cairn_core::idle::IdleTracker;
 use cairn_core::units::MIB;
-use cairn_core::{ChunkName, ChunkStore as _, NodeId, watch};
+use cairn_core::{ChunkStore as _, NodeId, watch};
 use cairn_repair::MoveWorker;
 use cairn_repair::scan::damage::DamageSet;
+use cairn_repair::scan::relay;
 use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
 use futures::future::LocalBoxFuture;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::admin::storage_only::StorageAdmin;
 use crate::control::storage_nodes::RemoteRegistry;
@@ -40,7 +41,6 @@ use crate::peers::PeerNetwork;
 use crate::peers::certificates::Certificates;
 use crate::peers::move_chunks::{MoveService, SourceDrives};
 use crate::peers::registration::{self, RegistrationError, RegistrationRequest};
-use crate::peers::repair::{DamagedChunk, RELAY_CHUNKS_MAX};
 use crate::start::diverged::check_start_counter;
 use crate::start::failure::StartFailure;
 use crate::start::member::{self, MemberOptions, RETRY_INTERVAL};
@@ -49,11 +49,6 @@ use crate::terminal;
 
 /// How often the node reads the states of its drives. It needs the states only to decide when to close a drive.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-const DAMAGE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Damage that is not repaired is reported again, because the member that relays it keeps it only in memory.
-const DAMAGE_RESEND_INTERVAL: Duration = Duration::from_secs(60);
 
 const DAMAGE_RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -200,7 +195,7 @@ impl StorageNode {
             biased;
             newer = self.peers.recovery.superseded() => newer.into(),
             error = follow => StartFailure::Other(error),
-            never = self.report_damage() => match never {},
+            never = relay::run(&self.damage, |batch| self.registry.relay_damage(batch)) => match never {},
             never = self.recheck_damage() => match never {},
             never = self.keep_reserves() => match never {},
         }
@@ -224,33 +219,6 @@ impl StorageNode {
             }
         }
         Ok(NodeRow::get(&rows, &self.node())?.is_some())
-    }
-
-    /// Reports the findings of the scrubs, and forgets each one once its chunk is no longer referenced.
-    async fn report_damage(&self) -> Infallible {
-        let (mut sent, mut resend_at) = (BTreeSet::new(), Instant::now());
-        loop {
-            sleep(DAMAGE_INTERVAL).await;
-            if Instant::now() >= resend_at {
-                (sent, resend_at) = (BTreeSet::new(), Instant::now() + DAMAGE_RESEND_INTERVAL);
-            }
-            let all = self.damage.all().into_iter();
-            let all = all.map(|((stripe, position), found)| (stripe, position, found.write, found.index));
-            let unsent: Vec<DamagedChunk> = all.filter(|chunk| !sent.contains(chunk)).collect();
-            for batch in unsent.chunks(RELAY_CHUNKS_MAX) {
-                match self.registry.relay_damage(batch).await {
-                    Ok(referenced) => sent.extend(referenced),
-                    Err(error) => {
-                        tracing::warn!(%error, chunks = unsent.len(), "cannot report damaged chunks; will retry");
-                        sleep(POLL_INTERVAL).await;
-                        break;
-                    }
-                }
-                for &(stripe, position, write, _) in batch.iter().filter(|chunk| !sent.contains(*chunk)) {
-                    self.damage.remove(ChunkName { stripe, position, write });
-                }
-            }
-        }
     }
 
     /// Forgets the findings whose chunks are intact again. Repair does not replace those, so they would be reported forever.

@@ -66,6 +66,8 @@ struct Entry {
     survey: Survey,
     /// The chunk is due for a routine survey, in case the disk has recovered.
     needs_recheck: bool,
+    /// See [`DamageSet::take_findings`].
+    is_new_finding: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,7 +92,7 @@ impl State {
 pub struct DamageRecord {
     pub write: WriteId,
     /// A log index at which the stripe referenced the damaged chunk. Zero if none is known, or if the report only repeats an earlier
-    /// one. Such a report causes no further survey of a known chunk.
+    /// one. Such a report causes no further survey of a known chunk. A storage-only node knows no index, and sends 1 for a new finding.
     pub index: LogIndex,
 }
 
@@ -104,7 +106,8 @@ impl DamageSet {
             // The chunk is already known to be damaged. A new report may concern another of its blocks, so survey it again.
             Some(entry) => {
                 if index > LogIndex(0) {
-                    (entry.survey, entry.index) = (Survey::Requested, entry.index.max(index));
+                    (entry.survey, entry.is_new_finding) = (Survey::Requested, true);
+                    entry.index = entry.index.max(index);
                 }
             }
             None if is_full => {
@@ -112,9 +115,9 @@ impl DamageSet {
                 return false;
             }
             None => {
-                state
-                    .entries
-                    .insert(chunk, Entry { index, blocks: None, survey: Survey::Requested, needs_recheck: false });
+                let survey = Survey::Requested;
+                let entry = Entry { index, blocks: None, survey, needs_recheck: false, is_new_finding: true };
+                state.entries.insert(chunk, entry);
                 state.version += 1;
                 self.changed.notify_one();
             }
@@ -130,16 +133,24 @@ impl DamageSet {
         state.is_truncated |= is_truncated;
         for (chunk, blocks) in chunks.into_iter().take(ENTRIES_MAX.saturating_sub(state.entries.len())) {
             let survey = if blocks.is_none() { Survey::Requested } else { Survey::Done };
-            state.entries.insert(chunk, Entry { index: LogIndex(0), blocks, survey, needs_recheck: true });
+            let entry = Entry { index: LogIndex(0), blocks, survey, needs_recheck: true, is_new_finding: true };
+            state.entries.insert(chunk, entry);
         }
     }
 
     /// Requests another survey of a damaged chunk, because more of its blocks may be bad now.
     pub fn request_survey(&self, chunk: ChunkName) {
         if let Some(entry) = self.state.lock().entries.get_mut(&chunk) {
-            entry.survey = Survey::Requested;
+            (entry.survey, entry.is_new_finding) = (Survey::Requested, true);
             self.survey_requested.notify_one();
         }
+    }
+
+    /// The chunks that were found damaged for the first time or again, or whose bad blocks have changed, since the last call. The only
+    /// caller is the node's forwarder or relay, which reports these as new.
+    pub(super) fn take_findings(&self) -> BTreeSet<ChunkName> {
+        let entries = &mut self.state.lock().entries;
+        entries.iter_mut().filter_map(|(chunk, it)| std::mem::take(&mut it.is_new_finding).then_some(*chunk)).collect()
     }
 
     /// Requests a routine survey of up to `count` chunks that follow `after`. Returns the last of them, if others remain.
@@ -203,9 +214,8 @@ impl DamageSet {
         }
     }
 
-    /// Records the result of a survey. If the bad blocks have changed, advances the entry's log index to `index`, so that the
-    /// repair leader takes the forwarded entry for a new report.
-    pub(crate) fn set_bad_blocks(&self, chunk: ChunkName, blocks: BadBlocks, index: LogIndex) {
+    /// Records the result of a survey.
+    pub(crate) fn set_bad_blocks(&self, chunk: ChunkName, blocks: BadBlocks) {
         let state = &mut *self.state.lock();
         let Some(entry) = state.entries.get_mut(&chunk) else { return };
         entry.needs_recheck = false;
@@ -213,8 +223,7 @@ impl DamageSet {
             entry.survey = Survey::Done;
         }
         if entry.blocks.as_deref() != Some(&blocks) {
-            entry.blocks = Some(Arc::new(blocks));
-            entry.index = entry.index.max(index);
+            (entry.blocks, entry.is_new_finding) = (Some(Arc::new(blocks)), true);
             state.version += 1;
             self.changed.notify_one();
         }

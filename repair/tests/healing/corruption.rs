@@ -440,6 +440,26 @@ fn new_report_causes_another_survey_and_a_repeated_one_does_not() {
 }
 
 #[test]
+fn further_finding_is_forwarded_before_it_is_surveyed() {
+    run(async |cluster| {
+        let chunk = failing_drive(cluster, DriveId(2), SLOW).await[0];
+        let peers = Arc::new(FakePeers(Mutex::new(Some(Arc::default())), Vec::new()));
+        let (daemon, readers, damage) = daemon(cluster, Some(peers.clone())).await;
+        report(&readers, DriveId(2), chunk);
+        tokio::time::sleep(30 * MINUTE).await;
+        assert!(damage.is_complete());
+        let received = Arc::new(DamageSet::default());
+        *peers.0.lock().unwrap() = Some(received.clone());
+        // This is how a member records the finding of a storage-only node.
+        damage.record((chunk.stripe, chunk.position), DamageRecord { write: chunk.write, index: LogIndex(1) });
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert!(!damage.is_complete());
+        assert!(matches!(received.all()[..], [(_, found)] if found.index > LogIndex(0)), "{received:?}");
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
 fn node_without_rows_forgets_only_the_chunks_that_are_intact() {
     run(async |cluster| {
         cluster.fill().await;

@@ -3,7 +3,7 @@
 //! A node stores only the damage that it knows of, so the leader may lack a report or have lost it. Reports are therefore
 //! repeated periodically, and sent to a new leader immediately. An entry is kept until the log replaces its chunk.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 use super::ReportingDeps;
 use crate::error::RepairError;
 use crate::lease;
-use crate::scan::blocks::BadBlocks;
 use crate::scan::damage::{DamageRecord, Position};
 use crate::throttle::peers::RepairPeers;
 
@@ -28,13 +27,13 @@ pub(super) struct DamageForwarder {
     peers: Arc<dyn RepairPeers>,
     /// The session of the leader that receives the reports, and when it was last sent all of them.
     recipient: Option<(SessionId, MonotonicTime)>,
-    /// The entries that the leader has received, each with the bad blocks that were known then.
-    sent: BTreeMap<(Position, DamageRecord), Option<Arc<BadBlocks>>>,
+    /// The chunks whose latest finding the leader has received.
+    sent: BTreeSet<ChunkName>,
 }
 
 impl DamageForwarder {
     pub(super) fn new(deps: ReportingDeps, peers: Arc<dyn RepairPeers>) -> Self {
-        Self { deps, peers, recipient: None, sent: BTreeMap::new() }
+        Self { deps, peers, recipient: None, sent: BTreeSet::new() }
     }
 
     pub(super) async fn run(mut self, interval: Duration, stop: CancellationToken) {
@@ -53,11 +52,6 @@ impl DamageForwarder {
 
     /// Sends the leader the entries that it has not received yet.
     async fn forward(&mut self) -> Result<(), RepairError> {
-        // Read the bad blocks before the entries, so that a change in between is sent again.
-        let known = self.deps.damage.snapshot();
-        let blocks_of = |&((stripe, position), found): &(Position, DamageRecord)| {
-            known.get(&ChunkName { stripe, position, write: found.write }).cloned().flatten()
-        };
         let view = self.deps.client.read().await?;
         let (leader, damaged) = (lease::leader(&view)?, self.deps.damage.current(&view, view.index())?);
         let index = view.index();
@@ -65,16 +59,17 @@ impl DamageForwarder {
         let Some(leader) = leader else { return Ok(()) };
         let now = self.deps.clock.elapsed();
         if self.recipient.is_none_or(|(session, _)| session != leader.session) {
-            (self.recipient, self.sent) = (Some((leader.session, now)), BTreeMap::new());
+            (self.recipient, self.sent) = (Some((leader.session, now)), BTreeSet::new());
         }
-        self.sent.retain(|(position, found), _| damaged.get(position) == Some(found));
-        let (repeated, new): (Vec<_>, Vec<_>) =
-            damaged.into_iter().partition(|entry| self.sent.get(entry) == Some(&blocks_of(entry)));
+        // Do not wait for this node's survey of a finding. It can be slow, and the leader would trust the old bad blocks meanwhile.
+        let findings = self.deps.damage.take_findings();
+        self.sent.retain(|chunk| self.deps.damage.contains(*chunk) && !findings.contains(chunk));
+        let (repeated, new): (Vec<_>, Vec<_>) = damaged.into_iter().partition(|entry| self.sent.contains(&name(entry)));
         for batch in new.chunks(BATCH_MAX) {
             if !self.peers.report_damage(leader.node, &with_index(batch, index)).await {
                 return Ok(());
             }
-            self.sent.extend(batch.iter().map(|entry| (*entry, blocks_of(entry))));
+            self.sent.extend(batch.iter().map(name));
         }
         if self.recipient.is_some_and(|(_, since)| now.since(since) >= RESEND_INTERVAL) {
             // Omit the indexes, so that the leader does not read the disks again.
@@ -87,6 +82,10 @@ impl DamageForwarder {
         }
         Ok(())
     }
+}
+
+fn name(&((stripe, position), found): &(Position, DamageRecord)) -> ChunkName {
+    ChunkName { stripe, position, write: found.write }
 }
 
 fn with_index(entries: &[(Position, DamageRecord)], index: LogIndex) -> Vec<(Position, DamageRecord)> {

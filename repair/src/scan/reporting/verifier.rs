@@ -226,7 +226,7 @@ impl FaultVerifier {
             Ok(()) => _ = self.recovered.fetch_add(usize::from(damage.set_intact(chunk)), Ordering::Relaxed),
             Err(error @ (ChunkError::NotFound(..) | ChunkError::Damaged { .. })) => {
                 if check.report.is_none() {
-                    return self.survey(drive, chunk, index).await;
+                    return self.survey(drive, chunk).await;
                 }
                 // The survey waits for its own round, so that it does not delay the other reports.
                 if damage.contains(chunk) {
@@ -246,11 +246,11 @@ impl FaultVerifier {
         Ok(())
     }
 
-    async fn survey(&self, drive: DriveId, chunk: ChunkName, index: LogIndex) -> Result<(), ChunkError> {
+    async fn survey(&self, drive: DriveId, chunk: ChunkName) -> Result<(), ChunkError> {
         let store = self.deps.drives.get(drive)?;
         // Limit the time, because each bad sector can take seconds to fail. After a timeout, the bad blocks remain unknown.
         let blocks = with_timeout(drive, SURVEY_TIMEOUT, BadBlocks::survey(&*store, chunk)).await?;
-        self.deps.damage.set_bad_blocks(chunk, blocks, index);
+        self.deps.damage.set_bad_blocks(chunk, blocks);
         Ok(())
     }
 

@@ -5,6 +5,7 @@ mod drive_timers;
 mod faults;
 mod garbage;
 mod quarantine;
+mod relay;
 
 use std::collections::BTreeSet;
 use std::ops::Range as Bytes;
