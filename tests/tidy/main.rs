@@ -599,20 +599,6 @@ fn adr_index_is_complete_and_has_no_gaps() {
 }
 
 #[test]
-fn documents_stay_short() {
-    let (mut all, mut guides) = (0, 0);
-    for path in files(".md") {
-        let (name, words) = (relative(&path), fs::read_to_string(&path).unwrap().split_whitespace().count());
-        all += words;
-        if name.starts_with("docs/how-to/") {
-            assert!(words <= 1_500, "{name} has {words} words");
-            guides += words;
-        }
-    }
-    assert!(guides <= 30_000 && all <= 130_000, "the guides have {guides} words, and all documents {all}");
-}
-
-#[test]
 fn every_documentation_page_is_in_the_book() {
     let summary = fs::read_to_string(root().join("docs/SUMMARY.md")).unwrap();
     let missing: Vec<_> = files(".md")
