@@ -31,20 +31,28 @@ macro_rules! implement {
     })*) => { $(
         fn $method<'this, 'future>(
             &'this self,
-            mut request: S3Request<$input>,
+            request: S3Request<$input>,
         ) -> BoxFuture<'future, S3Result<S3Response<$output>>>
         where
             'this: 'future,
             Self: 'future,
         {
-            Box::pin(async move {
-                let Some($authorization) = request.extensions.remove::<Authorization>() else {
-                    return Err(s3_error!(InternalError, "The request was not authorized."));
-                };
-                let $context = &self.0;
-                let $request = request;
-                $handler
-            })
+            // The compiler does not cache proofs that were made under lifetime bounds. Without this function, it would prove
+            // again for each operation that the futures of the whole gateway are `Send`, which doubles the time to check this crate.
+            fn handle(
+                dispatcher: &Dispatcher,
+                mut request: S3Request<$input>,
+            ) -> BoxFuture<'_, S3Result<S3Response<$output>>> {
+                Box::pin(async move {
+                    let Some($authorization) = request.extensions.remove::<Authorization>() else {
+                        return Err(s3_error!(InternalError, "The request was not authorized."));
+                    };
+                    let $context = &dispatcher.0;
+                    let $request = request;
+                    $handler
+                })
+            }
+            handle(self, request)
         }
     )* };
 }
