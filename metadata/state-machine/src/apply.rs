@@ -41,11 +41,11 @@ mod repair;
 #[doc(hidden)]
 pub mod request;
 mod rewrap;
+mod row_cache;
 mod session;
 mod slice;
 mod standby;
 mod stripe;
-mod table;
 mod takeover;
 mod target;
 mod topology;

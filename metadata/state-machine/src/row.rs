@@ -138,8 +138,8 @@ pub enum Table {
     Peer = 0xA3,
 }
 
-/// The schema and encoding of one table.
-pub trait Row: Sized {
+/// The schema and encoding of one table. No two types may name the same table.
+pub trait Row: Sized + 'static {
     const TABLE: Table;
     const VERSION: u8 = 1;
     type Key: Key;

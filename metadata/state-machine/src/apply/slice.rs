@@ -4,9 +4,10 @@
 
 use core::ops::Range;
 
-use crate::apply::transaction::{Stop, Tabled, Transaction};
+use crate::apply::transaction::{Stop, Transaction};
 use crate::arithmetic::Arithmetic;
 use crate::outcome::Rejection;
+use crate::row::Row;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow};
 use crate::rows::object::{Content, ExtentRange};
 
@@ -114,7 +115,7 @@ impl RangeCollector {
 }
 
 /// Finds the last page that starts at or before offset `at`.
-fn find_page<R: Tabled<Key = (ManifestId, u32)>>(
+fn find_page<R: Row<Key = (ManifestId, u32)>>(
     rows: &mut Transaction<'_>,
     id: ManifestId,
     pages: u32,

@@ -15,48 +15,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::apply::table::TableRows;
+use crate::apply::row_cache::{AnyRow, RowCache, typed};
 use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::operation::{OPERATION_BYTES_MAX, OPERATION_ROWS_MAX};
 use crate::outcome::Rejection;
-use crate::row::{Row, prefix_end};
-use crate::rows::access_key::AccessKeyRow;
-use crate::rows::alert::AlertSettingsRow;
-use crate::rows::background::{JobCursorRow, PausedJobsRow};
-use crate::rows::backup::{BackupFileRow, BackupRow};
-use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
-use crate::rows::change::ChangeRow;
-use crate::rows::clock::ClockRow;
-use crate::rows::cluster::ClusterRow;
-use crate::rows::commit_token::CommitTokenRow;
-use crate::rows::config::BucketConfigRow;
-use crate::rows::consumer::{ConsumerRow, FailureRow};
-use crate::rows::extent::{CompressionLedgerRow, ExtentRow};
-use crate::rows::foreign_id::ForeignIdRow;
-use crate::rows::garbage::GarbageRow;
-use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotNameRow, SnapshotRow};
-use crate::rows::identity::{EntityNameRow, EntityRow, LinkRow};
-use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
-use crate::rows::job::JobRow;
-use crate::rows::limit::{HistoryUsageRow, LimitRow};
-use crate::rows::login::RevokedLoginRow;
-use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
-use crate::rows::migration::{MigrationKeyRow, MigrationReportRow, MigrationRow, RemovedImportRow};
-use crate::rows::object::{ObjectRow, OlderVersionRow};
-use crate::rows::owner::OwnerRow;
-use crate::rows::pack::{CopyLedgerRow, CopyQueueRow, PackRow};
-use crate::rows::profile::{ProfileLedgerRow, ProfileRow};
-use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow, QuarantineRow};
-use crate::rows::recovery::RecoveryRow;
-use crate::rows::repair::RepairSettingsRow;
-use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
-use crate::rows::spent::SpentWriteRow;
-use crate::rows::standby::PeerRow;
-use crate::rows::stripe::{StripeLiveRow, StripeRow};
-use crate::rows::takeover::{PruneRow, TakeoverRow};
-use crate::rows::target::TargetRow;
-use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeDriveRow, NodeRow, VoterRow};
-use crate::rows::upload::{BucketUploadsRow, PartRow, UploadLedgerRow, UploadRetirementRow, UploadRow};
+use crate::row::{Row, Table, prefix_end};
 use crate::source::{RowError, RowSource};
 
 /// Why an operation is aborted.
@@ -95,143 +58,18 @@ pub(crate) fn unknown(what: &'static str) -> Stop {
     Stop::Rejected(Rejection::Unknown { what: what.into() })
 }
 
-pub(crate) trait Tabled: Row {
-    fn of(tables: &Tables) -> &TableRows<Self>;
-    fn of_mut(tables: &mut Tables) -> &mut TableRows<Self>;
+/// Decodes a row of one table from its key and value.
+type Decoder = fn(&[u8], &[u8]) -> Result<Rc<dyn AnyRow>, RowError>;
+
+fn decode<R: Row>(key: &[u8], value: &[u8]) -> Result<Rc<dyn AnyRow>, RowError> {
+    Ok(Rc::new(R::decode(key, value)?))
 }
 
-macro_rules! tables {
-    ($($table:ident: $row:ty,)*) => {
-        /// All tables, in order of their key prefix.
-        #[derive(Debug, Default)]
-        pub(crate) struct Tables {
-            $($table: TableRows<$row>,)*
-        }
-
-        const _: () = {
-            let mut lowest = 0;
-            $(
-                assert!(<$row as Row>::TABLE as u8 > lowest, "tables must be listed in order of their key prefix");
-                lowest = <$row as Row>::TABLE as u8;
-            )*
-            assert!(lowest < u8::MAX, "the end of the last table must be a key");
-        };
-
-        $(impl Tabled for $row {
-            fn of(tables: &Tables) -> &TableRows<Self> {
-                &tables.$table
-            }
-
-            fn of_mut(tables: &mut Tables) -> &mut TableRows<Self> {
-                &mut tables.$table
-            }
-        })*
-
-        impl Tables {
-            fn commit(&mut self) {
-                $(if self.$table.is_used() {
-                    self.$table.commit();
-                })*
-            }
-
-            fn roll_back(&mut self) {
-                $(self.$table.roll_back();)*
-            }
-
-            fn into_effects(self) -> Vec<(Bytes, Option<Bytes>)> {
-                let (mut effects, mut buffer) = (Vec::new(), Vec::new());
-                $(if self.$table.is_used() {
-                    self.$table.into_effects(&mut effects, &mut buffer);
-                })*
-                effects
-            }
-        }
-    };
-}
-
-tables! {
-    clusters: ClusterRow,
-    profiles: ProfileRow,
-    nodes: NodeRow,
-    drives: DriveRow,
-    sessions: SessionRow,
-    slots: SlotRow,
-    leases: LeaseRow,
-    access_keys: AccessKeyRow,
-    voters: VoterRow,
-    spent_writes: SpentWriteRow,
-    repair_settings: RepairSettingsRow,
-    clock: ClockRow,
-    bucket_names: BucketNameRow,
-    buckets: BucketRow,
-    bucket_ledgers: BucketLedgerRow,
-    drive_ledgers: DriveLedgerRow,
-    bucket_configs: BucketConfigRow,
-    bucket_uploads: BucketUploadsRow,
-    objects: ObjectRow,
-    older_versions: OlderVersionRow,
-    uploads: UploadRow,
-    parts: PartRow,
-    upload_ledgers: UploadLedgerRow,
-    manifests: ManifestRow,
-    manifest_pages: ManifestPageRow,
-    manifest_parts: ManifestPartsRow,
-    extents: ExtentRow,
-    stripes: StripeRow,
-    stripe_live: StripeLiveRow,
-    inline_extents: InlineExtentRow,
-    inline_ledger: InlineLedgerRow,
-    compression_ledger: CompressionLedgerRow,
-    garbage: GarbageRow,
-    retirements: RetirementRow,
-    upload_retirements: UploadRetirementRow,
-    node_drives: NodeDriveRow,
-    ended_sessions: EndedSessionRow,
-    ended_session_slots: EndedSessionSlotRow,
-    quarantine: QuarantineRow,
-    owners: OwnerRow,
-    entities: EntityRow,
-    entity_names: EntityNameRow,
-    links: LinkRow,
-    limits: LimitRow,
-    usage: Usage,
-    revoked_logins: RevokedLoginRow,
-    history_usage: HistoryUsageRow,
-    backups: BackupRow,
-    backup_files: BackupFileRow,
-    recovery: RecoveryRow,
-    packs: PackRow,
-    copy_queue: CopyQueueRow,
-    copy_ledger: CopyLedgerRow,
-    histories: HistoryRow,
-    past: PastRow,
-    changes: ChangeRow,
-    snapshots: SnapshotRow,
-    snapshot_names: SnapshotNameRow,
-    deleted_buckets: DeletedBucketRow,
-    jobs: JobRow,
-    commit_tokens: CommitTokenRow,
-    targets: TargetRow,
-    consumers: ConsumerRow,
-    failures: FailureRow,
-    migrations: MigrationRow,
-    migration_keys: MigrationKeyRow,
-    migration_reports: MigrationReportRow,
-    foreign_ids: ForeignIdRow,
-    prunes: PruneRow,
-    takeover: TakeoverRow,
-    removed_imports: RemovedImportRow,
-    profile_ledgers: ProfileLedgerRow,
-    paused_jobs: PausedJobsRow,
-    job_cursors: JobCursorRow,
-    alert_settings: AlertSettingsRow,
-    peer: PeerRow,
-}
-
+/// The generic methods only convert keys and rows, because they are compiled once for each table.
 #[allow(missing_debug_implementations, reason = "public only for tests")]
 pub struct Transaction<'a> {
     base: &'a dyn RowSource,
-    tables: Tables,
+    cache: RowCache,
     operation: u64,
     rows: usize,
     bytes: usize,
@@ -243,7 +81,7 @@ pub struct Transaction<'a> {
 
 impl<'a> Transaction<'a> {
     pub fn new(base: &'a dyn RowSource) -> Self {
-        Self { base, tables: Tables::default(), operation: 1, rows: 0, bytes: 0, key: Vec::new(), busy: None }
+        Self { base, cache: RowCache::new(), operation: 1, rows: 0, bytes: 0, key: Vec::new(), busy: None }
     }
 
     pub(crate) fn base(&self) -> &'a dyn RowSource {
@@ -269,11 +107,11 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) fn commit(&mut self) {
-        self.tables.commit();
+        self.cache.commit();
     }
 
     pub(crate) fn roll_back(&mut self) {
-        self.tables.roll_back();
+        self.cache.roll_back();
     }
 
     /// Whether the operation may touch this many more rows and bytes. Incremental work uses this to stop in time.
@@ -305,17 +143,21 @@ impl<'a> Transaction<'a> {
         result
     }
 
-    pub(crate) fn get<R: Tabled>(&mut self, key: &R::Key) -> Result<Option<Rc<R>>, Stop> {
+    pub(crate) fn get<R: Row>(&mut self, key: &R::Key) -> Result<Option<Rc<R>>, Stop> {
         self.with_key::<R, _>(key, |rows, key| rows.get_at(key))
     }
 
     /// Reads a row that another row references. Its absence is corruption, not a rejection.
-    pub(crate) fn require<R: Tabled>(&mut self, key: &R::Key) -> Result<Rc<R>, Stop> {
+    pub(crate) fn require<R: Row>(&mut self, key: &R::Key) -> Result<Rc<R>, Stop> {
         self.with_key::<R, _>(key, |rows, key| rows.get_at(key)?.ok_or_else(|| Stop::Rows(RowError::missing::<R>(key))))
     }
 
-    pub(crate) fn get_at<R: Tabled>(&mut self, key: &[u8]) -> Result<Option<Rc<R>>, Stop> {
-        if let Some((row, first)) = R::of_mut(&mut self.tables).touch(key, self.operation) {
+    pub(crate) fn get_at<R: Row>(&mut self, key: &[u8]) -> Result<Option<Rc<R>>, Stop> {
+        Ok(self.read(R::TABLE, decode::<R>, key)?.map(typed))
+    }
+
+    fn read(&mut self, table: Table, decode: Decoder, key: &[u8]) -> Result<Option<Rc<dyn AnyRow>>, Stop> {
+        if let Some((row, first)) = self.cache.touch(table, key, self.operation) {
             if first {
                 self.count(1, 0)?;
             }
@@ -323,63 +165,74 @@ impl<'a> Transaction<'a> {
         }
         let value = self.base.get(key)?;
         self.count(1, value.as_ref().map_or(0, Bytes::len))?;
-        let row = value.map(|value| R::decode(key, &value)).transpose()?.map(Rc::new);
-        let cached = R::of_mut(&mut self.tables);
-        cached.cache(Bytes::copy_from_slice(key), row.clone(), self.operation);
+        let row = value.map(|value| decode(key, &value)).transpose()?;
+        self.cache.insert(table, Bytes::copy_from_slice(key), row.clone(), self.operation);
         Ok(row)
     }
 
-    pub(crate) fn put<R: Tabled>(&mut self, key: &R::Key, row: R) -> Result<(), Stop> {
+    pub(crate) fn put<R: Row>(&mut self, key: &R::Key, row: R) -> Result<(), Stop> {
         self.with_key::<R, _>(key, |rows, key| rows.put_at(key, row))
     }
 
-    pub(crate) fn put_at<R: Tabled>(&mut self, key: &[u8], row: R) -> Result<(), Stop> {
+    pub(crate) fn put_at<R: Row>(&mut self, key: &[u8], row: R) -> Result<(), Stop> {
         let bytes = key.len() + row.weight();
-        let first = R::of_mut(&mut self.tables).write(key, Some(Rc::new(row)), self.operation);
+        let first = self.cache.write(R::TABLE, key, Some(Rc::new(row)), self.operation);
         self.count(usize::from(first), bytes)
     }
 
-    pub(crate) fn remove<R: Tabled>(&mut self, key: &R::Key) -> Result<(), Stop> {
+    pub(crate) fn remove<R: Row>(&mut self, key: &R::Key) -> Result<(), Stop> {
         self.with_key::<R, _>(key, |rows, key| rows.remove_at::<R>(key))
     }
 
-    pub(crate) fn remove_at<R: Tabled>(&mut self, key: &[u8]) -> Result<(), Stop> {
-        let first = R::of_mut(&mut self.tables).write(key, None, self.operation);
+    pub(crate) fn remove_at<R: Row>(&mut self, key: &[u8]) -> Result<(), Stop> {
+        let first = self.cache.write(R::TABLE, key, None, self.operation);
         self.count(usize::from(first), key.len())
     }
 
     /// All rows under a prefix, in key order. If they exceed the budget, the operation is rejected instead of seeing
     /// only some of them.
-    pub(crate) fn all<R: Tabled>(&mut self, prefix: &[u8]) -> Result<Vec<(Bytes, Rc<R>)>, Stop> {
+    pub(crate) fn all<R: Row>(&mut self, prefix: &[u8]) -> Result<Vec<(Bytes, Rc<R>)>, Stop> {
         self.first(prefix, OPERATION_ROWS_MAX + 1)
     }
 
     /// The first `limit` rows under a prefix, in key order.
-    pub(crate) fn first<R: Tabled>(&mut self, prefix: &[u8], limit: usize) -> Result<Vec<(Bytes, Rc<R>)>, Stop> {
+    pub(crate) fn first<R: Row>(&mut self, prefix: &[u8], limit: usize) -> Result<Vec<(Bytes, Rc<R>)>, Stop> {
         self.first_from(prefix, prefix, limit)
     }
 
     /// Like [`Self::first`], starting at `from`. A scan must step over the tombstones of deleted rows, so a caller that deletes
     /// rows in order should pass the position that it has reached.
-    pub(crate) fn first_from<R: Tabled>(
+    pub(crate) fn first_from<R: Row>(
         &mut self,
         prefix: &[u8],
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Rc<R>)>, Stop> {
-        for (key, value) in self.scan_uncached::<R, _>(prefix, from, limit, Bytes::clone)? {
-            let row = Rc::new(R::decode(&key, &value)?);
+        let page = self.read_page(R::TABLE, decode::<R>, prefix, from, limit)?;
+        let mut rows = Vec::with_capacity(page.len());
+        for (key, row) in page {
+            rows.push((key, typed(row)));
+        }
+        Ok(rows)
+    }
+
+    fn read_page(
+        &mut self,
+        table: Table,
+        decode: Decoder,
+        prefix: &[u8],
+        from: &[u8],
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Rc<dyn AnyRow>)>, Stop> {
+        for (key, value) in self.scan_uncached(table, prefix, from, limit, Bytes::clone)? {
+            let row = decode(&key, &value)?;
             self.count(1, value.len())?;
-            R::of_mut(&mut self.tables).cache(key, Some(row), self.operation);
+            self.cache.insert(table, key, Some(row), self.operation);
         }
         // The rows read from the base are now cached together with the entry's own changes, so build the result from the cache.
-        let page: Vec<(Bytes, Rc<R>)> = R::of(&self.tables)
-            .cached(prefix, from)
-            .filter_map(|(key, entry)| Some((key.clone(), entry.row.clone()?)))
-            .take(limit)
-            .collect();
+        let page = self.cache.existing(table, prefix, from, limit);
         for (key, _) in &page {
-            let touched = R::of_mut(&mut self.tables).touch(key, self.operation);
+            let touched = self.cache.touch(table, key, self.operation);
             if touched.is_some_and(|(_, first)| first) {
                 self.count(1, 0)?;
             }
@@ -388,31 +241,35 @@ impl<'a> Transaction<'a> {
     }
 
     /// Up to `limit` keys under a prefix, in no particular order. Used to delete rows without decoding them.
-    pub(crate) fn keys<R: Tabled>(&mut self, prefix: &[u8], limit: usize) -> Result<Vec<Bytes>, Stop> {
-        let present = R::of(&self.tables).cached(prefix, prefix).filter(|(_, entry)| entry.row.is_some());
-        let mut keys: Vec<Bytes> = present.map(|(key, _)| key.clone()).take(limit).collect();
-        let base = self.scan_uncached::<R, _>(prefix, prefix, limit.minus(keys.len())?, |_| ())?;
+    pub(crate) fn keys<R: Row>(&mut self, prefix: &[u8], limit: usize) -> Result<Vec<Bytes>, Stop> {
+        self.read_keys(R::TABLE, prefix, limit)
+    }
+
+    fn read_keys(&self, table: Table, prefix: &[u8], limit: usize) -> Result<Vec<Bytes>, Stop> {
+        let cached = self.cache.existing(table, prefix, prefix, limit);
+        let mut keys: Vec<Bytes> = cached.into_iter().map(|(key, _)| key).collect();
+        let base = self.scan_uncached(table, prefix, prefix, limit.minus(keys.len())?, |_| ())?;
         keys.extend(base.into_iter().map(|(key, ())| key));
         Ok(keys)
     }
 
     /// The first `limit` base rows under a prefix, starting at `from`, that are not cached.
-    fn scan_uncached<R: Tabled, V>(
+    fn scan_uncached<V>(
         &self,
+        table: Table,
         prefix: &[u8],
         from: &[u8],
         limit: usize,
         value_of: impl Fn(&Bytes) -> V,
     ) -> Result<Vec<(Bytes, V)>, Stop> {
-        assert_eq!(prefix.first(), Some(&(R::TABLE as u8)), "the scan prefix must start with the table byte");
+        assert_eq!(prefix.first(), Some(&(table as u8)), "the scan prefix must start with the table byte");
         assert!(from.starts_with(prefix), "the scan must start under its prefix");
         let mut found = Vec::new();
         if limit == 0 {
             return Ok(found);
         }
-        let cached = R::of(&self.tables);
         self.base.scan(from, prefix_end(prefix).as_deref(), &mut |key, value| {
-            if !cached.is_cached(key) {
+            if !self.cache.contains(table, key) {
                 found.push((Bytes::copy_from_slice(key), value_of(value)));
             }
             if found.len() >= limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -422,8 +279,8 @@ impl<'a> Transaction<'a> {
 
     /// The rows that the entry changed, in key order.
     pub(crate) fn into_effects(self) -> Vec<(Bytes, Option<Bytes>)> {
-        let effects = self.tables.into_effects();
-        assert!(effects.is_sorted_by(|a, b| a.0 < b.0), "tables must be listed in order of their key prefix");
+        let effects = self.cache.into_effects();
+        assert!(effects.is_sorted_by(|a, b| a.0 < b.0), "every key starts with the byte of its table");
         effects
     }
 }
