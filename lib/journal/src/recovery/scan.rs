@@ -20,6 +20,9 @@ use crate::record::RecordHeader;
 /// More read errors than this in one segment indicate a failing device, and recovery is aborted.
 const UNREADABLE_MAX: usize = 64;
 
+/// Most blocks of an open segment are zeros. Comparing them with this is much faster than testing each byte.
+static ZERO_BLOCK: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
+
 /// The read size while searching for the next valid structure.
 const WINDOW_BYTES: u64 = 1024 * 1024;
 
@@ -142,7 +145,7 @@ impl<'a> Scanner<'a> {
             self.push_unrecognized(at, State::Unreadable);
             return Ok(at + BLOCK_BYTES);
         };
-        if block.iter().all(|&byte| byte == 0) {
+        if ZERO_BLOCK.starts_with(&block) {
             // This is probably the start of a long range that the writer filled with zeros in advance, so switch to large reads.
             self.searching = true;
             return Ok(at + BLOCK_BYTES);
