@@ -4,6 +4,7 @@
 mod banner;
 pub mod console;
 mod find_cluster;
+pub mod first_steps;
 mod interrupt;
 mod listeners;
 mod main_loop;

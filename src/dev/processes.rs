@@ -20,13 +20,13 @@ use std::time::Duration;
 use crate::dev::args::DevSettings;
 use anyhow::Context;
 use cairn_admin_api::format::counted;
-use cairn_admin_api::format::shell::quote;
 use cairn_core::clock::SystemClock;
 use cairn_node::config::console::ConsoleSettings;
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::settings::{self, Kind};
 use cairn_node::config::sources::Scope as _;
 use cairn_node::process::console;
+use cairn_node::process::first_steps::first_steps;
 use cairn_node::start::halted;
 use cairn_platform::process::{has_exited, has_path_argument};
 use futures::StreamExt;
@@ -245,11 +245,9 @@ fn banner(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterSt
         lines.extend(console);
         lines.push(String::new());
     }
-    lines.push(format!("eval \"$(cairn env --dir {})\"", quote(&dir.to_string_lossy())));
-    lines.push(format!("aws --endpoint-url http://{} s3 mb s3://stones", layout.node(1).s3));
+    lines.extend(first_steps(dir, &format!("http://{}", layout.node(1).s3)));
     lines.push(String::new());
     lines.push(format!("The nodes are also listed in {}. Press Ctrl-C to stop them.", nodes_path(dir).display()));
-    lines.push(format!("Run `cairn status --dir {}` to check redundancy.", quote(&dir.to_string_lossy())));
     lines.join("\n")
 }
 

@@ -4,13 +4,13 @@ use std::io::{IsTerminal, Write as _};
 use std::path::PathBuf;
 
 use anyhow::Context as _;
-use cairn_admin_api::format::shell::quote;
 use cairn_core::NodeId;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::credentials::Credentials;
 use crate::config::state_dir::{RunningNode, ignore_disk_full, nodes_path, read_nodes, spare_nodes_path, write_nodes};
 use crate::process::Process;
+use crate::process::first_steps::first_steps;
 use crate::process::main_loop::Components;
 use crate::process::restart::StopReason;
 use crate::process::service_manager;
@@ -130,7 +130,6 @@ fn print_json(process: &Process, runtime: &NodeRuntime, banner: &Banner) -> anyh
 fn print_banner(process: &Process, runtime: &NodeRuntime, banner: &Banner, safety: &[String]) {
     let Banner { drives, login_link, warnings, .. } = banner;
     let state = &process.config.state;
-    let dir = quote(&state.to_string_lossy());
     let endpoint = process.s3_endpoint();
     let standard = runtime.standard_geometry();
     terminal::print(format_args!("Cairn {} serves S3 on {endpoint}", env!("CARGO_PKG_VERSION")));
@@ -170,9 +169,7 @@ fn print_banner(process: &Process, runtime: &NodeRuntime, banner: &Banner, safet
     if crate::config::host::is_image() {
         return crate::config::host::image_hints(state).iter().for_each(terminal::print);
     }
-    terminal::print(format_args!("eval \"$(cairn env --dir {dir})\""));
-    terminal::print(format_args!("aws --endpoint-url {endpoint} s3 mb s3://stones"));
-    terminal::print(format_args!("aws --endpoint-url {endpoint} s3 cp README.md s3://stones/"));
+    first_steps(state, &endpoint).iter().for_each(terminal::print);
     terminal::print("");
-    terminal::print(format_args!("Press Ctrl-C to stop. Run `cairn status --dir {dir}` to check redundancy."));
+    terminal::print("Press Ctrl-C to stop.");
 }

@@ -5,6 +5,7 @@ use std::fs::{File, TryLockError};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use cairn_admin_api::format::shell::quote;
 use cairn_core::entropy::SystemEntropy;
 use cairn_journal::files::real::RealFs;
 use cairn_node::config::console::{self, ConsoleListen, ConsoleSettings};
@@ -64,7 +65,7 @@ pub struct NodeSpec {
 impl NodeSpec {
     pub fn command(&self) -> String {
         let program = std::env::current_exe().map_or_else(|_| "cairn".to_owned(), |path| path.display().to_string());
-        format!("{program} server --config {}", self.config.display())
+        format!("{} server --config {}", quote(&program), quote(&self.config.to_string_lossy()))
     }
 }
 
