@@ -47,18 +47,18 @@ fn three_nodes(home: &tempfile::TempDir) -> Testbed {
 
 /// Every diagnostic command on `machine` reports the lost quorum, as text and as JSON.
 fn assert_no_quorum(testbed: &mut Testbed, machine: &str, down: [&str; 2]) {
-    for command in ["status", "doctor", "node ls", "raft status", "drive ls"] {
-        let started = Instant::now();
-        let (text, code) = testbed.run(machine, &format!("cairn {command}"));
-        println!("{machine}$ cairn {command}: {:?}\n{text}", started.elapsed());
-        assert_eq!(code, 3, "{command}: {text}");
+    let commands = ["status", "doctor", "node ls", "raft status", "drive ls"];
+    // Each command waits for the unreachable voters, so they all run at once.
+    let lines = commands.map(|command| [format!("cairn {command}"), format!("cairn {command} --json")]);
+    let results = testbed.run_at_once(machine, lines.as_flattened());
+    for (command, [(text, code), (json_text, json_code)]) in commands.iter().zip(results.as_chunks().0) {
+        assert_eq!(*code, 3, "{command}: {text}");
         for expected in ["1 of 3 voters is reachable, 2 are required", down[0], down[1], "may be stale", "Start "] {
             assert!(text.contains(expected), "{command}: {expected:?} is missing in: {text}");
         }
-        let (text, code) = testbed.run(machine, &format!("cairn {command} --json"));
-        let quorum = &serde_json::from_str::<Value>(&text).unwrap()["quorum"];
-        let found = (code, &quorum["reachable"], &quorum["required"], &quorum["down"]);
-        assert_eq!(found, (3, &json!(1), &json!(2), &json!(down)), "{command}: {text}");
+        let quorum = &serde_json::from_str::<Value>(json_text).unwrap()["quorum"];
+        let found = (*json_code, &quorum["reachable"], &quorum["required"], &quorum["down"]);
+        assert_eq!(found, (3, &json!(1), &json!(2), &json!(down)), "{command}: {json_text}");
     }
 }
 

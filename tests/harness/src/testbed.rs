@@ -129,6 +129,18 @@ impl Testbed {
             self.move_disk(machine, rest);
             return (String::new(), 0);
         }
+        let shell = self.start_shell(machine, command);
+        self.finish_shell(shell)
+    }
+
+    /// Like [`Self::run`] for each command, but concurrently. The commands cannot be `systemctl` or `mount`.
+    pub fn run_at_once(&mut self, machine: &str, commands: &[String]) -> Vec<(String, i32)> {
+        let shells: Vec<_> = commands.iter().map(|command| self.start_shell(machine, command)).collect();
+        shells.into_iter().map(|shell| self.finish_shell(shell)).collect()
+    }
+
+    fn start_shell(&mut self, machine: &str, command: &str) -> Child {
+        let home = self.home.join(machine);
         let line = self.real(machine, command);
         let state = self.path(machine, if self.has_package(machine) { "/var/lib/cairn" } else { "/etc/cairn" });
         let programs = self.program.parent().expect("the program has a parent directory");
@@ -136,7 +148,12 @@ impl Testbed {
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(format!("exec 2>&1; {line}")).env("PATH", path).env("CAIRN_DIR", state);
         shell.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY").current_dir(&home);
-        let output = shell.envs(self.env.clone()).stdin(Stdio::null()).output().expect("a shell starts");
+        shell.envs(self.env.clone()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        shell.spawn().expect("a shell starts")
+    }
+
+    fn finish_shell(&self, shell: Child) -> (String, i32) {
+        let output = shell.wait_with_output().expect("a shell can be waited for");
         (self.documented(&String::from_utf8_lossy(&output.stdout)), output.status.code().unwrap_or(-1))
     }
 

@@ -155,28 +155,32 @@ async fn tampered(change: Tamper) -> (Result<(), CallError>, u64, Vec<u8>) {
 
 #[tokio::test]
 async fn modified_request_or_response_is_rejected() {
-    for direction in [0, 1] {
-        for at in [3, 20, 40, 70, 95, 100, 125, 130, 160, 185, 190, 200, 210, 230, 250, 900, 2500] {
-            let change: Tamper = Arc::new(move |direction_seen, passed, bytes| {
-                if direction_seen == direction && (passed..passed + bytes.len()).contains(&at) {
-                    bytes[at - passed] ^= 1;
-                }
-                true
-            });
-            let (response, requests, received) = tampered(change).await;
-            if direction == 0 {
-                // Some HTTP header bytes are insignificant (whitespace, letter case). Changing any other byte closes
-                // the connection.
-                let http = (128..190).contains(&at);
-                assert!(response.is_err() && requests == 0 || http, "byte {at} of the request: {response:?}");
-                if response.is_err() {
-                    assert!(received.len() <= HANDSHAKE_BYTES, "byte {at}: {:?}", String::from_utf8_lossy(&received));
-                }
-            } else {
-                let http = (96..140).contains(&at);
-                assert!(response.is_err() || http, "byte {at} of the response: {response:?}");
-            }
+    let offsets = [3, 20, 40, 70, 95, 100, 125, 130, 160, 185, 190, 200, 210, 230, 250, 900, 2500];
+    // The cases run at once, because some of them end only with a timeout.
+    let cases =
+        [0, 1].into_iter().flat_map(|direction| offsets.map(|at| assert_modification_is_rejected(direction, at)));
+    futures::future::join_all(cases).await;
+}
+
+async fn assert_modification_is_rejected(direction: usize, at: usize) {
+    let change: Tamper = Arc::new(move |direction_seen, passed, bytes| {
+        if direction_seen == direction && (passed..passed + bytes.len()).contains(&at) {
+            bytes[at - passed] ^= 1;
         }
+        true
+    });
+    let (response, requests, received) = tampered(change).await;
+    if direction == 0 {
+        // Some HTTP header bytes are insignificant (whitespace, letter case). Changing any other byte closes
+        // the connection.
+        let http = (128..190).contains(&at);
+        assert!(response.is_err() && requests == 0 || http, "byte {at} of the request: {response:?}");
+        if response.is_err() {
+            assert!(received.len() <= HANDSHAKE_BYTES, "byte {at}: {:?}", String::from_utf8_lossy(&received));
+        }
+    } else {
+        let http = (96..140).contains(&at);
+        assert!(response.is_err() || http, "byte {at} of the response: {response:?}");
     }
 }
 
