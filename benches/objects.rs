@@ -22,7 +22,7 @@ use cairn_s3_client::signature::{Request, Signer};
 use http_body_util::{BodyExt, Full};
 
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: cairn_dev_deps::Allocator = cairn_dev_deps::Allocator;
 
 async fn start(dir: &Path) -> NodeRuntime {
     let files = Arc::new(RealFs);

@@ -26,7 +26,7 @@ jobs:
           persist-credentials: false
       # Another user owns the checkout, and the run asks Git for the commit.
       - run: git config --global --add safe.directory "$PWD"
-      - run: CAIRN_DURATION=180m cargo verify --release -p cairn --test sim features_work -- --nocapture
+      - run: CAIRN_DURATION=180m cargo verify --release --features jemalloc -p cairn --test sim features_work -- --nocapture
       - if: always()
         run: cat target/tmp/reports/{seeds.txt,simulation-coverage.md} >>"$GITHUB_STEP_SUMMARY"
 

@@ -127,6 +127,9 @@ async fn resources_stay_flat_under_mixed_load() {
     let Some(duration) = timeline::duration("soak::resources_stay_flat_under_mixed_load", TREND_DURATION_MIN) else {
         return;
     };
+    if !cfg!(feature = "jemalloc") {
+        return cairn_harness::skip("it measures the allocator of the releases; add `--features jemalloc`");
+    }
     let seed = Seed::take("soak");
     let (directory, home) = (report::directory("soak", seed.0), tempfile::tempdir().unwrap());
     let drives: Vec<_> = (1..=6).map(|number| home.path().join(format!("disk-{number}"))).collect();

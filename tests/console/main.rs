@@ -50,7 +50,10 @@ fn run(script: &str, behind_proxy: bool) {
     if script == "proxies" && ["nginx", "caddy", "openssl"].iter().any(|name| find_program(&[name]).is_none()) {
         return cairn_harness::skip("it needs nginx, caddy and openssl, which Debian has under these names");
     }
-    let clients = Clients::install(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("browser"), REQUIREMENTS).unwrap();
+    let clients = match Clients::install(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("browser"), REQUIREMENTS) {
+        Ok(clients) => clients,
+        Err(cause) => return cairn_harness::skip(&format!("Playwright cannot be installed from PyPI ({cause})")),
+    };
     let mut command = clients.python();
     command.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/console/test_{script}.py")));
     command.env("CAIRN", env!("CARGO_BIN_EXE_cairn")).env("CAIRN_CHROMIUM", browser);

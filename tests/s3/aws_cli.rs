@@ -56,6 +56,20 @@ fn sync_round_trips_a_tree() {
     assert_eq!(run(aws().args(["s3", "ls"])).trim(), "");
 }
 
+/// The second terminal of a new user has neither `cairn` on its path nor the server's working directory.
+#[tokio::test]
+async fn commands_in_the_banner_store_an_object() {
+    let Some(clients) = clients() else { return };
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).start();
+    let banner = server.printed_until("Press Ctrl-C");
+    let steps = banner.split_once("in another terminal:\n").unwrap().1.split_once("\n\n").unwrap().0;
+    let path = format!("{}:/usr/bin:/bin", clients.bin().display());
+    let mut shell = Command::new("/bin/sh");
+    run(shell.args(["-ec", steps]).current_dir("/").env_clear().env("PATH", path).env("HOME", home.path()));
+    assert_eq!(server.s3().get("stones", "hello.txt").await.ok(), "hello\n");
+}
+
 #[test]
 fn readme_tour_of_history_brings_everything_back() {
     let home = tempfile::tempdir().unwrap();

@@ -35,7 +35,7 @@ use cairn_harness::server::{Launch, Server};
 
 const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
-/// `None` if `CAIRN_NO_CLIENTS=1`.
+/// `None` if the test must be skipped.
 fn clients() -> Option<&'static Clients> {
     Clients::get(Path::new(env!("CARGO_TARGET_TMPDIR")))
 }

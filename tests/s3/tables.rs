@@ -21,7 +21,7 @@ fn cache() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("tables")
 }
 
-/// An interpreter with the clients, or `None` if `CAIRN_NO_CLIENTS=1`.
+/// An interpreter with the clients, or `None` if the test must be skipped.
 fn python() -> Option<Command> {
     clients()?;
     let installed = if long() {

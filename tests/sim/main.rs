@@ -23,7 +23,7 @@ use seeds::{Seeds, with_large_stack};
 use world::World;
 
 // The server's allocator. The system's allocator takes a tenth of a simulation's time.
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", feature = "jemalloc"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -33,6 +33,20 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
+/// The share of the seeds that one part of the long suite runs. `cargo verify` sets `CAIRN_SHARE` to `NUMBER/OF`, starting at 1.
+struct Share {
+    number: usize,
+    of: usize,
+}
+
+impl Share {
+    fn from_environment() -> Self {
+        let Ok(text) = std::env::var("CAIRN_SHARE") else { return Self { number: 1, of: 1 } };
+        let (number, of) = text.split_once('/').expect("CAIRN_SHARE is like 3/12");
+        Self { number: number.parse().unwrap(), of: of.parse().unwrap() }
+    }
+}
+
 impl Seeds {
     /// `CAIRN_SEED` replays one seed and prints its trace. `CAIRN_SEEDS` and `CAIRN_FIRST` set the count and the first
     /// seed. `CAIRN_LONG=1` starts from a random seed, and so does `CAIRN_DURATION`, which continues until the time is up.
@@ -45,12 +59,14 @@ impl Seeds {
         let long = cairn_harness::long();
         let duration = std::env::var("CAIRN_DURATION").ok();
         let duration = duration.map(|text| parse_duration(&text).expect("CAIRN_DURATION is like 30m"));
-        let count = if long { self.long_count } else { self.default_count };
+        let share = Share::from_environment();
+        let count = if long { self.long_count.div_ceil(share.of as u64) } else { self.default_count };
         let count = number("CAIRN_SEEDS").unwrap_or(if duration.is_some() { u64::MAX } else { count });
         let is_fresh = long || duration.is_some();
         let first = number("CAIRN_FIRST");
         let kept = if first.is_some() || (is_fresh && !long) { 0 } else { KEPT_SEEDS_DEFAULT };
         let kept = self.kept_seeds().take(if long { usize::MAX } else { kept });
+        let kept = kept.skip(share.number - 1).step_by(share.of);
         let first = first.unwrap_or_else(|| if is_fresh { cairn_harness::Seed::take(self.test).0 } else { 1 });
 
         let seeds = Mutex::new(kept.chain(first..first.saturating_add(count)));

@@ -271,7 +271,7 @@ impl World {
         let view = node_runtime.client().read().await.unwrap();
         let quarantine = QuarantineRow::get(&view, &()).unwrap().unwrap_or_default();
         assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was mistaken for a rollback");
-        let findings = cairn_state_machine::check::check(&view).unwrap();
+        let findings = cairn_invariants::check(&view).unwrap();
         assert!(findings.is_empty(), "{findings:#?}");
     }
 

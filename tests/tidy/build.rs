@@ -22,10 +22,10 @@ fn name(package: &str) -> &str {
 
 #[test]
 fn all_commands_select_the_same_features() {
-    let verify = packages(&[]);
+    let verify = packages(&["--no-default-features"]);
     let compare = |arguments: &[&str], advice: &str| {
         let mut wrong = Vec::new();
-        for package in packages(arguments).difference(&verify) {
+        for package in packages(&[&["--no-default-features"], arguments].concat()).difference(&verify) {
             let expected: Vec<_> = verify.iter().filter(|other| name(other) == name(package)).collect();
             wrong.push(format!("{package}, but `cargo verify` has {expected:?}"));
         }
@@ -41,9 +41,9 @@ fn all_commands_select_the_same_features() {
 }
 
 #[test]
-fn default_tests_need_neither_the_aws_sdk_nor_criterion() {
-    for package in packages(&[]) {
-        assert!(!["aws-sdk-s3", "criterion"].contains(&name(&package)), "{package}");
+fn default_tests_need_no_aws_sdk_criterion_or_jemalloc() {
+    for package in packages(&["--no-default-features"]) {
+        assert!(!["aws-sdk-s3", "criterion", "tikv-jemalloc-sys"].contains(&name(&package)), "{package}");
     }
 }
 
@@ -52,6 +52,13 @@ fn released_program_has_no_test_features() {
     for package in packages(&["--edges=no-dev"]) {
         assert!(!package.contains("test-util"), "{package}");
     }
+}
+
+#[test]
+fn released_program_has_jemalloc_and_no_checkers() {
+    let packages = packages(&["--edges=no-dev", "--package=cairn", "--target=x86_64-unknown-linux-gnu"]);
+    assert!(packages.iter().any(|package| name(package) == "tikv-jemallocator"));
+    assert!(packages.iter().all(|package| name(package) != "cairn-invariants"));
 }
 
 /// With `test = false`, a test in `src` would never run. Without it, a crate without unit tests is compiled twice for nothing.

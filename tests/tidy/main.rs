@@ -248,6 +248,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cairn-fuzz", &[]),
     ("cairn-repair-tests", &[]),
     ("cairn-gateway-tests", &[]),
+    ("cairn-metadata-tests", &[]),
+    ("cairn-verify", &[]),
+    ("cairn-state-machine-tests", &[]),
+    ("cairn-invariants", &["cairn-core", "cairn-state-machine"]),
     (
         "cairn-harness",
         &["cairn-core", "cairn-journal", "cairn-node", "cairn-platform", "cairn-s3-client", "cairn-http-client"],
@@ -520,13 +524,27 @@ fn gateway_resolves_bucket_names_only_during_authorization() {
     assert_eq!(files(".rs").iter().filter(resolves).map(|path| relative(path)).collect::<Vec<_>>(), allowed);
 }
 
+/// The state machine's row cache assumes that the table determines the type of a row, and panics otherwise.
+#[test]
+fn each_table_has_one_row_type() {
+    let mut tables = BTreeMap::new();
+    for path in files(".rs").iter().filter(|path| relative(path).starts_with("metadata/state-machine/src/")) {
+        for rest in fs::read_to_string(path).unwrap().split("const TABLE: Table = ").skip(1) {
+            let table = rest.split(';').next().unwrap();
+            let other = tables.insert(table.to_owned(), relative(path));
+            assert_eq!(other, None, "{} has a second row type for {table}", relative(path));
+        }
+    }
+    assert!(tables.len() > 70, "{tables:?}");
+}
+
 /// Searches for the unchecked arithmetic that `clippy::arithmetic_side_effects` misses, such as `Iterator::sum`.
 #[test]
 fn state_machine_has_no_unchecked_sum_or_difference() {
     let mut wrong = Vec::new();
     for path in files(".rs") {
         let name = relative(&path);
-        if !name.starts_with("metadata/state-machine/src/") || name.contains("/tests") || name.contains("/check") {
+        if !name.starts_with("metadata/state-machine/src/") || name.contains("/tests") {
             continue;
         }
         let text = fs::read_to_string(&path).unwrap().replace(".sum::<usize>()", "");

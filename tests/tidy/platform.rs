@@ -21,7 +21,7 @@ fn only_the_platform_crate_depends_on_the_operating_system() {
         }
         let text = fs::read_to_string(&path).unwrap().replace("OFlags::DIRECTORY", "");
         // Exempt the choice of the global allocator, which only the program itself can make.
-        let text = text.replace("#[cfg(target_os = \"linux\")]\n#[global_allocator]", "");
+        let text = text.replace("#[cfg(all(target_os = \"linux\", feature = \"jemalloc\"))]\n#[global_allocator]", "");
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
         let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
         let found = NOT_PORTABLE.split_whitespace().filter(|pattern| code.contains(pattern));

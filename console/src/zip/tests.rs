@@ -138,5 +138,13 @@ for number, entry in enumerate(archive.infolist()):
     flush(&mut out);
     output.flush().unwrap();
     let expected = [count, 8 + tail.len()].map(|number| number.to_string());
-    assert!(Command::new("python3").args(["-c", READER]).arg(file.path()).args(expected).status().unwrap().success());
+    match Command::new("python3").args(["-c", READER]).arg(file.path()).args(expected).status() {
+        // This is the line of `cairn_harness::skip`. That crate depends on this one.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound && std::env::var_os("CAIRN_NO_SKIP").is_none() => {
+            std::io::stderr()
+                .write_all(b"SKIPPED zip: python3 is missing, so a large archive was not read back\n")
+                .unwrap();
+        }
+        status => assert!(status.expect("python3 starts").success()),
+    }
 }

@@ -25,7 +25,7 @@ use tokio::runtime::Runtime;
 
 /// The same allocator as the server, since messages allocate and free large buffers.
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: cairn_dev_deps::Allocator = cairn_dev_deps::Allocator;
 
 const DRIVE: DriveId = DriveId(1);
 const OWNER: NodeId = NodeId(2);

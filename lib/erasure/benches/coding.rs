@@ -18,7 +18,7 @@ use futures::executor::block_on;
 
 // Use the server's allocator. The system allocator unmaps large buffers and faults them in again each time.
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: cairn_dev_deps::Allocator = cairn_dev_deps::Allocator;
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;

@@ -19,7 +19,7 @@ use cairn_journal::{
 };
 
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: cairn_dev_deps::Allocator = cairn_dev_deps::Allocator;
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;

@@ -17,7 +17,7 @@ use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::{Operation, Outcome};
 
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: cairn_dev_deps::Allocator = cairn_dev_deps::Allocator;
 
 /// The default number of copies of the log and the runs.
 pub const COPIES: usize = 3;

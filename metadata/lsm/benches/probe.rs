@@ -19,7 +19,7 @@ use cairn_lsm::{CompactionPolicy, LsmOptions, LsmSizes, LsmStore, Row, RunSet, V
 
 /// Use the server's allocator, because the choice of allocator changes the results by a third.
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: cairn_dev_deps::Allocator = cairn_dev_deps::Allocator;
 
 /// A small PUT writes about six rows: version, extent, stripe, the stripe's live bytes and two ledgers.
 const ROWS_PER_INDEX: u64 = 6;

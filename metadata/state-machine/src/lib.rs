@@ -13,7 +13,7 @@
 //! - [`apply`](mod@apply): the implementation of the operations
 //! - `arithmetic`: sums that cannot panic
 //! - [`past`]: the version tables as they were at an earlier index
-//! - [`check`]: invariant checkers that load all rows; [`audit`]: incremental verification of the ledgers
+//! - [`audit`]: incremental verification of the ledgers
 //!
 //! Terms:
 //! - An **effect** is a row that an entry wrote or deleted. An **outcome** is the result of one operation.
@@ -29,8 +29,6 @@ pub mod apply;
 mod arithmetic;
 pub mod audit;
 pub mod batch;
-#[allow(clippy::arithmetic_side_effects, reason = "only tests call the checkers, and an overflow should fail them")]
-pub mod check;
 mod cursor;
 pub mod key;
 pub mod operation;

@@ -69,7 +69,7 @@ fn run(voters: usize, founder_ahead: i64, body: impl AsyncFnOnce(&mut Site<'_>))
         site.one(Operation::History(bucket, HistoryChange::Configure { from: None, to, administrator: true })).await;
         wait(SECOND).await;
         body(&mut site).await;
-        let violations = cairn_state_machine::check::check(&site.client.read().await.unwrap()).unwrap();
+        let violations = cairn_invariants::check(&site.client.read().await.unwrap()).unwrap();
         assert!(violations.is_empty(), "{violations:?}");
     });
 }

@@ -317,7 +317,7 @@ impl TestCluster {
 
     /// Checks all row invariants.
     pub fn audit(&self) {
-        let findings = cairn_state_machine::check::check(&self.client.read_stale()).unwrap();
+        let findings = cairn_invariants::check(&self.client.read_stale()).unwrap();
         assert!(findings.is_empty(), "{findings:#?}");
     }
 }

@@ -254,10 +254,10 @@ pub fn operations(input: &[u8]) -> bool {
         for (index, batch) in following.iter().take(4) {
             rows.apply(apply(&rows, *index, batch).unwrap().effects);
         }
-        let violations = cairn_state_machine::check::check(&rows).unwrap();
+        let violations = cairn_invariants::check(&rows).unwrap();
         assert!(violations.is_empty(), "{}", violations[0]);
         let entries: Vec<_> = [(*index, batch)].into_iter().chain(following.iter().take(4).cloned()).collect();
-        cairn_state_machine::check::assert_safe_near_limits(&STATES[usize::from(step)], &entries).unwrap();
+        cairn_invariants::assert_safe_near_limits(&STATES[usize::from(step)], &entries).unwrap();
     }
     true
 }

@@ -61,7 +61,7 @@ async fn probe(session: &mut Session<'_>, may_wait: bool) -> bool {
         is_usable &= response.is_some_and(|response| response.status == 200 || request.starts_with(b"@raw"));
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let violations = cairn_state_machine::check::check(&session.server.node.metadata().local_rows()).unwrap();
+    let violations = cairn_invariants::check(&session.server.node.metadata().local_rows()).unwrap();
     assert!(violations.is_empty(), "{}", violations[0]);
     is_usable
 }

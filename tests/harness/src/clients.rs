@@ -13,20 +13,20 @@ pub struct Clients {
 const REQUIREMENTS: &str = include_str!("../../s3/requirements.txt");
 
 impl Clients {
-    /// Returns `None` and prints a notice if `CAIRN_NO_CLIENTS=1`. Panics if the installation fails.
+    /// Returns `None`, and reports the calling test as skipped, if `CAIRN_NO_CLIENTS=1` or the installation fails.
     pub fn get(target: &Path) -> Option<&'static Self> {
-        static CLIENTS: OnceLock<Option<Clients>> = OnceLock::new();
-        CLIENTS
-            .get_or_init(|| {
-                if std::env::var_os("CAIRN_NO_CLIENTS").is_some_and(|value| value == "1") {
-                    crate::skip("CAIRN_NO_CLIENTS=1 excludes the tests with aws-cli and boto3");
-                    return None;
-                }
-                Some(Self::install(&target.join("clients"), REQUIREMENTS).unwrap_or_else(|what| {
-                    panic!("real clients cannot be installed (CAIRN_NO_CLIENTS=1 skips them): {what}")
-                }))
+        static CLIENTS: OnceLock<Result<Clients, String>> = OnceLock::new();
+        let clients = CLIENTS.get_or_init(|| {
+            if std::env::var_os("CAIRN_NO_CLIENTS").is_some_and(|value| value == "1") {
+                return Err("CAIRN_NO_CLIENTS=1 excludes the tests with aws-cli and boto3".to_owned());
+            }
+            Self::install(&target.join("clients"), REQUIREMENTS).map_err(|cause| {
+                format!(
+                    "aws-cli and boto3 cannot be installed; that needs python3 with venv, and access to PyPI ({cause})"
+                )
             })
-            .as_ref()
+        });
+        clients.as_ref().inspect_err(|reason| crate::skip(reason)).ok()
     }
 
     /// Creates a virtual environment in `dir`, unless it already has these requirements.
@@ -54,6 +54,11 @@ impl Clients {
         Command::new(self.bin.join("python"))
     }
 
+    /// The directory with the commands `aws` and `python`.
+    pub fn bin(&self) -> &Path {
+        &self.bin
+    }
+
     pub fn aws(&self) -> Command {
         let mut command = self.python();
         command.arg(self.bin.join("aws"));
@@ -62,11 +67,15 @@ impl Clients {
 }
 
 fn run(command: &mut Command) -> Result<(), String> {
-    let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
+    let output = command.output().map_err(|error| format!("cannot run {:?}: {error}", command.get_program()))?;
     if output.status.success() {
         return Ok(());
     }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    let last = stderr.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no reason given");
+    // Debian's Python reports a missing `venv` on standard output. It and pip may print further lines after the reason.
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let is_advice = |line: &&str| line.contains("apt install");
+    let is_reason = |line: &&str| !line.trim().is_empty() && !line.starts_with("[notice]");
+    let last = printed.lines().find(is_advice).or_else(|| printed.lines().rev().find(is_reason));
+    let last = last.unwrap_or("no reason given").trim();
     Err(format!("{:?} failed: {last}", command.get_program()))
 }

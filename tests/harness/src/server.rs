@@ -86,17 +86,14 @@ impl Launch {
         // Drain the pipe so that the server never blocks on it.
         std::thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
-                if let Some(at) = line.find("http://").or_else(|| line.find("https://")) {
-                    let endpoint = line[at..].split_whitespace().next().unwrap_or_default().to_owned();
-                    // The receiver may already be gone.
-                    drop(sender.send(endpoint));
-                }
+                // The receiver may already be gone.
+                drop(sender.send(line));
             }
         });
         let mut server = Server {
             child,
             endpoint: String::new(),
-            addresses: Mutex::new(receiver),
+            lines: Mutex::new(receiver),
             launch: self.clone(),
             started: Instant::now(),
             startup_time: Duration::ZERO,
@@ -154,8 +151,8 @@ fn wait_timeout(child: &mut Child, time_limit: Duration) -> Option<ExitStatus> {
 pub struct Server {
     child: Child,
     endpoint: String,
-    /// The URLs that the server prints, in order.
-    addresses: Mutex<mpsc::Receiver<String>>,
+    /// The lines that the server has printed, and that have not been read yet.
+    lines: Mutex<mpsc::Receiver<String>>,
     launch: Launch,
     started: Instant,
     startup_time: Duration,
@@ -167,7 +164,23 @@ impl Server {
     }
 
     fn next_address(&self, time_limit: Duration) -> Result<String, mpsc::RecvTimeoutError> {
-        self.addresses.lock().recv_timeout(time_limit)
+        let deadline = Instant::now() + time_limit;
+        loop {
+            let line = self.lines.lock().recv_timeout(deadline.saturating_duration_since(Instant::now()))?;
+            if let Some(at) = line.find("http://").or_else(|| line.find("https://")) {
+                return Ok(line[at..].split_whitespace().next().unwrap_or_default().to_owned());
+            }
+        }
+    }
+
+    /// What the server prints after its endpoint, up to the first line that contains `text`.
+    pub fn printed_until(&self, text: &str) -> String {
+        let mut printed = String::new();
+        while !printed.contains(text) {
+            printed += &self.lines.lock().recv_timeout(START_TIMEOUT).expect("the server prints more");
+            printed.push('\n');
+        }
+        printed
     }
 
     /// The metrics URL. Requires `--metrics`, and can be called only once.

@@ -7,5 +7,7 @@ pub fn skip(reason: &str) {
     assert!(std::env::var_os("CAIRN_NO_SKIP").is_none(), "cannot run this test: {reason}");
     let thread = std::thread::current();
     // `eprintln!` would be captured by the test runner, and discarded when the test passes.
-    writeln!(std::io::stderr(), "SKIPPED {}: {reason}", thread.name().unwrap_or("test")).expect("stderr is writable");
+    // One write keeps the line whole, although servers write to the same pipe. `cargo verify` reads it for its summary.
+    let line = format!("SKIPPED {}: {reason}\n", thread.name().unwrap_or("test"));
+    std::io::stderr().write_all(line.as_bytes()).expect("stderr is writable");
 }

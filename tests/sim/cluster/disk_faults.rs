@@ -246,7 +246,7 @@ impl World {
                         }
                     }
                     let view = running.log.read().await?;
-                    cairn_state_machine::check::check(&view)?;
+                    cairn_invariants::check(&view)?;
                     let chunks = chunks(&view)?;
                     for drive in running.drives.iter().filter_map(|drive| drive.upgrade()) {
                         for (_, name) in chunks.iter().filter(|(id, _)| *id == drive.drive()) {

@@ -124,7 +124,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
 
 pub(super) async fn audit(world: &World) {
     let view = world.machines[0].wait_until_running().await.log.read().await.unwrap();
-    assert_eq!(cairn_state_machine::check::check(&view).unwrap(), []);
+    assert_eq!(cairn_invariants::check(&view).unwrap(), []);
 }
 
 /// Configures and starts the machines. Returns the mix of faults to inject.

@@ -66,7 +66,7 @@ impl InvariantChecker {
             quarantine.rollback_before.0 <= self.recovered_at,
             "a crash or a partition was mistaken for a rollback"
         );
-        let found = cairn_state_machine::check::check(view)?;
+        let found = cairn_invariants::check(view)?;
         assert!(found.is_empty(), "at {:?}: {found:#?}", view.index());
         let index = view.index().0;
         if index <= self.index {

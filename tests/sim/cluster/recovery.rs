@@ -133,7 +133,7 @@ async fn strike_and_recover(world: &World, disaster: Disaster) {
     finish(chosen, !destroyed.is_empty()).await;
     sleep(Duration::from_secs(20)).await;
     mix.verify(&running.s3).await;
-    assert_eq!(cairn_state_machine::check::check(&running.log.read().await.unwrap()).unwrap(), []);
+    assert_eq!(cairn_invariants::check(&running.log.read().await.unwrap()).unwrap(), []);
 }
 
 /// Destroys the metadata of a majority or of all members, and recovers all of it from a random source. Returns the machine that

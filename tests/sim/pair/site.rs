@@ -189,7 +189,7 @@ impl Site {
     }
 
     pub fn audit(&self) {
-        assert_eq!(cairn_state_machine::check::check(&self.log().read_stale()).unwrap(), []);
+        assert_eq!(cairn_invariants::check(&self.log().read_stale()).unwrap(), []);
     }
 }
 

@@ -79,7 +79,7 @@ pub fn has_enough_descriptors() -> bool {
     if maximum.is_some_and(|maximum| maximum < DESCRIPTORS) {
         let reason = format!("a siege test needs a hard limit of at least {DESCRIPTORS} open files (ulimit -Hn)");
         assert!(std::env::var_os("CAIRN_NO_SKIP").is_none(), "{reason}");
-        std::io::Write::write_all(&mut std::io::stderr(), format!("SKIPPED: {reason}\n").as_bytes()).unwrap();
+        std::io::Write::write_all(&mut std::io::stderr(), format!("SKIPPED flood: {reason}\n").as_bytes()).unwrap();
         return false;
     }
     true

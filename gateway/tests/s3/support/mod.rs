@@ -164,7 +164,7 @@ impl Server {
 
     #[track_caller]
     pub fn check_invariants(&self) {
-        let violations = cairn_state_machine::check::check(&self.metadata.read_stale()).unwrap();
+        let violations = cairn_invariants::check(&self.metadata.read_stale()).unwrap();
         assert!(violations.is_empty(), "{violations:#?}");
     }
 

@@ -20,7 +20,7 @@ use cairn_lsm::{CompactionPolicy, LsmOptions, LsmSizes, LsmStore, Row, RunSet};
 use counting::{Counters, Counting};
 
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: cairn_dev_deps::Allocator = cairn_dev_deps::Allocator;
 
 const ROWS_PER_ENTRY: usize = 32;
 const PAGES: u64 = 200;

@@ -150,7 +150,7 @@ pub struct ReplicaUpload {
 }
 
 impl ReplicaUpload {
-    pub(crate) fn are_bounded(uploads: &[Self]) -> bool {
+    pub fn are_bounded(uploads: &[Self]) -> bool {
         uploads.len() <= UPLOADS_MAX && uploads.iter().all(|upload| upload.id.len() <= UPLOAD_ID_BYTES_MAX)
     }
 }

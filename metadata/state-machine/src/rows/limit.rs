@@ -82,7 +82,7 @@ pub struct HistoryPayers {
 }
 
 impl HistoryPayers {
-    pub(crate) fn ids(payers: Option<Self>) -> impl Iterator<Item = EntityId> {
+    pub fn ids(payers: Option<Self>) -> impl Iterator<Item = EntityId> {
         payers.into_iter().flat_map(|payers| [payers.account, payers.user]).flatten()
     }
 

@@ -37,9 +37,9 @@ use cairn_core::{
     BucketId, BucketName, ClusterId, DriveId, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, SessionId, StripeId,
     StripeShape, VersionId, WallTime, WriteId,
 };
+use cairn_invariants::{assert_safe_near_limits, check};
 use cairn_state_machine::apply::{Applied, ApplyError, apply, measure_first_operation};
 use cairn_state_machine::batch::{Batch, Proposal, RequestId, STATE_MACHINE_VERSION};
-use cairn_state_machine::check::{assert_safe_near_limits, check};
 use cairn_state_machine::operation::{
     CompletedPart, NewContent, NewDrive, NewExtent, NewPlace, Operation, VersionChoice,
 };
@@ -253,7 +253,7 @@ impl Harness {
     }
 }
 
-pub(super) fn lines(violations: &[cairn_state_machine::check::Violation]) -> String {
+pub(super) fn lines(violations: &[cairn_invariants::Violation]) -> String {
     violations.iter().map(|violation| format!("{violation}\n")).collect()
 }
 

@@ -6,8 +6,8 @@ use cairn_core::{
     BucketId, BucketName, ChunkName, DriveId, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, SessionId, StripeId,
     StripeShape, VersionId, WallTime, WriteId,
 };
+use cairn_invariants::{CHECKERS, check};
 use cairn_state_machine::MapRows;
-use cairn_state_machine::check::{CHECKERS, check};
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Versioning};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};

@@ -1,7 +1,7 @@
 //! Encoding tests for rows and operations. The files in `golden/` record the on-disk format, so a mismatch means that
 //! data from an earlier release would be unreadable.
 //!
-//! After adding a row or an operation, regenerate them with `CAIRN_GOLDEN=write cargo verify -p cairn-state-machine
+//! After adding a row or an operation, regenerate them with `CAIRN_GOLDEN=write cargo verify -p cairn-state-machine-tests
 //! golden`.
 
 mod administration;
@@ -646,7 +646,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn compare_with_golden(file: &str, now: &str) {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(file);
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../golden").join(file);
     if std::env::var_os("CAIRN_GOLDEN").is_some_and(|value| value == "write") {
         std::fs::write(&path, now).unwrap();
     }

@@ -32,7 +32,7 @@ use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::rows::topology::VoterRow;
 use cairn_state_machine::{
     Batch, Conditions, MapRows, Operation, Outcome, Proposal, Rejection, RequestId, Row, STATE_MACHINE_VERSION, Table,
-    apply, check, due_until,
+    apply, due_until,
 };
 
 use crate::apply::{GATEWAY, Harness, LENGTH, REPAIR, delete, key, put_in, put_with, rejection, shape};
@@ -572,7 +572,7 @@ impl Model {
                 if state.on_drives != state.referenced_at(state.index()) || !state.garbage().is_empty() {
                     return Err((Violation::Leak, trace(&parents, id)));
                 }
-                assert_eq!(check::check(state.rows()).unwrap(), [], "after {:?}", trace(&parents, id));
+                assert_eq!(cairn_invariants::check(state.rows()).unwrap(), [], "after {:?}", trace(&parents, id));
             }
         }
         println!("{self:?}: {} states", ids.len());

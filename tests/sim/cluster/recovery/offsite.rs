@@ -235,7 +235,7 @@ impl Site<'_> {
                 }
             }
             self.write(5).await;
-            assert_eq!(cairn_state_machine::check::check(&self.view().await).unwrap(), []);
+            assert_eq!(cairn_invariants::check(&self.view().await).unwrap(), []);
         }
     }
 
@@ -403,7 +403,7 @@ async fn restore_and_check(
         new.within(SERVE_TIMEOUT, "the restored node serves", new.wait_until_serving()).await;
         let running = machine.wait_until_running().await;
         check(&running, missing_bytes).await;
-        assert_eq!(cairn_state_machine::check::check(&running.log.read_stale()).unwrap(), []);
+        assert_eq!(cairn_invariants::check(&running.log.read_stale()).unwrap(), []);
         machine.cut_power();
         sleep(POLL_INTERVAL).await;
     };

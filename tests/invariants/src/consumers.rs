@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Loaded;
-use super::ledgers::compare;
-use crate::rows::config::BucketConfig;
-use crate::rows::consumer::{FAILURES_MAX, FailureRow, ReplicaUpload};
-use crate::rows::replica_marker::PENDING_TOKENS_MAX;
-use crate::rows::target::TargetKind;
+use crate::Loaded;
+use crate::ledgers::compare;
+use cairn_state_machine::rows::config::BucketConfig;
+use cairn_state_machine::rows::consumer::{FAILURES_MAX, FailureRow, ReplicaUpload};
+use cairn_state_machine::rows::replica_marker::PENDING_TOKENS_MAX;
+use cairn_state_machine::rows::target::TargetKind;
 
 /// Each target counts its consumers and migrations, and each consumer its failures.
-pub(super) fn consumer_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn consumer_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut users: BTreeMap<_, _> = rows.targets.keys().map(|name| (name, 0)).collect();
     let migrations = rows.migrations.values().filter(|it| !it.state.has_ended()).map(|it| &it.settings.target);
     for name in rows.consumers.keys().map(|(_, name)| name).chain(migrations) {
@@ -29,7 +29,7 @@ pub(super) fn consumer_ledgers_balance(rows: &Loaded, violations: &mut Vec<Strin
 }
 
 /// A bucket has an open consumer for exactly the targets that its rules name, and each is of the right kind.
-pub(super) fn consumers_match_configurations(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn consumers_match_configurations(rows: &Loaded, violations: &mut Vec<String>) {
     let mut named = BTreeSet::new();
     for ((bucket, _), row) in &rows.bucket_configs {
         match &row.config {
@@ -65,7 +65,7 @@ pub(super) fn consumers_match_configurations(rows: &Loaded, violations: &mut Vec
 
 /// Each bucket's history row has the lowest cursor of its consumers, which decides whether changes are recorded and which are
 /// trimmed.
-pub(super) fn consumers_hold_their_changes(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn consumers_hold_their_changes(rows: &Loaded, violations: &mut Vec<String>) {
     let mut lowest = BTreeMap::new();
     for ((bucket, _), row) in &rows.consumers {
         let cursor = lowest.entry(*bucket).or_insert(Some(row.cursor));

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::{StripeId, WriteId};
 
-use super::Loaded;
-use crate::rows::extent::ExtentPlace;
-use crate::rows::pack::{ExtentCopy, PackRow, PackTotals};
+use crate::Loaded;
+use cairn_state_machine::rows::extent::ExtentPlace;
+use cairn_state_machine::rows::pack::{ExtentCopy, PackRow, PackTotals};
 
-pub(super) fn packs_balance(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn packs_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut used = BTreeMap::<WriteId, (u64, u64)>::new();
     let mut copied = BTreeMap::<StripeId, u32>::new();
     for (extent, position) in rows.extents.values().filter_map(|extent| Some((extent, extent.packed()?))) {
@@ -44,7 +44,7 @@ pub(super) fn packs_balance(rows: &Loaded, violations: &mut Vec<String>) {
     }
 }
 
-pub(super) fn copy_queue_balances(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn copy_queue_balances(rows: &Loaded, violations: &mut Vec<String>) {
     let ledger = &rows.copy_ledger;
     let mut unmatched: BTreeSet<_> = rows.copy_queue.keys().collect();
     let (mut queued, mut kept, mut pending) = (0, 0, 0);

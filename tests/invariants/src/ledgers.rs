@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 
 use cairn_core::{BucketId, DriveId};
 
-use super::Loaded;
-use crate::arithmetic::Arithmetic;
-use crate::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
-use crate::rows::extent::{CompressionLedgerRow, ExtentPlace};
-use crate::rows::identity::EntityId;
-use crate::rows::inline::InlineLedgerRow;
-use crate::rows::profile::ProfileLedgerRow;
-use crate::rows::topology::DriveLedgerRow;
+use crate::Loaded;
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
+use cairn_state_machine::rows::extent::{CompressionLedgerRow, ExtentPlace};
+use cairn_state_machine::rows::identity::EntityId;
+use cairn_state_machine::rows::inline::InlineLedgerRow;
+use cairn_state_machine::rows::profile::ProfileLedgerRow;
+use cairn_state_machine::rows::topology::DriveLedgerRow;
 
 /// Each bucket's ledger counts its objects, versions and bytes.
-pub(super) fn bucket_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn bucket_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut counted: BTreeMap<BucketId, BucketLedgerRow> =
         rows.buckets.keys().map(|id| (*id, BucketLedgerRow::default())).collect();
     for ((bucket, _), row) in &rows.newest {
@@ -29,7 +28,7 @@ pub(super) fn bucket_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>
 }
 
 /// Each owner counts its buckets, also the deleted ones that still have history.
-pub(super) fn owner_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn owner_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut counted: BTreeMap<&String, u64> = BTreeMap::new();
     for bucket in rows.buckets.values().chain(rows.deleted_buckets.values().map(|deleted| &deleted.row)) {
         *counted.entry(&bucket.owner).or_default() += 1;
@@ -39,7 +38,7 @@ pub(super) fn owner_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>)
 }
 
 /// Each account counts what its buckets hold, and each user what it wrote.
-pub(super) fn usage_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn usage_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut counted: BTreeMap<EntityId, Usage> = BTreeMap::new();
     let mut count = |bucket: BucketId, writer: Option<EntityId>, bytes: u64| {
         for payer in rows.buckets.get(&bucket).and_then(BucketRow::charged_account).into_iter().chain(writer) {
@@ -61,7 +60,7 @@ pub(super) fn usage_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>)
 }
 
 /// Each drive's ledger counts the chunks that stripes have on it, and its garbage.
-pub(super) fn drive_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn drive_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let abandoned = |id| rows.drive_ledgers.get(id)?.abandoned;
     let mut counted: BTreeMap<DriveId, DriveLedgerRow> = rows
         .drives
@@ -84,7 +83,7 @@ pub(super) fn drive_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>)
 }
 
 /// A profile's ledger, if it has one, counts its stripes and the size of their chunks.
-pub(super) fn profile_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn profile_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let count = |id| {
         let stripes = rows.stripes.values().filter(|stripe| stripe.profile() == id);
         let bytes = stripes.clone().map(|stripe| stripe.positions.len() as u64 * u64::from(stripe.shape.chunk_bytes));
@@ -94,7 +93,7 @@ pub(super) fn profile_ledgers_balance(rows: &Loaded, violations: &mut Vec<String
 }
 
 /// The index and the totals of inline extents match the extent rows.
-pub(super) fn inline_ledger_balances(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn inline_ledger_balances(rows: &Loaded, violations: &mut Vec<String>) {
     let mut counted = InlineLedgerRow::default();
     for (id, extent) in &rows.extents {
         let inline = matches!(extent.place, ExtentPlace::Inline { .. });
@@ -116,14 +115,16 @@ pub(super) fn inline_ledger_balances(rows: &Loaded, violations: &mut Vec<String>
 }
 
 /// The frames of each compressed extent match its lengths, and the ledger has their totals.
-pub(super) fn compression_ledger_balances(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn compression_ledger_balances(rows: &Loaded, violations: &mut Vec<String>) {
     let mut counted = None::<CompressionLedgerRow>;
     for (id, extent) in &rows.extents {
         if extent.frames.as_ref().is_some_and(|frames| !frames.is_valid_for(extent.length)) {
             violations.push(format!("the frames of {id:?} do not match its lengths"));
         }
-        if let Some(compressed) = CompressionLedgerRow::of(extent) {
-            counted.get_or_insert_default().accumulate(compressed);
+        if let Some(frames) = &extent.frames {
+            let counted = counted.get_or_insert_default();
+            counted.logical_bytes += u64::from(frames.logical_length);
+            counted.stored_bytes += u64::from(extent.length);
         }
     }
     let recorded = rows.compression_ledger;
@@ -132,7 +133,7 @@ pub(super) fn compression_ledger_balances(rows: &Loaded, violations: &mut Vec<St
     }
 }
 
-pub(super) fn compare<K: Ord + core::fmt::Debug, L: PartialEq + core::fmt::Debug>(
+pub(crate) fn compare<K: Ord + core::fmt::Debug, L: PartialEq + core::fmt::Debug>(
     counted: &BTreeMap<K, L>,
     recorded: &BTreeMap<K, L>,
     violations: &mut Vec<String>,

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::{BucketId, LogIndex};
 
-use super::Loaded;
-use super::ledgers::compare;
-use crate::rows::history::{PastId, SnapshotRow, is_pin, pin_name};
-use crate::rows::job::{JobKind, JobState};
-use crate::rows::limit::{HistoryPayers, HistoryUsageRow};
+use crate::Loaded;
+use crate::ledgers::compare;
+use cairn_state_machine::rows::history::{PastId, SnapshotRow, is_pin, pin_name};
+use cairn_state_machine::rows::job::{JobKind, JobState};
+use cairn_state_machine::rows::limit::{HistoryPayers, HistoryUsageRow};
 
 /// Each bucket's history counts the bytes of its past and change rows, its snapshots and its pins.
-pub(super) fn history_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn history_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut counted: BTreeMap<BucketId, [u64; 4]> = rows.histories.keys().map(|id| (*id, [0; 4])).collect();
     for ((bucket, key, _), past) in &rows.past {
         counted.entry(*bucket).or_default()[0] += past.bytes(key);
@@ -27,7 +27,7 @@ pub(super) fn history_ledgers_balance(rows: &Loaded, violations: &mut Vec<String
 }
 
 /// The history usage of each account and user equals the size of the rows that are charged to it.
-pub(super) fn history_usage_balances(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn history_usage_balances(rows: &Loaded, violations: &mut Vec<String>) {
     let past = rows.past.iter().map(|((_, key, _), past)| (past.payers, past.bytes(key)));
     let changes = rows.changes.values().map(|change| (change.payers, change.bytes()));
     let snapshots = rows.snapshots.values().map(|snapshot| (snapshot.payers, SnapshotRow::BYTES));
@@ -43,7 +43,7 @@ pub(super) fn history_usage_balances(rows: &Loaded, violations: &mut Vec<String>
 
 /// Each history row belongs to an existing or a deleted bucket. The exception is history that is switched off, whose row remains
 /// until its past rows, change rows and consumers are removed.
-pub(super) fn history_has_a_bucket(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn history_has_a_bucket(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, history) in &rows.histories {
         let (bucket, is_deleted) = (rows.buckets.get(id), rows.deleted_buckets.contains_key(id));
         let is_owned = match bucket {
@@ -64,7 +64,7 @@ pub(super) fn history_has_a_bucket(rows: &Loaded, violations: &mut Vec<String>) 
 
 /// A bucket that is tracked for a paired site has history. During a round, clients see the bucket as it was when the round began,
 /// so that index must not have expired.
-pub(super) fn rounds_keep_their_index(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn rounds_keep_their_index(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         let tracked = rows.histories.get(id).and_then(|history| Some((history, history.tracking?)));
         let is_valid = tracked.map_or(bucket.round.is_none(), |(history, tracking)| {
@@ -78,7 +78,7 @@ pub(super) fn rounds_keep_their_index(rows: &Loaded, violations: &mut Vec<String
     }
 }
 
-pub(super) fn snapshots_have_one_name(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn snapshots_have_one_name(rows: &Loaded, violations: &mut Vec<String>) {
     let snapshots: BTreeSet<_> = rows.snapshots.keys().filter(|(_, _, name)| !is_pin(name)).cloned().collect();
     let names = rows.snapshot_names.iter().map(|((bucket, name), row)| (*bucket, row.index, name.clone())).collect();
     violations.extend(snapshots.symmetric_difference(&names).map(|it| format!("{it:?} has only one of its two rows")));
@@ -86,7 +86,7 @@ pub(super) fn snapshots_have_one_name(rows: &Loaded, violations: &mut Vec<String
 
 /// The pinned indexes are exactly those that the running rewinds and forks need. A bucket is `filling` exactly while its fork
 /// runs.
-pub(super) fn jobs_hold_their_pins(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn jobs_hold_their_pins(rows: &Loaded, violations: &mut Vec<String>) {
     let (mut needed, mut forks) = (BTreeSet::new(), BTreeSet::new());
     for (id, job) in &rows.jobs {
         if !rows.buckets.contains_key(id) {
@@ -106,7 +106,7 @@ pub(super) fn jobs_hold_their_pins(rows: &Loaded, violations: &mut Vec<String>) 
 }
 
 /// The past and live rows that share a key in a version table are valid during intervals that do not overlap.
-pub(super) fn past_rows_do_not_overlap(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn past_rows_do_not_overlap(rows: &Loaded, violations: &mut Vec<String>) {
     let mut previous = None;
     // Past rows with the same key are adjacent and in time order, so each is compared only with the previous row.
     for ((bucket, key, PastId { older, since }), past) in &rows.past {
@@ -128,7 +128,7 @@ pub(super) fn past_rows_do_not_overlap(rows: &Loaded, violations: &mut Vec<Strin
 }
 
 /// No past row is leaked: its change has yet to expire, a snapshot keeps it, or a sweep will visit it.
-pub(super) fn past_rows_will_expire(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn past_rows_will_expire(rows: &Loaded, violations: &mut Vec<String>) {
     for ((bucket, key, id), past) in &rows.past {
         let Some(history) = rows.histories.get(bucket) else { continue };
         let change = rows.changes.get(&(*bucket, past.until)).filter(|_| past.until > history.expired);
@@ -143,7 +143,7 @@ pub(super) fn past_rows_will_expire(rows: &Loaded, violations: &mut Vec<String>)
 }
 
 /// Change rows are removed from the oldest on, only after they have expired, and their corrected dates never decrease.
-pub(super) fn changes_are_ordered(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn changes_are_ordered(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, history) in &rows.histories {
         let changes: Vec<_> = rows.changes.iter().filter(|((bucket, _), _)| bucket == id).collect();
         let is_valid = history.trimmed <= history.expired

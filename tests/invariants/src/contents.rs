@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MANIFEST_PAGE_RANGES_MAX, VERSION_RANGES_MAX};
 use cairn_core::{ExtentId, StripeId};
 
-use super::Loaded;
-use crate::rows::extent::ExtentPlace;
-use crate::rows::manifest::{ManifestId, ManifestPart, ManifestRow, ManifestState};
-use crate::rows::object::{Content, ExtentRange};
+use crate::Loaded;
+use cairn_state_machine::rows::extent::ExtentPlace;
+use cairn_state_machine::rows::manifest::{ManifestId, ManifestPart, ManifestRow, ManifestState};
+use cairn_state_machine::rows::object::{Content, ExtentRange};
 
 fn ranges(rows: &Loaded) -> impl Iterator<Item = &ExtentRange> {
     let direct = rows.contents().filter_map(|content| match content {
@@ -19,7 +19,7 @@ fn ranges(rows: &Loaded) -> impl Iterator<Item = &ExtentRange> {
 }
 
 /// Each range is within an existing extent, and a version's content matches its size.
-pub(super) fn ranges_are_within_extents(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn ranges_are_within_extents(rows: &Loaded, violations: &mut Vec<String>) {
     for range in ranges(rows) {
         match rows.extents.get(&range.extent) {
             None => violations.push(format!("{:?} is referenced but does not exist", range.extent)),
@@ -46,7 +46,7 @@ pub(super) fn ranges_are_within_extents(rows: &Loaded, violations: &mut Vec<Stri
 }
 
 /// Each extent is within an existing stripe, or is inline with a matching hash.
-pub(super) fn extents_are_within_stripes(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn extents_are_within_stripes(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, extent) in &rows.extents {
         let valid = match &extent.place {
             ExtentPlace::Inline { bytes, hash } => {
@@ -65,7 +65,7 @@ pub(super) fn extents_are_within_stripes(rows: &Loaded, violations: &mut Vec<Str
 }
 
 /// The reference counts of extents and manifests are correct.
-pub(super) fn references_balance(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn references_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut extents: BTreeMap<ExtentId, u32> = BTreeMap::new();
     let kept = rows.copy_queue.iter().filter(|(_, row)| row.is_kept).map(|((_, extent), _)| *extent);
     for extent in ranges(rows).map(|range| range.extent).chain(kept) {
@@ -97,7 +97,7 @@ pub(super) fn references_balance(rows: &Loaded, violations: &mut Vec<String>) {
 }
 
 /// Each stripe has correct live counters and at least one live extent.
-pub(super) fn stripe_live_counts_balance(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn stripe_live_counts_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut counted: BTreeMap<StripeId, (u32, u64)> = BTreeMap::new();
     for extent in rows.extents.values() {
         if let ExtentPlace::Stripe { stripe, .. } = extent.place {
@@ -140,7 +140,7 @@ impl Page {
 }
 
 /// A manifest's pages are contiguous, and each page has a manifest. A retiring manifest lacks only leading pages.
-pub(super) fn manifests_are_complete(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn manifests_are_complete(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, manifest) in &rows.manifests {
         let retirement = rows.retirements.get(id);
         if (manifest.state == ManifestState::Retiring) != retirement.is_some() {

@@ -1,10 +1,10 @@
 //! Checks the rows of migrations (invariant 3).
 
-use super::Loaded;
-use crate::rows::migration::{MigrationPeriod, MigrationState};
+use crate::Loaded;
+use cairn_state_machine::rows::migration::{MigrationPeriod, MigrationState};
 
 /// `BucketRow::migration` is set exactly while the migration is open, and per-key rows exist only until it has ended.
-pub(super) fn migrations_mark_their_buckets(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn migrations_mark_their_buckets(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         let open = rows.migrations.get(id).filter(|migration| migration.state.is_open());
         if bucket.migration != open.map(|migration| migration.id) {

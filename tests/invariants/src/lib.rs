@@ -19,7 +19,7 @@ mod versions;
 
 use core::fmt;
 
-use crate::source::{RowError, RowSource};
+use cairn_state_machine::{RowError, RowSource};
 
 pub use extremes::assert_safe_near_limits;
 pub use loaded::Loaded;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::Loaded;
-use super::ledgers::compare;
-use crate::rows::identity::{EntityId, EntityKind, EntityNameRow, Link, LinkRow, LinkSource};
+use crate::Loaded;
+use crate::ledgers::compare;
+use cairn_state_machine::rows::identity::{EntityId, EntityKind, EntityNameRow, Link, LinkRow, LinkSource};
 
 /// The names, links and counts are exactly those that follow from the entities and the access keys.
-pub(super) fn identity_indexes_match(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn identity_indexes_match(rows: &Loaded, violations: &mut Vec<String>) {
     let (mut names, mut links, mut counts) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::<_, [u64; 6]>::new());
     for (id, row) in &rows.entities {
         let entity = &row.entity;
@@ -41,7 +41,7 @@ pub(super) fn identity_indexes_match(rows: &Loaded, violations: &mut Vec<String>
 }
 
 /// Every group, attached policy and key owner exists, and a root key is enabled.
-pub(super) fn identity_references_exist(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn identity_references_exist(rows: &Loaded, violations: &mut Vec<String>) {
     let describe = |id| rows.entities.get(&id).map(|row| (row.entity.account, row.entity.kind()));
     for (id, row) in &rows.entities {
         for (target, kind) in row.entity.references() {

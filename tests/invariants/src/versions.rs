@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::{BucketId, ObjectKey};
 
-use super::Loaded;
-use crate::rows::bucket::Versioning;
-use crate::rows::foreign_id::ForeignIdRow;
-use crate::rows::object::ObjectRow;
+use crate::Loaded;
+use cairn_state_machine::rows::bucket::Versioning;
+use cairn_state_machine::rows::foreign_id::ForeignIdRow;
+use cairn_state_machine::rows::object::ObjectRow;
 
-pub(super) fn buckets_have_one_name(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn buckets_have_one_name(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         if rows.names.get(&bucket.name).is_none_or(|name| name.id != *id) {
             violations.push(format!("{id:?} is named {}, but that name does not map to it", bucket.name));
@@ -31,7 +31,7 @@ pub(super) fn buckets_have_one_name(rows: &Loaded, violations: &mut Vec<String>)
 }
 
 /// Each older version precedes an existing newest version in an existing bucket.
-pub(super) fn newest_is_newest(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn newest_is_newest(rows: &Loaded, violations: &mut Vec<String>) {
     for (bucket, key) in rows.newest.keys() {
         if !rows.buckets.contains_key(bucket) {
             violations.push(format!("{key:?} is in nonexistent {bucket:?}"));
@@ -53,7 +53,7 @@ pub(super) fn newest_is_newest(rows: &Loaded, violations: &mut Vec<String>) {
 }
 
 /// A key has at most one null version. If that is an older version, `older_null` in the newest row names it.
-pub(super) fn one_null_version_per_key(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn one_null_version_per_key(rows: &Loaded, violations: &mut Vec<String>) {
     let mut older_nulls = BTreeMap::new();
     for ((bucket, key, version), older) in &rows.older {
         if older.0.older_null.is_some() {
@@ -76,7 +76,7 @@ pub(super) fn one_null_version_per_key(rows: &Loaded, violations: &mut Vec<Strin
 }
 
 /// A bucket with Object Lock is versioned, and only such a bucket has locked versions.
-pub(super) fn locks_require_versioning(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn locks_require_versioning(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         if bucket.lock.is_some() && bucket.versioning != Versioning::Enabled {
             violations.push(format!("{id:?} has Object Lock, but versioning is {:?}", bucket.versioning));
@@ -91,7 +91,7 @@ pub(super) fn locks_require_versioning(rows: &Loaded, violations: &mut Vec<Strin
 }
 
 /// No two versions of a key have the same id. Only a bucket with an id prefix has foreign ids, and no null version has one.
-pub(super) fn version_ids_are_unique(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn version_ids_are_unique(rows: &Loaded, violations: &mut Vec<String>) {
     let mut seen = BTreeSet::new();
     for (bucket, key, row) in live_versions(rows) {
         let has_prefix = rows.buckets.get(bucket).is_some_and(|bucket| bucket.id_prefix.is_some());
@@ -105,7 +105,7 @@ pub(super) fn version_ids_are_unique(rows: &Loaded, violations: &mut Vec<String>
 }
 
 /// The index of foreign ids has exactly the ids of the versions that exist or that history keeps.
-pub(super) fn foreign_ids_are_indexed(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn foreign_ids_are_indexed(rows: &Loaded, violations: &mut Vec<String>) {
     let removed = rows.past.iter().filter(|(_, past)| past.removed);
     let versions = live_versions(rows).chain(removed.map(|((bucket, key, _), past)| (bucket, key, &past.row)));
     let expected: BTreeSet<_> =

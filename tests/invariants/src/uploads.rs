@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::BucketId;
 use cairn_core::units::PARTS_MAX;
 
-use super::Loaded;
-use crate::rows::upload::{BucketUploadsRow, UploadId, UploadLedgerRow};
+use crate::Loaded;
+use cairn_state_machine::rows::upload::{BucketUploadsRow, UploadId, UploadLedgerRow};
 
 /// Each part belongs to an upload that is open or retiring, and no upload is both.
-pub(super) fn parts_have_an_upload(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn parts_have_an_upload(rows: &Loaded, violations: &mut Vec<String>) {
     let mut open = BTreeSet::new();
     for (bucket, key, upload) in rows.uploads.keys() {
         if !rows.buckets.contains_key(bucket) {
@@ -43,7 +43,7 @@ pub(super) fn parts_have_an_upload(rows: &Loaded, violations: &mut Vec<String>) 
 }
 
 /// The ledger of each upload must match its parts, and the upload ledger of each bucket must match its uploads.
-pub(super) fn upload_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn upload_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut uploads: BTreeMap<UploadId, UploadLedgerRow> =
         rows.uploads.keys().map(|(_, _, upload)| (*upload, UploadLedgerRow::default())).collect();
     for ((upload, _), part) in &rows.parts {
@@ -68,7 +68,7 @@ pub(super) fn upload_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>
 }
 
 /// Each configuration belongs to an existing bucket and is stored under its own kind.
-pub(super) fn configurations_have_a_bucket(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn configurations_have_a_bucket(rows: &Loaded, violations: &mut Vec<String>) {
     for ((bucket, kind), row) in &rows.bucket_configs {
         if !rows.buckets.contains_key(bucket) || row.config.kind() != *kind {
             violations.push(format!("misplaced {kind:?} configuration of {bucket:?}: {:?}", row.config));

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use cairn_core::ChunkName;
 
-use super::Loaded;
-use crate::rows::topology::DriveState;
+use crate::Loaded;
+use cairn_state_machine::rows::topology::DriveState;
 
 /// A stripe has as many positions as its geometry, on distinct drives that are known, and not removed unless they were abandoned.
-pub(super) fn stripes_are_placed(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn stripes_are_placed(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, stripe) in &rows.stripes {
         let drives: BTreeSet<_> = stripe.positions.iter().map(|placed| placed.drive).collect();
         if drives.len() != stripe.shape.geometry.positions() || drives.len() != stripe.positions.len() {
@@ -28,7 +28,7 @@ fn is_abandoned(rows: &Loaded, drive: cairn_core::DriveId) -> bool {
 }
 
 /// A drive is removed only when its ledger counts no chunk, or if it was abandoned.
-pub(super) fn removed_drives_hold_nothing(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn removed_drives_hold_nothing(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, drive) in &rows.drives {
         let chunks = rows.drive_ledgers.get(id).map(|ledger| ledger.chunks);
         if chunks.is_none() || drive.state == DriveState::Removed && chunks != Some(0) && !is_abandoned(rows, *id) {
@@ -38,7 +38,7 @@ pub(super) fn removed_drives_hold_nothing(rows: &Loaded, violations: &mut Vec<St
 }
 
 /// The index of drives by node has exactly the drives that are not removed.
-pub(super) fn drives_are_indexed_by_node(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn drives_are_indexed_by_node(rows: &Loaded, violations: &mut Vec<String>) {
     let present = rows.drives.iter().filter(|(_, drive)| drive.state != DriveState::Removed);
     let present: BTreeSet<_> = present.map(|(id, drive)| (drive.node, *id)).collect();
     let indexed: BTreeSet<_> = rows.node_drives.keys().copied().collect();
@@ -48,7 +48,7 @@ pub(super) fn drives_are_indexed_by_node(rows: &Loaded, violations: &mut Vec<Str
 }
 
 /// No chunk is both garbage and a position of a stripe.
-pub(super) fn garbage_is_unreferenced(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn garbage_is_unreferenced(rows: &Loaded, violations: &mut Vec<String>) {
     for (garbage, row) in &rows.garbage {
         let ChunkName { stripe, position, .. } = garbage.chunk;
         let named = rows.stripes.get(&stripe).and_then(|row| row.chunk(stripe, position));

@@ -1,11 +1,11 @@
 //! Checks session state and row sizes.
 
-use super::Loaded;
-use crate::rows::session::SESSION_SLOTS;
+use crate::Loaded;
+use cairn_state_machine::rows::session::SESSION_SLOTS;
 
 /// Checks that leases and deduplication slots belong to live sessions, that each slot's request number is within its session's
 /// window, and that no stripe has all its chunks from a spent write (one that became garbage).
-pub(super) fn session_state_is_consistent(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn session_state_is_consistent(rows: &Loaded, violations: &mut Vec<String>) {
     for lease in &rows.leases {
         if !rows.sessions.contains_key(&lease.holder) {
             violations.push(format!("a lease is held by {:?}, which has ended", lease.holder));
@@ -34,7 +34,7 @@ pub(super) fn session_state_is_consistent(rows: &Loaded, violations: &mut Vec<St
 }
 
 /// Each ended session's record has exactly one slot in a fixed-size ring buffer, which bounds the number of records.
-pub(super) fn ended_sessions_are_bounded(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn ended_sessions_are_bounded(rows: &Loaded, violations: &mut Vec<String>) {
     let mut in_slots: Vec<_> = rows.ended_session_slots.values().map(|slot| slot.session).collect();
     in_slots.sort_unstable();
     if !in_slots.iter().eq(rows.ended_sessions.keys()) {
@@ -43,6 +43,6 @@ pub(super) fn ended_sessions_are_bounded(rows: &Loaded, violations: &mut Vec<Str
 }
 
 /// No row is longer than what one operation may write.
-pub(super) fn rows_are_bounded(rows: &Loaded, violations: &mut Vec<String>) {
+pub(crate) fn rows_are_bounded(rows: &Loaded, violations: &mut Vec<String>) {
     violations.extend(rows.oversized.iter().map(|(key, bytes)| format!("row {key} has {bytes} bytes")));
 }

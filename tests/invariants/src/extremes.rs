@@ -4,25 +4,25 @@
 
 use cairn_core::{LogIndex, WallTime};
 
-use crate::apply::apply;
-use crate::batch::Batch;
-use crate::outcome::Outcome;
-use crate::row::{Row, Table};
-use crate::rows::bucket::{BucketLedgerRow, USAGE_BYTES_MAX, Usage};
-use crate::rows::cluster::ClusterRow;
-use crate::rows::consumer::ConsumerRow;
-use crate::rows::extent::{CompressionLedgerRow, ExtentRow};
-use crate::rows::history::HistoryRow;
-use crate::rows::inline::InlineLedgerRow;
-use crate::rows::job::JobRow;
-use crate::rows::limit::HistoryUsageRow;
-use crate::rows::manifest::{ManifestRow, ManifestState};
-use crate::rows::owner::OwnerRow;
-use crate::rows::profile::ProfileLedgerRow;
-use crate::rows::target::TargetRow;
-use crate::rows::topology::DriveLedgerRow;
-use crate::rows::upload::BucketUploadsRow;
-use crate::source::{MapRows, RowError};
+use cairn_state_machine::apply::apply;
+use cairn_state_machine::batch::Batch;
+use cairn_state_machine::outcome::Outcome;
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, USAGE_BYTES_MAX, Usage};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::consumer::ConsumerRow;
+use cairn_state_machine::rows::extent::{CompressionLedgerRow, ExtentRow};
+use cairn_state_machine::rows::history::HistoryRow;
+use cairn_state_machine::rows::inline::InlineLedgerRow;
+use cairn_state_machine::rows::job::JobRow;
+use cairn_state_machine::rows::limit::HistoryUsageRow;
+use cairn_state_machine::rows::manifest::{ManifestRow, ManifestState};
+use cairn_state_machine::rows::owner::OwnerRow;
+use cairn_state_machine::rows::profile::ProfileLedgerRow;
+use cairn_state_machine::rows::target::TargetRow;
+use cairn_state_machine::rows::topology::DriveLedgerRow;
+use cairn_state_machine::rows::upload::BucketUploadsRow;
+use cairn_state_machine::{MapRows, RowError};
 
 /// Panics if an entry panics, if a rejection has an effect, or if a ledger grows beyond [`USAGE_BYTES_MAX`]. The first entry
 /// determines which numbers are raised, and how close to the limit.
