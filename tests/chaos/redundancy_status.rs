@@ -227,8 +227,8 @@ async fn status_matches_drives_during_profile_change() {
     let server = start_with_objects(&Launch::dev(CAIRN, &home.path().join("data")), &mut generator).await;
     let s3 = server.s3();
     assert_eq!(server.cli(&["profile", "add", "NARROW", "2+2"]).1, 0);
-    // At this rate, batches of a few MiB are separated by pauses of a few seconds.
-    assert_eq!(server.cli(&["repair", "throttle", "--bytes-per-second", "4MiB"]).1, 0);
+    // The throttle admits the first batch at once. At this rate, the second cannot start before even a busy machine has paused repair.
+    assert_eq!(server.cli(&["repair", "throttle", "--bytes-per-second", "64KiB"]).1, 0);
     assert_eq!(server.cli(&["profile", "apply", BUCKET, "NARROW", "--yes"]).1, 0);
     let reencoded = async || {
         let stripes = stripes(&s3).await;
@@ -242,6 +242,8 @@ async fn status_matches_drives_during_profile_change() {
         before = reencoded().await;
         eprintln!("{before} of {OBJECTS} objects are re-encoded");
         steps += 1;
+        // At this rate, the remaining batches of a few MiB are separated by pauses of about a second.
+        assert_eq!(server.cli(&["repair", "throttle", "--bytes-per-second", "4MiB"]).1, 0);
     }
     assert!(steps > 1, "no intermediate state was checked");
     let (audit, code) = server.cli(&["audit", "--physical"]);
