@@ -26,6 +26,9 @@ impl<R: Row> AnyRow for R {
     }
 }
 
+/// Rows with their keys, in key order.
+pub(crate) type Page = Vec<(Bytes, Rc<dyn AnyRow>)>;
+
 /// Restores the type of a row that was cached in the table of `R`.
 pub(crate) fn typed<R: Row>(row: Rc<dyn AnyRow>) -> Rc<R> {
     let row: Rc<dyn Any> = row;
@@ -93,13 +96,7 @@ impl RowCache {
     }
 
     /// The first `limit` cached rows that exist under `prefix`, starting at `from`, in key order.
-    pub(crate) fn existing(
-        &self,
-        table: Table,
-        prefix: &[u8],
-        from: &[u8],
-        limit: usize,
-    ) -> Vec<(Bytes, Rc<dyn AnyRow>)> {
+    pub(crate) fn existing(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Page {
         self.tables[table as usize]
             .range::<[u8], _>((Bound::Included(from), Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(prefix))

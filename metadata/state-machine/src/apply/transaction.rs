@@ -15,7 +15,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::apply::row_cache::{AnyRow, RowCache, typed};
+use crate::apply::row_cache::{AnyRow, Page, RowCache, typed};
 use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::operation::{OPERATION_BYTES_MAX, OPERATION_ROWS_MAX};
 use crate::outcome::Rejection;
@@ -223,7 +223,7 @@ impl<'a> Transaction<'a> {
         prefix: &[u8],
         from: &[u8],
         limit: usize,
-    ) -> Result<Vec<(Bytes, Rc<dyn AnyRow>)>, Stop> {
+    ) -> Result<Page, Stop> {
         for (key, value) in self.scan_uncached(table, prefix, from, limit, Bytes::clone)? {
             let row = decode(&key, &value)?;
             self.count(1, value.len())?;
