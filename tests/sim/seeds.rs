@@ -42,7 +42,7 @@ struct Share {
 impl Share {
     fn from_environment() -> Self {
         let Ok(text) = std::env::var("CAIRN_SHARE") else { return Self { number: 1, of: 1 } };
-        let (number, of) = text.split_once('/').expect("CAIRN_SHARE is like 3/12");
+        let (number, of) = text.split_once('/').expect("CAIRN_SHARE is like 3/16");
         Self { number: number.parse().unwrap(), of: of.parse().unwrap() }
     }
 }

@@ -26,7 +26,7 @@ const SHORT_SELECTION: &[(&str, &str)] = &[
 ];
 
 /// The simulator's seeds are divided evenly among this many parts of the long suite.
-const SIMULATION_PARTS: usize = 12;
+const SIMULATION_PARTS: usize = 16;
 
 /// The chaos tests without a part of their own are divided among this many parts.
 const CHAOS_PARTS: usize = 3;
