@@ -229,6 +229,8 @@ async fn status_matches_drives_during_profile_change() {
     assert_eq!(server.cli(&["profile", "add", "NARROW", "2+2"]).1, 0);
     // The throttle admits the first batch at once. At this rate, the second cannot start before even a busy machine has paused repair.
     assert_eq!(server.cli(&["repair", "throttle", "--bytes-per-second", "64KiB"]).1, 0);
+    // The daemon reads its settings periodically and at each scan. Until then, it would work without a limit.
+    status_after_scan(&server, &s3).await;
     assert_eq!(server.cli(&["profile", "apply", BUCKET, "NARROW", "--yes"]).1, 0);
     let reencoded = async || {
         let stripes = stripes(&s3).await;
