@@ -1,6 +1,7 @@
 # The container image. Build it in the root of the repository; see docs/how-to/containers.md.
 #
 #   docker build -f deploy/Dockerfile -t cairn:0.3.0 .
+#   docker build -f deploy/Dockerfile --target shell -t cairn:0.3.0-shell .
 #
 # The checks in tests/deploy read this file and carry out every instruction after `cargo build`.
 # The release workflow replaces the stage `build` with a directory, so that the image has the program that it has tested.
@@ -11,7 +12,7 @@ COPY . .
 RUN cargo build --release --locked --ignore-rust-version --bin cairn
 RUN deploy/assemble-image target/release/cairn /image
 
-FROM scratch
+FROM scratch AS minimal
 COPY --from=build /image/root /
 COPY --from=build --chown=65532:65532 /image/data /data
 LABEL org.opencontainers.image.title=Cairn org.opencontainers.image.licenses=Apache-2.0
@@ -25,3 +26,10 @@ ENTRYPOINT ["cairn"]
 # The default command is in a variable, for CI services that can set nothing else.
 ENV CAIRN_COMMAND="server /data/drive"
 CMD ["--command-from-env"]
+
+# The same image with sh, bash, curl and the basic tools, for the scripts and health checks of existing Compose files.
+FROM minimal AS shell
+COPY --from=build /image/shell /
+
+# The last stage is the default target.
+FROM minimal

@@ -164,18 +164,24 @@ jobs:
       - run: deploy/artifact-digests verify artifacts
         env:
           NEEDS: ${{ toJSON(needs) }}
-      - name: Build the image and wait until it is healthy
+      - name: Build the images and wait until they are healthy
         run: |
           image=cairn:$(dpkg --print-architecture)
           mkdir tree image
           tar -C tree -xpf "artifacts/tree-$RUNNER_ARCH/tree.tar"
-          docker buildx build --file deploy/Dockerfile --build-context build=tree --provenance=false --load --tag "$image" \
-            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
-            --label "org.opencontainers.image.revision=$GITHUB_SHA" .
+          build() {
+            docker buildx build --file deploy/Dockerfile --build-context build=tree --provenance=false --load "$@" \
+              --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
+              --label "org.opencontainers.image.revision=$GITHUB_SHA" .
+          }
+          build --tag "$image"
+          build --tag "$image-shell" --target shell
           docker run --detach --name cairn --volume data:/data "$image"
-          trap 'docker logs cairn' ERR
+          docker run --detach --name shell --volume shell:/data "$image-shell"
+          trap 'docker logs cairn; docker logs shell' ERR
           timeout 120 sh -c 'until docker exec cairn cairn health; do sleep 1; done'
-          docker save --output image/image.tar "$image"
+          timeout 120 sh -c 'until docker exec shell sh -c "curl -f http://localhost:9000/health/ready"; do sleep 1; done'
+          docker save --output image/image.tar "$image" "$image-shell"
       - id: digests
         run: deploy/artifact-digests record "image-$RUNNER_ARCH" image
       - uses: actions/upload-artifact@v4
@@ -226,18 +232,25 @@ jobs:
           docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           for file in artifacts/image-{X64,ARM64}/image.tar; do docker load --input "$file"; done
-          for architecture in amd64 arm64; do
-            docker tag "cairn:$architecture" "$IMAGE:$version-$architecture"
-            docker push "$IMAGE:$version-$architecture"
+          for suffix in "" -shell; do
+            for architecture in amd64 arm64; do
+              docker tag "cairn:$architecture$suffix" "$IMAGE:$version$suffix-$architecture"
+              docker push "$IMAGE:$version$suffix-$architecture"
+            done
+            docker buildx imagetools create --tag "$IMAGE:$version$suffix" "$IMAGE:$version$suffix"-{amd64,arm64}
+            digest=$(docker buildx imagetools inspect "$IMAGE:$version$suffix" --format '{{json .Manifest}}' | jq -er .digest)
+            echo "digest$suffix=$digest" >>"$GITHUB_OUTPUT"
           done
-          docker buildx imagetools create --tag "$IMAGE:$version" "$IMAGE:$version"-{amd64,arm64}
-          digest=$(docker buildx imagetools inspect "$IMAGE:$version" --format '{{json .Manifest}}' | jq -er .digest)
-          echo "digest=$digest" >>"$GITHUB_OUTPUT"
           helm push "dist/cairn-$version.tgz" "oci://$IMAGE/charts"
       - uses: actions/attest-build-provenance@v3
         with:
           subject-name: ${{ env.IMAGE }}
           subject-digest: ${{ steps.push.outputs.digest }}
+          push-to-registry: true
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-name: ${{ env.IMAGE }}
+          subject-digest: ${{ steps.push.outputs.digest-shell }}
           push-to-registry: true
       - name: Create the release
         env:

@@ -96,24 +96,28 @@ def start_program(*command):
 class Image:
     """The result of deploy/Dockerfile, with the program $CAIRN in place of the output of `cargo build`."""
 
-    def __init__(self):
-        self.root, self.environment = Path("image").resolve(), {}
-        stage = Path("stage").resolve()
+    def __init__(self, target="minimal"):
+        self.root, self.environment = Path(f"image-{target}").resolve(), {}
+        stage = Path(f"stage-{target}").resolve()
         (stage / "src/target/release").mkdir(parents=True)
         (stage / "src/target/release/cairn").symlink_to(os.environ["CAIRN"])
         for name in ["deploy", "LICENSE"]:
             (stage / "src" / name).symlink_to(REPOSITORY / name)
         in_stage = lambda word: f"{stage}{word}" if word.startswith("/") else word
         steps = (REPOSITORY / "deploy/Dockerfile").read_text().split("\nRUN cargo build")[1].splitlines()[1:]
-        for step in [step for step in steps if step and not step.startswith("#")]:
+        assert steps[-1] == "FROM minimal", "the default target is the smaller image"
+        for step in [step for step in steps[:-1] if step and not step.startswith("#")]:
             match shlex.split(step):
                 case ["RUN", *command]:
                     run(*map(in_stage, command), cwd=stage / "src")
-                case ["FROM", "scratch"]:
+                case ["FROM", "scratch", "AS", "minimal"]:
                     self.root.mkdir(mode=0o755)
-                case ["COPY", "--from=build", *owner, source, target]:
-                    run("cp", "-aT", in_stage(source), f"{self.root}{target}")
-                    run("chown", "-R", owner[0].removeprefix("--chown=") if owner else "0:0", f"{self.root}{target}")
+                case ["FROM", "minimal", "AS", name]:
+                    if name != target:
+                        break
+                case ["COPY", "--from=build", *owner, source, path]:
+                    run("chown", "-hR", owner[0].removeprefix("--chown=") if owner else "0:0", in_stage(source))
+                    run("cp", "-aT", in_stage(source), f"{self.root}{path}")
                 case ["USER", user]:
                     self.user = user
                 case ["ENV", *variables]:
