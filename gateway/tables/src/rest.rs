@@ -152,7 +152,10 @@ impl Call<'_> {
             Operation::CreateNamespace => return self.create_namespace().await,
             Operation::LoadNamespace => {
                 let namespace = route.namespace()?;
-                let properties = catalog.namespace_properties(&namespace).await?;
+                let mut properties = catalog.namespace_properties(&namespace).await?;
+                // Trino creates a table atomically only if its namespace has a location. The catalog still chooses the directory.
+                let location = format!("s3://{}/{}", catalog.warehouse(), namespace.levels().join("/"));
+                properties.entry("location".to_owned()).or_insert(location);
                 return Ok(json!({ "namespace": namespace, "properties": properties }).into());
             }
             Operation::UpdateNamespace => return self.update_namespace().await,

@@ -75,3 +75,16 @@ fn vended<'a>(http: &'a HttpClient, table: &Value, method: &'a str, target: &str
         .map(|it| table["config"][it].as_str().unwrap());
     http.request(method, target).signer(Signer::new(key, secret)).header("x-amz-security-token", token)
 }
+
+/// Without a location, Trino creates a table before it runs the query that fills it.
+#[tokio::test]
+async fn namespace_reports_a_location_unless_a_client_has_set_one() {
+    let (_server, user) = start().await;
+    let location = async |name: &str| {
+        parse(get(&user, &format!("bucket/namespaces/{name}")).await)["properties"]["location"].clone()
+    };
+    assert_eq!(location("sales").await, "s3://bucket/sales");
+    let own = json!({"namespace": ["own"], "properties": {"location": "s3://bucket/elsewhere"}});
+    post(&user, "bucket/namespaces", &own).await.ok();
+    assert_eq!(location("own").await, "s3://bucket/elsewhere");
+}
