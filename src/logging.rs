@@ -19,8 +19,8 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 /// Three dependencies are silenced. s3s logs every rejected request as an error, and the gateway logs those itself. openraft
 /// warns about every call to an unreachable node, and the metadata crate logs the important events. chitchat reports process exit
-/// as a socket error.
-const DEFAULT_FILTER: &str = "warn,s3s=off,openraft=off,chitchat=off";
+/// as a socket error. The warnings of rustls are dropped, because any client can cause them before it is authenticated.
+const DEFAULT_FILTER: &str = "warn,s3s=off,openraft=off,chitchat=off,rustls=error";
 
 /// Wraps a formatter and appends the current request id. It also keeps the event for `cairn report`.
 struct WithRequestId<F> {
@@ -95,6 +95,13 @@ mod tests {
         fn flush(&mut self) -> std::io::Result<()> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn tls_clients_cannot_cause_warnings() {
+        let filter: Targets = DEFAULT_FILTER.parse().unwrap();
+        assert!(!filter.would_enable("rustls::msgs::handshake", &Level::WARN));
+        assert!(filter.would_enable("cairn_gateway", &Level::WARN));
     }
 
     #[tokio::test]
