@@ -52,6 +52,7 @@ mod topology;
 #[doc(hidden)]
 pub mod transaction;
 mod upload;
+mod website;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
@@ -311,6 +312,8 @@ fn execute(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &Op
         Operation::MoveDrive(moved) => topology::move_drive(rows, *moved),
         Operation::PauseJob(job, paused) => background::pause(rows, job, *paused),
         Operation::SetAlerts(row) => background::set_alerts(rows, context, row),
+        Operation::AddWebsiteHost(host, bucket) => website::add_host(rows, host, *bucket),
+        Operation::RemoveWebsiteHost(host) => website::remove_host(rows, host),
         Operation::SaveJobCursor(job, cursor) => background::save_cursor(rows, context, job, cursor),
         Operation::ControlRepair(command) => repair::apply_command(rows, context, *command),
         Operation::Profile(change) => profile::change(rows, context, change),

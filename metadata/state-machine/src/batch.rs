@@ -8,10 +8,13 @@ use crate::operation::Operation;
 use crate::row::{read_cbor, write_cbor};
 
 /// The newest state machine version that this release supports.
-pub const STATE_MACHINE_VERSION: u8 = 12;
-/// The oldest state machine version that this release can apply, which is the version of the previous release (ADR 0140).
+pub const STATE_MACHINE_VERSION: u8 = RELEASE_0_4_VERSION;
+/// The oldest state machine version that this release can apply (ADR 0140). A store of release 0.3.0 has it until its upgrade is
+/// finalized.
 pub const STATE_MACHINE_VERSION_MIN: u8 = RELEASE_0_2_VERSION;
-/// The state machine version that enables the features of release 0.3.0. Its behavior may change until that release is published.
+/// The state machine version that enables the features of release 0.4.0. Its behavior may change until that release is published.
+pub const RELEASE_0_4_VERSION: u8 = 13;
+/// The state machine version of release 0.3.0. It is frozen.
 pub const RELEASE_0_3_VERSION: u8 = 12;
 /// The state machine version of release 0.2.0. It is frozen: a change of behavior or format needs a new version.
 pub const RELEASE_0_2_VERSION: u8 = 11;

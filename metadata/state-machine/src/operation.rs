@@ -682,4 +682,10 @@ pub enum Operation {
     Standby(#[n(0)] Box<StandbyChange>),
     #[n(311)]
     Receive(#[n(0)] Fence, #[n(1)] Received),
+    /// Assigns a host name to the website of a bucket. Rejected with `Conflict` if another existing bucket has that name.
+    #[n(320)]
+    AddWebsiteHost(#[n(0)] String, #[n(1)] BucketId),
+    /// Removes a host name. Succeeds if no website has it.
+    #[n(321)]
+    RemoveWebsiteHost(#[n(0)] String),
 }

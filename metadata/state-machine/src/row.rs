@@ -44,6 +44,8 @@ pub enum Table {
     BucketConfig = 0x14,
     /// Usage counters of a bucket's incomplete multipart uploads.
     BucketUploads = 0x15,
+    /// The host names of websites.
+    WebsiteHost = 0x16,
     /// The newest version of each key.
     Object = 0x20,
     OlderVersion = 0x21,

@@ -3,6 +3,7 @@
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{identity, topology};
+use crate::batch::RELEASE_0_4_VERSION;
 use crate::operation::Operation;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::cluster::ClusterRow;
@@ -36,6 +37,7 @@ pub(crate) fn bootstrap(
         default_history: None,
         leader_zone: None,
         site: None,
+        upgraded_to_13: None,
     };
     rows.put(&(), row)?;
     rows.put(
@@ -67,7 +69,9 @@ pub(crate) fn upgrade(rows: &mut Transaction<'_>, context: &Context<'_>, to: u8)
     }
     let row = (*rows.require::<ClusterRow>(&())?).clone();
     if row.machine_version < to {
-        rows.put(&(), ClusterRow { machine_version: to, ..row })?;
+        let reaches_13 = row.machine_version < RELEASE_0_4_VERSION && to >= RELEASE_0_4_VERSION;
+        let upgraded_to_13 = if reaches_13 { Some(context.version()) } else { row.upgraded_to_13 };
+        rows.put(&(), ClusterRow { machine_version: to, upgraded_to_13, ..row })?;
     }
     Ok(Outcome::Done)
 }

@@ -52,6 +52,8 @@ impl Operation {
             }
             Self::Receive(_, received) => received.describe(),
             Self::SetAlerts(row) => plain("SetAlerts", format!("alerts={}", row.alerts.len())),
+            Self::AddWebsiteHost(host, bucket) => plain("AddWebsiteHost", format!("{host:?} bucket={bucket}")),
+            Self::RemoveWebsiteHost(host) => plain("RemoveWebsiteHost", format!("{host:?}")),
             Self::SaveJobCursor(job, cursor) => plain("SaveJobCursor", format!("{job:?} bytes={}", cursor.len())),
             Self::ControlRepair(command) => plain("ControlRepair", command.to_string()),
             Self::PutRootKey { id, .. } => plain("PutRootKey", format!("id={id}")),

@@ -1,7 +1,7 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
 use super::{BackupChange, MigrationChange, Operation, PackChange, ProfileChange};
-use crate::batch::{RELEASE_0_2_VERSION, RELEASE_0_3_VERSION};
+use crate::batch::{RELEASE_0_2_VERSION, RELEASE_0_3_VERSION, RELEASE_0_4_VERSION};
 use crate::rows::migration::Finding;
 
 impl Operation {
@@ -13,6 +13,7 @@ impl Operation {
     pub fn min_version(&self) -> u8 {
         match self.unguarded() {
             Self::UpgradeStateMachine { to } => *to,
+            Self::AddWebsiteHost(..) | Self::RemoveWebsiteHost(..) => RELEASE_0_4_VERSION,
             Self::Backup(BackupChange::Report { progress, .. })
                 if progress.failure.as_ref().is_some_and(|failure| failure.kind.is_some()) =>
             {

@@ -336,6 +336,8 @@ impl Operation {
             | Self::SetLeaderZone(..)
             | Self::RecordTakeover(..)
             | Self::SetAlerts(..)
+            | Self::AddWebsiteHost(..)
+            | Self::RemoveWebsiteHost(..)
             | Self::Standby(..)
             | Self::Receive(..) => Scope::Site,
         }

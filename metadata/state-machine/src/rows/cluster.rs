@@ -1,6 +1,6 @@
 //! The single row of cluster-wide state.
 
-use cairn_core::{ClusterId, NodeId, WallTime};
+use cairn_core::{ClusterId, NodeId, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
@@ -33,6 +33,10 @@ pub struct ClusterRow {
     /// Set once the cluster has been paired with another site.
     #[n(7)]
     pub site: Option<Site>,
+    /// The log position of the upgrade to version 13, if the cluster began with an earlier one. Uploads before it keep the form of
+    /// their ids.
+    #[n(8)]
+    pub upgraded_to_13: Option<VersionId>,
 }
 
 impl ClusterRow {

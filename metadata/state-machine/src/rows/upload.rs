@@ -16,18 +16,21 @@ use cairn_core::{BucketId, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::arithmetic::{Arithmetic, OutOfRange};
+use crate::batch::RELEASE_0_4_VERSION;
 use crate::key::struct_key;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::acl::Acl;
 use crate::rows::bucket::Usage;
 use crate::rows::clock::StoredDate;
+use crate::rows::cluster::ClusterRow;
 use crate::rows::encryption::Encryption;
 use crate::rows::identity::EntityId;
 use crate::rows::lock::VersionLock;
 use crate::rows::object::{Checksum, ChecksumKind, Content, ContentHeaders};
 use crate::rows::profile::ProfileId;
+use crate::source::{RowError, RowSource};
 
-/// The log position of the operation that created the upload. It is formatted like a version id.
+/// The log position of the operation that created the upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct UploadId(#[n(0)] pub VersionId);
@@ -36,6 +39,28 @@ struct_key!(UploadId: 0);
 
 impl UploadId {
     pub const BYTES: usize = 10;
+
+    /// Without this letter, an id can consist of digits only, which the XML parsers of some clients convert to a number.
+    const PREFIX: char = 'u';
+
+    /// The id as clients get it, which never changes. Release 0.3.0 does not parse the prefix, so an upload has it only if it was
+    /// created when no node could run that release.
+    pub fn for_client(self, rows: &impl RowSource) -> Result<String, RowError> {
+        let has_prefix = ClusterRow::get(rows, &())?.is_some_and(|cluster| {
+            cluster.machine_version >= RELEASE_0_4_VERSION
+                && cluster.upgraded_to_13.is_none_or(|upgrade| upgrade < self.0)
+        });
+        Ok(if has_prefix { self.with_prefix() } else { self.to_string() })
+    }
+
+    pub fn with_prefix(self) -> String {
+        format!("{}{self}", Self::PREFIX)
+    }
+
+    /// Parses an id that a client has sent, with or without the prefix.
+    pub fn from_client(text: &str) -> Option<Self> {
+        text.strip_prefix(Self::PREFIX).unwrap_or(text).parse().ok().map(Self)
+    }
 
     /// Byte order equals creation order.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {

@@ -1,6 +1,12 @@
-//! The stored form of a bucket's website configuration. The gateway evaluates it.
+//! The stored form of a bucket's website configuration, and the host names of websites. The gateway evaluates them.
 
+use cairn_core::BucketId;
 use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row};
+
+/// The limit on the host names of all websites, so that one response can list them.
+pub const WEBSITE_HOSTS_MAX: usize = 1000;
 
 /// The S3 limit.
 pub const ROUTING_RULES_MAX: usize = 50;
@@ -69,4 +75,35 @@ impl Website {
             + self.redirect_all.as_ref().map_or(1, |to| 8 + to.host.len() + text(&to.protocol))
             + self.rules.iter().map(rule).sum::<usize>()
     }
+}
+
+/// Assigns a host name, which is the row's key, to the website of a bucket (ADR 0152).
+///
+/// The row remains if the bucket is deleted. Otherwise the name would become one more name of the S3 endpoint, at which every
+/// tenant could serve pages. Bucket ids are never reused, so a later bucket of the same name does not inherit the host name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct WebsiteHostRow {
+    #[n(0)]
+    pub bucket: BucketId,
+}
+
+impl Row for WebsiteHostRow {
+    const TABLE: Table = Table::WebsiteHost;
+    type Key = String;
+
+    cbor_row!();
+}
+
+/// Whether `name` is a DNS name in lower case with at least two labels. Its last label must begin with a letter, because browsers
+/// take any other name for an IP address.
+pub fn is_host_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+    };
+    let Some((_, last)) = name.rsplit_once('.') else { return false };
+    name.len() <= 253 && last.starts_with(|first: char| first.is_ascii_lowercase()) && name.split('.').all(is_label)
 }

@@ -29,6 +29,7 @@ mod safety;
 mod topology;
 mod upload_limits;
 mod uploads;
+mod website_hosts;
 
 use std::collections::BTreeMap;
 

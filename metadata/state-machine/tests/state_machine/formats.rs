@@ -22,6 +22,7 @@ mod profiles;
 mod repair;
 mod round_trip;
 mod version_12;
+mod version_13;
 mod website;
 
 use core::fmt::{Debug, Write};
@@ -224,8 +225,11 @@ fn every_row(on: &mut impl Examples) {
         full: None,
         default_history: None,
         leader_zone: None,
+        upgraded_to_13: None,
     };
     on.row("cluster", &(), cluster.clone());
+    let upgraded_to_13 = Some(VersionId { index: LogIndex(9), ordinal: 0 });
+    on.row("cluster_upgraded_to_13", &(), ClusterRow { upgraded_to_13, ..cluster.clone() });
     on.row("cluster_with_leader_zone", &(), ClusterRow { leader_zone: Some("east".into()), ..cluster.clone() });
     on.row("cluster_with_default_history", &(), ClusterRow { default_history: history::SETTINGS, ..cluster });
     let geometry = Geometry::new(4, 2).unwrap();
@@ -420,6 +424,7 @@ fn every_row(on: &mut impl Examples) {
     profiles::rows(on);
     encryption::rows(on);
     version_12::rows(on);
+    version_13::rows(on);
     history::rows(on);
     consumers::rows(on);
     migration::rows(on);
@@ -619,6 +624,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
     all.extend(administration::operations().into_iter().chain(identity::operations()));
     all.extend(encryption::operations());
     all.extend(version_12::operations());
+    all.extend(version_13::operations());
     all.push(("move_drive", Operation::MoveDrive(DriveMove { drive: DriveId(4), from: NodeId(10), to: NodeId(11) })));
     all.extend(history::operations());
     all.extend(consumers::operations());
