@@ -47,6 +47,7 @@ mod top;
 mod trace;
 mod unreadable;
 mod upgrade;
+mod website;
 mod zone;
 
 use std::ffi::OsString;
@@ -304,6 +305,9 @@ enum Command {
     /// Get a message when the data needs attention, and when it has recovered
     #[command(subcommand)]
     Alert(alert::AlertCommand),
+    /// Publish a bucket as a website, at its own host name
+    #[command(subcommand)]
+    Website(website::WebsiteCommand),
     /// Back up the objects and the metadata, and check the backups
     #[command(subcommand)]
     Backup(backup::BackupCommand),
@@ -462,6 +466,7 @@ impl Cli {
             Command::Scrub(command) => client(scrub::run(command)),
             Command::Standby(command) => client(standby::run(command)),
             Command::Alert(command) => client(alert::run(command)),
+            Command::Website(command) => client(website::run(command)),
             Command::Backup(command) => client(backup::run(command)),
             Command::Raft(command) => client(raft::run(command)),
             Command::Upgrade(command) => client(upgrade::run(command)),

@@ -42,6 +42,10 @@ impl PublicUrl {
         Self { secure, host: host.to_ascii_lowercase(), port, path: "/".to_owned() }
     }
 
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
     /// The value of the `Host` header.
     pub(crate) fn authority(&self) -> String {
         self.port.map_or_else(|| self.host.clone(), |port| format!("{}:{port}", self.host))

@@ -33,6 +33,7 @@ use crate::http::metrics::RequestMetrics;
 pub use crate::http::peer::Peer;
 use crate::http::server::Handler;
 use crate::request::service::Service;
+use crate::web::website_host::WebsiteHost;
 
 /// The most connections to a front end.
 pub const CONNECTIONS_MAX: usize = 256;
@@ -209,6 +210,15 @@ fn failure(status: StatusCode, text: &str) -> Response<Body> {
 impl Handler for FrontendHandler {
     fn handle(&self, request: Request<Incoming>, transfer: Arc<Transfer>) -> BoxFuture<'_, Response<Body>> {
         let (mut head, body) = request.into_parts();
+        // Browsers share cookies between the ports of a host, so the pages of a website must never share a host with a login.
+        let refusal = match WebsiteHost::of_request(&self.service.web, &head.headers, &head.uri) {
+            Ok(None) => None,
+            Ok(Some(_)) => Some(failure(StatusCode::FORBIDDEN, "this host name belongs to a website; use another one")),
+            Err(error) => Some(failure(StatusCode::SERVICE_UNAVAILABLE, &format!("cannot read metadata: {error}"))),
+        };
+        if let Some(response) = refusal {
+            return Box::pin(std::future::ready(response));
+        }
         let peer: Peer = head.extensions.remove().expect("the server records the peer of every request");
         let (has_tls, peer) = (peer.secure, peer.behind(&self.service.trusted_proxies, &head.headers));
         let client = Client {

@@ -73,6 +73,8 @@ pub struct GatewayConfig {
     pub cors_origins: Vec<String>,
     /// Base domains for virtual-hosted requests, in addition to `localhost`.
     pub domains: Vec<String>,
+    /// The other host names of the S3 endpoint and of the console. No website is served at them.
+    pub own_names: Vec<String>,
     /// Whether the root key is publicly known. The admin APIs then accept only known host names.
     pub has_public_key: bool,
     /// Whether SigV2 is accepted. Older clients use it for presigned URLs.
@@ -119,6 +121,12 @@ pub struct GatewayConfig {
     pub master_keys: MasterKeys,
 }
 
+impl GatewayConfig {
+    pub fn hosts(&self) -> Hosts {
+        Hosts::new(&self.domains).with_own_names(&self.own_names)
+    }
+}
+
 impl Default for GatewayConfig {
     fn default() -> Self {
         Self {
@@ -126,6 +134,7 @@ impl Default for GatewayConfig {
             accepts_other_regions: false,
             cors_origins: Vec::new(),
             domains: Vec::new(),
+            own_names: Vec::new(),
             has_public_key: false,
             signature_v2: true,
             trusted_proxies: Vec::new(),
@@ -201,7 +210,7 @@ impl<'a> Assembly<'a> {
             [documents, documents, transfers, transfers.saturating_sub(small), small, documents, documents]
                 .map(|bytes| MemoryBudget::new(bytes, config.memory_timeout));
         let budgets = Arc::new(Budgets { request, tables, read, stream, write, parse, reply });
-        Self { config, deps, hosts: Hosts::new(&config.domains), budgets }
+        Self { config, deps, hosts: config.hosts(), budgets }
     }
 
     fn service(self) -> Result<Service, ConfigError> {
@@ -217,7 +226,12 @@ impl<'a> Assembly<'a> {
         let shutdown = Shutdown::new(config.drain_delay, Arc::clone(clock));
         let (s3, verified) = self.s3_services(Arc::new(s3_config), &context, &admission, &shutdown);
         Ok(Service {
-            web: WebContext { client: client.clone(), hosts: self.hosts.clone(), s3: s3.clone() },
+            web: WebContext {
+                client: client.clone(),
+                hosts: self.hosts.clone(),
+                configs: Arc::clone(&admission.authorizer.configs),
+                s3: s3.clone(),
+            },
             s3,
             verified,
             diagnostics: Diagnostics { api: Arc::clone(admin), cipher: SecretCipher::new(secret) },

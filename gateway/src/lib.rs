@@ -45,13 +45,16 @@ pub use s3s::auth::SecretKey;
 pub use self::authn::access_keys::{AccessKeyCache, KEY_CACHE_TTL};
 pub use self::authn::session_token::SessionToken;
 pub use self::authn::sigv4::fast_verify::SignatureContext;
+pub use self::authz::bucket_access::is_public;
 pub use self::authz::bulk::BulkAccess;
 pub use self::authz::explain::{action_of, explain};
 pub use self::gateway::{ConfigError, Gateway, GatewayConfig, GatewayDeps};
-pub use self::http::metrics::{CompletedRequest, TrafficCounter};
+pub use self::http::metrics::{
+    BUCKETS_WITH_METRICS_MAX, BucketCounters, BucketTraffic, CompletedRequest, TrafficCounter,
+};
 pub use self::http::request_notes::note_identity_action;
 pub use self::http::request_notes::{denial as note_denial, policy_denial as note_policy_denial};
-pub use self::http::{rate_limit, request_id, tls, url_encoding};
+pub use self::http::{host, rate_limit, request_id, tls, url_encoding};
 pub use self::operations::settings::{BucketSetting, OnMigration};
 pub use self::protocol::alias::{Alias, AliasBucket};
 pub use self::protocol::error::GatewayError;

@@ -8,6 +8,7 @@ pub mod error_document;
 pub mod form;
 pub mod form_file;
 pub mod grants;
+pub mod minio;
 pub mod names;
 pub mod response;
 pub mod tags;

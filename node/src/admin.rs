@@ -43,6 +43,7 @@ mod trace;
 mod unreadable;
 mod upgrade;
 mod user_names;
+mod website;
 
 use std::sync::Arc;
 
@@ -51,6 +52,7 @@ use cairn_cluster::Service;
 use cairn_cluster::service::{Reply, Request, ServiceError};
 use cairn_core::Entropy;
 use cairn_events::Targets;
+use cairn_gateway::host::Hosts;
 use cairn_gateway::{AdminApi, AdminPermission, ConsoleAddress, MINIO_ADMIN_PREFIX};
 use cairn_identity::Directory;
 use cairn_objects::MasterKeys;
@@ -89,6 +91,7 @@ pub struct AdminDeps {
     pub standby: Arc<Standby>,
     /// `None` if this node serves no console.
     pub console: Option<ConsoleAddress>,
+    pub hosts: Hosts,
 }
 
 impl AdminDeps {

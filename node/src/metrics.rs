@@ -6,6 +6,7 @@
 
 mod background;
 mod backup;
+mod buckets;
 mod capacity;
 mod certificates;
 mod clock;
@@ -94,6 +95,11 @@ impl MetricsSource for Metrics {
                 register::gauge(cairn, "access_keys_undecryptable", help, status.undecryptable_access_keys);
             }
             Err(error) => tracing::debug!(error, "omitting the cluster status from the metrics"),
+        }
+        // The rows of a node that is not ready may be outdated.
+        let traffic = &self.gateway.metrics().buckets;
+        if ready && let Err(error) = buckets::register(cairn, &self.source.client.read_stale(), traffic) {
+            tracing::warn!(%error, "omitting the metrics of buckets");
         }
         background::register(cairn, &self.source.jobs.statuses());
         engines::register(cairn, &engine::of_all(&self.source.local_drives));

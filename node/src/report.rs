@@ -89,8 +89,13 @@ pub(crate) async fn local_files() -> ReportFiles {
     let metrics = async { timeout(TIMEOUT, metrics?.upgrade()?()).await.ok() };
     let (mut files, metrics) = futures::join!(machine_files(config, Vec::new()), metrics);
     files.insert("log.txt".to_owned(), lines.into_iter().collect());
-    files.extend(metrics.map(|text| ("metrics.txt".to_owned(), text)));
+    files.extend(metrics.map(|text| ("metrics.txt".to_owned(), without_buckets(&text))));
     files
+}
+
+/// Removes the series that are labeled with the name of a bucket.
+fn without_buckets(metrics: &str) -> String {
+    metrics.split_inclusive('\n').filter(|line| !line.contains("{bucket=")).collect()
 }
 
 /// The files that need no running server. `drives` are described in addition to the configured ones.

@@ -30,7 +30,7 @@ pub enum BucketCommand {
         #[command(flatten)]
         connection: ConnectionArgs,
     },
-    /// List buckets with their exact object counts, sizes and quotas
+    /// List buckets with their exact object counts, sizes and quotas, and whether they are public
     #[command(after_help = "Examples:\n  cairn bucket ls\n  cairn bucket ls --endpoint http://127.0.0.1:9000 --json")]
     Ls(ConnectionArgs),
     /// Show the usage of one bucket
@@ -93,7 +93,11 @@ pub async fn run(command: BucketCommand) -> anyhow::Result<ExitCode> {
         }
         BucketCommand::Show { bucket, connection } => {
             let bucket = find(&connection, &bucket).await?;
-            output::print(connection.json, &bucket, render(std::slice::from_ref(&bucket)))?;
+            let mut text = render(std::slice::from_ref(&bucket));
+            if !bucket.hosts.is_empty() {
+                text += &format!("\nHost names of its website: {}\n", bucket.hosts.join(", "));
+            }
+            output::print(connection.json, &bucket, text)?;
         }
         BucketCommand::Compression { bucket, setting, encrypted, connection } => {
             let bucket = compression(&connection, bucket, setting.as_deref(), encrypted).await?;
@@ -108,7 +112,7 @@ pub async fn run(command: BucketCommand) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn parse_name(name: &str) -> anyhow::Result<BucketName> {
+pub(super) fn parse_name(name: &str) -> anyhow::Result<BucketName> {
     BucketName::new(name).with_context(|| format!("{name:?} is not a valid bucket name"))
 }
 
@@ -160,7 +164,7 @@ async fn remove(bucket: &BucketName, yes: bool, connection: &ConnectionArgs) -> 
     )
 }
 
-async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Bucket>> {
+pub(super) async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Bucket>> {
     let client = connection.client()?;
     let request = |after| ListBucketsRequest { after, from: None, limit: None };
     Ok(client.call_paged(endpoints::LIST_BUCKETS, request, |page| (page.buckets, page.next)).await?)
@@ -191,12 +195,15 @@ async fn compression(
 }
 
 fn render(buckets: &[Bucket]) -> String {
-    let mut table = Table::new(&["BUCKET", "OBJECTS", "VERSIONS", "SIZE", "HISTORY", "QUOTA", "VERSIONING", "CREATED"]);
+    let mut table =
+        Table::new(&["BUCKET", "OBJECTS", "VERSIONS", "SIZE", "HISTORY", "QUOTA", "VERSIONING", "ACCESS", "CREATED"]);
     for bucket in buckets {
         let objects = bucket.quota_objects.map(|objects| counted(objects, "object"));
         let quotas: Vec<String> = bucket.quota_bytes.map(bytes).into_iter().chain(objects).collect();
         let quota = if quotas.is_empty() { "-".to_owned() } else { quotas.join(", ") };
         let versioning = format!("{}{}", bucket.versioning, if bucket.object_lock { ", object lock" } else { "" });
+        let access = if bucket.public { "PUBLIC" } else { "private" };
+        let access = format!("{access}{}", if bucket.website { ", website" } else { "" });
         table.row(&[
             &format!("{}{}", bucket.name, if bucket.filling { " (filling)" } else { "" }),
             &bucket.objects.to_string(),
@@ -205,6 +212,7 @@ fn render(buckets: &[Bucket]) -> String {
             &bucket.history_bytes.map_or_else(|| "off".to_owned(), bytes),
             &quota,
             &versioning,
+            &access,
             &timestamp(WallTime(bucket.created_ms)),
         ]);
     }

@@ -20,7 +20,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Find a problem", &["doctor", "health", "log", "trace", "jobs", "unreadable", "placement", "audit", "report"]),
     ("Protect and recover", &["snapshot", "standby", "scrub", "repair", "restore", "recover"]),
     ("Clusters", &["init", "join", "node", "zone", "rebalance", "raft", "secret", "upgrade"]),
-    ("Storage", &["profile", "limit", "kms", "tables", "commit"]),
+    ("Storage", &["profile", "limit", "kms", "tables", "commit", "website"]),
     ("Other servers", &["migrate", "target", "notification", "replication"]),
     ("Identity", &["key", "group", "role", "policy", "account", "sso"]),
     ("Tools", &["apply", "export", "bench", "completions", "man"]),

@@ -68,7 +68,7 @@ pub struct Permissions {
     policy: Vec<String>,
 }
 
-const ACCESS_LEVELS: [&str; 5] = ["read-only", "read-write", "write-only", "replica", "none"];
+const ACCESS_LEVELS: [&str; 6] = ["read-only", "read-write", "read-write-public", "write-only", "replica", "none"];
 
 impl Permissions {
     fn changes(&self) -> Vec<Change> {

@@ -1,6 +1,8 @@
 //! Upgrades and rollbacks. `--state-machine-version` makes the program act as an earlier release.
 
 use bytes::Bytes;
+use cairn_admin_api::api::identity::BucketAccess;
+use cairn_admin_api::grant::Scope;
 use cairn_harness::server::Launch;
 use cairn_harness::{Response, S3, Testbed};
 use cairn_node::config::credentials::Credentials;
@@ -72,6 +74,62 @@ async fn standalone_server_can_be_rolled_back_until_the_upgrade_is_finalized() {
     let server = new.start();
     assert_readable(&server.s3(), &["new", "old"]).await;
     testbed.run_ok("one", "cairn audit --physical");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finalizing_version_13_updates_grants_and_upload_ids_and_allows_host_names() {
+    let home = tempfile::tempdir().unwrap();
+    let new = Launch::server(CAIRN, &home.path().join("state"), &[home.path().join("disk")]);
+    let server = new.clone().args(&["--state-machine-version", "12"]).start();
+    let s3 = server.s3();
+    s3.make_bucket("photos").await.ok();
+    s3.put("photos", "k", body("k")).await.ok();
+    // Store the read-only grant of release 0.3.0, once as it was generated and once under another name.
+    let grant = Scope::parse("photos").unwrap().policy(BucketAccess::ReadOnly);
+    let document = grant.replace(r#","s3:GetObjectAcl","s3:GetObjectVersionAcl""#, "");
+    let mut keys = Vec::new();
+    for name in ["bucket-photos", "own"] {
+        let changes = json!([{"put_inline": {"name": name, "document": document}}, {"add_key": {}}]);
+        let user = s3.post_admin("identities", &json!({"kind": "user", "name": name, "changes": changes})).await;
+        let text = |field: &str| user["key"][field].as_str().unwrap().to_owned();
+        keys.push(Credentials { access_key: text("access_key"), secret_key: text("secret_key") });
+    }
+    let created = s3.request("POST", "/photos/large", "uploads=", &[], Bytes::new()).await.ok();
+    let created = String::from_utf8_lossy(&created);
+    let id = created.split("<UploadId>").nth(1).unwrap().split('<').next().unwrap();
+    server.stop();
+
+    let server = new.start();
+    let s3 = server.s3();
+    let reads_acl = async |key: &Credentials| {
+        S3::new(server.endpoint(), key.clone())
+            .request("GET", "/photos/k", "acl=", &[], Bytes::new())
+            .await
+            .is_success()
+    };
+    let policy = json!({"Statement": {"Effect": "Allow", "Action": "cairn:ManageWebsiteHosts", "Resource": "*"}});
+    let file = home.path().join("policy.json");
+    std::fs::write(&file, policy.to_string()).unwrap();
+    let commands =
+        [["website", "add-host", "photos", "www.example.org"], ["policy", "add", "hosts", file.to_str().unwrap()]];
+    for command in &commands {
+        let text = server.cli_refused(command);
+        assert!(text.contains("cairn upgrade finalize"), "{text}");
+    }
+    assert!(!reads_acl(&keys[0]).await);
+
+    assert_eq!(server.cli_async(&["upgrade", "finalize", "--yes"]).await.1, 0);
+    for command in &commands {
+        assert_eq!(server.cli_async(command).await.1, 0, "{command:?}");
+    }
+    assert!(reads_acl(&keys[0]).await && !reads_acl(&keys[1]).await);
+    s3.request("PUT", "/photos/large", &format!("partNumber=1&uploadId={id}"), &[], body("part")).await.ok();
+    for (agent, listed_id) in [("curl", id.to_owned()), ("MinIO (linux; x64)", format!("u{id}"))] {
+        let listed = s3.request("GET", "/photos", "uploads=", &[("user-agent", agent)], Bytes::new()).await.ok();
+        assert!(String::from_utf8_lossy(&listed).contains(&format!("<UploadId>{listed_id}<")), "{agent}");
+    }
+    let created = s3.request("POST", "/photos/new", "uploads=", &[], Bytes::new()).await.ok();
+    assert!(String::from_utf8_lossy(&created).contains("<UploadId>u"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

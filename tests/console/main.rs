@@ -97,6 +97,12 @@ fn protection() {
     run("protection", false);
 }
 
+/// Not run behind the proxy, which would replace the host name that this script sends to the console.
+#[test]
+fn websites() {
+    run("websites", false);
+}
+
 #[test]
 fn recipes_for_nginx_and_caddy_work() {
     run("proxies", false);

@@ -18,7 +18,7 @@ from botocore.exceptions import ClientError
 from fixtures import Server, chromium, wait_for
 
 PAGE = (pathlib.Path(__file__).parents[2] / "docs/how-to/reverse-proxy.md").read_text()
-S3_HOST, CONSOLE_HOST = "localhost", "console.test"
+S3_HOST, CONSOLE_HOST, WEBSITE_HOST = "localhost", "console.test", "www.site.test"
 BLOCK = random.randbytes(1 << 20)
 
 
@@ -49,6 +49,7 @@ def proxied(proxy, mistake=("", "")):
     urls = f"https://{S3_HOST}:{port}", f"https://{CONSOLE_HOST}:{port}"
     with Server("--drives", "1", "--access-log", "-", "--trusted-proxies", "127.0.0.1", "--s3-url", urls[0], "--console-url", urls[1]) as server:
         recipe = re.search(rf"```{proxy.__name__}\n(.*?)```", PAGE, re.S)[1].replace(*mistake)
+        recipe = recipe.replace("s3.example.org {", f"s3.example.org, {WEBSITE_HOST} {{").replace("server_name", f"server_name {WEBSITE_HOST}")
         recipe = recipe.replace("s3.example.org", S3_HOST).replace("console.example.org", CONSOLE_HOST)
         recipe = recipe.replace("127.0.0.1:9000", server.endpoint.removeprefix("http://"))
         recipe = recipe.replace("127.0.0.1:9100", re.search(r"console +http://([^/]+)", server.banner)[1])
@@ -110,10 +111,22 @@ def check_console(server):
         assert pathlib.Path(download.value.path()).read_bytes() == BLOCK * 40
 
 
+def check_website(server):
+    server.s3.create_bucket(Bucket="site")
+    server.s3.put_object(Bucket="site", Key="docs/index.html", ContentType="text/html", Body=b"<h1>Documents</h1>")
+    server.cairn("website", "publish", "site", "--host", WEBSITE_HOST, "--yes")
+    with chromium() as browser:
+        page, site = browser.new_page(ignore_https_errors=True), f"https://{WEBSITE_HOST}:{server.connect().port}"
+        page.goto(f"{site}/docs")
+        assert (page.url, page.inner_text("h1")) == (f"{site}/docs/", "Documents")
+        assert page.goto(f"{site}/proxied/cli").status == 404
+
+
 for proxy, metadata_name in [(nginx, "with_underscore"), (caddyfile, "With_underscore")]:
     with proxied(proxy) as server:
         check_clients(server, metadata_name)
         check_console(server)
+        check_website(server)
 
 for mistake, received in [(("$http_host", "$host"), f"header {S3_HOST} and"), ((":9000;", ":9000/;"), "path /proxied/a/b")]:
     with proxied(nginx, mistake) as server:

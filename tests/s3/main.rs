@@ -24,6 +24,7 @@ mod tables;
 mod tables_commands;
 mod terraform;
 mod tls;
+mod websites;
 
 use std::collections::BTreeMap;
 use std::fs;

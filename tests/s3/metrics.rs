@@ -13,8 +13,16 @@ use crate::fresh;
 
 /// Sends an unsigned request. Returns the status, content type and body.
 fn get(address: &str, method: &str, path: &str) -> (u16, String, String) {
-    let host = address.trim_start_matches("http://").split('/').next().unwrap();
-    let mut stream = TcpStream::connect(host).unwrap();
+    get_from_host(address, authority(address), method, path)
+}
+
+fn authority(address: &str) -> &str {
+    address.trim_start_matches("http://").split('/').next().unwrap()
+}
+
+/// Like [`get`], with another `Host` header.
+pub fn get_from_host(address: &str, host: &str, method: &str, path: &str) -> (u16, String, String) {
+    let mut stream = TcpStream::connect(authority(address)).unwrap();
     write!(stream, "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
@@ -56,6 +64,8 @@ async fn metrics_report_requests_and_redundancy() {
     assert!(address.ends_with("/metrics"), "{address}");
     let s3 = server.s3();
     s3.request("PUT", "/stones", "", &[], Bytes::new()).await.ok();
+    let quota = serde_json::json!({"bucket": "stones", "bytes": 1 << 20});
+    s3.post_admin("buckets/quota", &quota).await;
     for key in 0..3 {
         s3.request("PUT", &format!("/stones/{key}"), "", &[], Bytes::from(vec![7; 1000])).await.ok();
     }
@@ -69,8 +79,13 @@ async fn metrics_report_requests_and_redundancy() {
     assert_eq!(value(&text, "cairn_requests_total{operation=\"PutObject\",status=\"200\"}"), 3.0);
     assert_eq!(value(&text, "cairn_requests_total{operation=\"GetObject\",status=\"404\"}"), 1.0);
     assert_eq!(value(&text, "cairn_request_seconds_count{operation=\"GetObject\"}"), 2.0);
-    assert_eq!(value(&text, "cairn_received_bytes_total"), 3000.0);
+    assert_eq!(value(&text, "cairn_received_bytes_total"), 3000.0 + quota.to_string().len() as f64);
     assert!(value(&text, "cairn_sent_bytes_total") >= 1000.0);
+    let of_bucket = |name: &str| value(&text, &format!("cairn_bucket_{name}{{bucket=\"stones\"}}"));
+    assert_eq!(["objects", "bytes", "received_bytes_total"].map(of_bucket), [3.0, 3000.0, 3000.0]);
+    assert_eq!(["requests_total", "client_errors_total", "server_errors_total"].map(of_bucket), [5.0, 1.0, 0.0]);
+    assert!(of_bucket("sent_bytes_total") >= 1000.0 && of_bucket("quota_bytes") == f64::from(1 << 20));
+    assert!(!text.contains("{job=") && !text.contains(",job="), "Prometheus would rename this label");
     assert_eq!(value(&text, "cairn_requests_in_flight"), 0.0);
     assert_eq!((value(&text, "cairn_ready"), value(&text, "cairn_status_known")), (1.0, 1.0));
     assert_eq!((value(&text, "cairn_objects"), value(&text, "cairn_stored_bytes")), (3.0, 3000.0));

@@ -179,21 +179,37 @@ fn delta_tables() {
     script("delta", || python_script("delta.py"));
 }
 
+/// Installs the packages of `package.json` for one script, and returns the command that runs it.
+fn node(script: &str) -> Command {
+    let dir = installed().join("js").join(script.trim_end_matches(".mjs"));
+    fs::create_dir_all(&dir).unwrap();
+    for name in ["package.json", script] {
+        fs::copy(sources().join(name), dir.join(name)).unwrap();
+    }
+    run(Command::new("npm").args(["install", "--no-audit", "--no-fund", "--silent"]).current_dir(&dir));
+    let mut node = Command::new("node");
+    // Node resolves packages relative to the script.
+    node.arg(dir.join(script));
+    node
+}
+
 #[test]
 fn javascript_sdk() {
-    let node = || {
-        let dir = installed().join("js");
-        fs::create_dir_all(&dir).unwrap();
-        for name in ["package.json", "sdk.mjs"] {
-            fs::copy(sources().join(name), dir.join(name)).unwrap();
-        }
-        run(Command::new("npm").args(["install", "--no-audit", "--no-fund", "--silent"]).current_dir(&dir));
-        let mut node = Command::new("node");
-        // Node resolves packages relative to the script.
-        node.arg(dir.join("sdk.mjs"));
-        node
-    };
-    script("js", node);
+    script("js", || node("sdk.mjs"));
+}
+
+#[test]
+fn streamed_uploads_of_minio_js_all_succeed() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
+    if Command::new("npm").arg("--version").output().is_err() {
+        return cairn_harness::skip("Node.js is not installed; on Debian, install the package npm");
+    }
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).start();
+    let printed = run(with_key(node("minio.mjs"), &server).arg(server.endpoint()));
+    assert!(printed.contains("all checks passed"), "{printed}");
 }
 
 #[test]

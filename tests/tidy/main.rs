@@ -514,7 +514,7 @@ fn gateway_resolves_bucket_names_only_during_authorization() {
         "gateway/src/s3/bucket/logging.rs",
         // CORS rules and website configurations are public.
         "gateway/src/web/cors.rs",
-        "gateway/src/web/website.rs",
+        "gateway/src/web/website_host.rs",
     ];
     let resolves = |path: &&PathBuf| {
         let text = fs::read_to_string(path).unwrap();

@@ -53,6 +53,7 @@ pub mod trace;
 pub mod unreadable;
 pub mod upgrade;
 pub mod verdict;
+pub mod website;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -9,7 +9,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use crate::api::{
     Empty, alert, audit, backup, bucket, clients, clock, console, consumer, drain, drive, history, identity, jobs, kms,
     limit, log, metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, report,
-    secret, space, sso, standby, status, target, trace, unreadable, upgrade,
+    secret, space, sso, standby, status, target, trace, unreadable, upgrade, website,
 };
 
 /// The common prefix of all paths.
@@ -223,6 +223,13 @@ endpoints! {
     GET_BUCKET_LIMIT: GET "buckets/limit", bucket::BucketLimitRequest => OK bucket::BucketLimit, SHORT, "cairn:GetBucketLimit";
     /// Changes how many buckets an account may own.
     SET_BUCKET_LIMIT: POST "buckets/limit", bucket::SetBucketLimitRequest => OK bucket::BucketLimit, LONG, "cairn:SetBucketLimit";
+
+    /// Returns the host names of all websites.
+    LIST_WEBSITE_HOSTS: GET "website-hosts", Empty => OK Vec<website::WebsiteHost>, SHORT, "cairn:ListBuckets";
+    /// Assigns a host name to the website of a bucket.
+    ADD_WEBSITE_HOST: POST "website-hosts", website::AddHostRequest => OK website::WebsiteHost, LONG, "cairn:ManageWebsiteHosts";
+    /// Removes the host name of a website.
+    REMOVE_WEBSITE_HOST: DELETE "website-hosts/{host}", website::HostRequest => OK website::WebsiteHost, LONG, "cairn:ManageWebsiteHosts";
 
     /// Returns the history settings that new buckets get.
     GET_DEFAULT_HISTORY: GET "buckets/default-history", Empty => OK history::DefaultHistory, SHORT, "cairn:GetHistory";

@@ -16,6 +16,11 @@ const READ_OBJECTS: &[&str] = &[
     "s3:GetObjectVersionTagging",
 ];
 
+/// Frameworks such as Laravel read the ACL of an object before they copy or move it.
+const READ_ACLS: &[&str] = &["s3:GetObjectAcl", "s3:GetObjectVersionAcl"];
+
+const WRITE_ACLS: &[&str] = &["s3:PutObjectAcl", "s3:PutObjectVersionAcl"];
+
 const UPLOAD_OBJECTS: &[&str] = &["s3:PutObject", "s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"];
 
 const CHANGE_OBJECTS: &[&str] = &[
@@ -52,6 +57,16 @@ pub enum InvalidScope {
     Bucket(String),
 }
 
+/// The releases that have changed the policy of a grant. Stored policies of each must still be recognized.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Edition {
+    Release0_1,
+    /// Adds `cairn:Commit`.
+    Release0_2,
+    /// Adds the ACLs of objects.
+    Release0_4,
+}
+
 /// The objects that a grant covers.
 #[derive(Debug)]
 pub struct Scope {
@@ -84,23 +99,31 @@ impl Scope {
 
     /// The policy document.
     pub fn policy(&self, access: BucketAccess) -> String {
-        // The Iceberg catalog needs `cairn:Commit` for its atomic commits. That action gives access to no additional objects,
-        // because each change in a commit is also authorized separately.
-        self.policy_with(access, if access == BucketAccess::ReadWrite { &["cairn:Commit"] } else { &[] })
+        self.policy_of(access, Edition::Release0_4)
     }
 
-    fn policy_with(&self, access: BucketAccess, bucket_actions: &[&str]) -> String {
-        let bucket_actions =
-            [&["s3:HeadBucket", "s3:GetBucketLocation", "s3:ListAllMyBuckets"], bucket_actions].concat();
+    fn policy_of(&self, access: BucketAccess, edition: Edition) -> String {
+        let read_acls = if edition >= Edition::Release0_4 { READ_ACLS } else { &[] };
         let (objects, listings): (&[&[&str]], &[&str]) = match access {
-            BucketAccess::ReadOnly => (&[READ_OBJECTS], &["s3:ListBucket", "s3:ListBucketVersions"]),
-            BucketAccess::ReadWrite => (
-                &[READ_OBJECTS, UPLOAD_OBJECTS, CHANGE_OBJECTS],
+            BucketAccess::ReadOnly => (&[READ_OBJECTS, read_acls], &["s3:ListBucket", "s3:ListBucketVersions"]),
+            BucketAccess::ReadWrite | BucketAccess::ReadWritePublic => (
+                &[READ_OBJECTS, read_acls, UPLOAD_OBJECTS, CHANGE_OBJECTS],
                 &["s3:ListBucket", "s3:ListBucketVersions", "s3:ListBucketMultipartUploads"],
             ),
             BucketAccess::WriteOnly => (&[UPLOAD_OBJECTS], &[]),
             BucketAccess::Replica => (&[READ_OBJECTS, UPLOAD_OBJECTS, REPLICATE_OBJECTS], &["s3:ListBucket"]),
             BucketAccess::None => (&[], &[]),
+        };
+        let mut bucket_actions = vec!["s3:HeadBucket", "s3:GetBucketLocation", "s3:ListAllMyBuckets"];
+        // The Iceberg catalog needs `cairn:Commit` for its atomic commits. That action gives access to no additional objects,
+        // because each change in a commit is also authorized separately.
+        if matches!(access, BucketAccess::ReadWrite | BucketAccess::ReadWritePublic) && edition >= Edition::Release0_2 {
+            bucket_actions.push("cairn:Commit");
+        }
+        let canned_acls: &[&str] = match access {
+            BucketAccess::ReadWrite if edition >= Edition::Release0_4 => &["private"],
+            BucketAccess::ReadWritePublic => &["private", "public-read"],
+            _ => &[],
         };
         let bucket = format!("arn:aws:s3:::{}", self.bucket);
         let keys = pattern(&self.prefix);
@@ -116,20 +139,38 @@ impl Scope {
             }
             statements.push(listing);
         }
+        if !canned_acls.is_empty() {
+            let mut acls = allow("Acls", WRITE_ACLS, &format!("{bucket}/{keys}"));
+            acls["Condition"] = json!({"StringEquals": {"s3:x-amz-acl": canned_acls}});
+            statements.push(acls);
+        }
         document(&statements)
     }
 
     /// Recognizes an inline policy that was generated from a grant, and returns that grant's scope and access.
     pub fn of_policy(name: &str, policy: &Value) -> Option<(Self, BucketAccess)> {
+        Self::recognize(name, policy).map(|(scope, access, _)| (scope, access))
+    }
+
+    /// The current form of a grant that release 0.2.0 or 0.3.0 has stored. `None` for any other policy, including an edited grant.
+    pub fn updated_policy(name: &str, document: &str) -> Option<String> {
+        let (scope, access, edition) = Self::recognize(name, &document.parse().ok()?)?;
+        (edition == Edition::Release0_2).then(|| scope.policy(access))
+    }
+
+    /// Also returns the latest edition that generates the policy.
+    fn recognize(name: &str, policy: &Value) -> Option<(Self, BucketAccess, Edition)> {
+        use BucketAccess::{ReadOnly, ReadWrite, ReadWritePublic, Replica, WriteOnly};
         let (bucket, prefix) = parse_resource(&policy["Statement"][0]["Resource"])?;
         let scope = Self::parse(&format!("{bucket}/{prefix}")).ok().filter(|scope| scope.policy_name() == name)?;
-        let is_equal = |document: String| document.parse::<Value>().is_ok_and(|it| it == *policy);
-        // Also accept the policy without `cairn:Commit`, which is how release 0.1.0 stored it.
-        let generates = |access: &_| is_equal(scope.policy(*access)) || is_equal(scope.policy_with(*access, &[]));
-        let access = [BucketAccess::ReadOnly, BucketAccess::ReadWrite, BucketAccess::WriteOnly, BucketAccess::Replica]
-            .into_iter()
-            .find(generates)?;
-        Some((scope, access))
+        for edition in [Edition::Release0_4, Edition::Release0_2, Edition::Release0_1] {
+            for access in [ReadOnly, ReadWrite, ReadWritePublic, WriteOnly, Replica] {
+                if scope.policy_of(access, edition).parse::<Value>().is_ok_and(|generated| generated == *policy) {
+                    return Some((scope, access, edition));
+                }
+            }
+        }
+        None
     }
 }
 
@@ -177,6 +218,25 @@ mod tests {
         let policy = Scope::parse("photos/a*b?${x}").unwrap().policy(BucketAccess::ReadOnly);
         assert!(policy.contains(r#""arn:aws:s3:::photos/a${*}b${?}${$}{x}/*""#), "{policy}");
         assert!(Scope::parse("*").is_err() && Scope::parse("/a").is_err() && Scope::parse("photos/*").is_err());
+    }
+
+    #[test]
+    fn only_unedited_grants_of_release_0_3_are_updated() {
+        let scope = Scope::parse("photos").unwrap();
+        let stored = r#"{"Version": "2012-10-17", "Statement": [
+            {"Sid": "Objects", "Effect": "Allow", "Resource": "arn:aws:s3:::photos/*", "Action": ["s3:GetObject", "s3:GetObjectVersion",
+             "s3:GetObjectAttributes", "s3:GetObjectVersionAttributes", "s3:GetObjectTagging", "s3:GetObjectVersionTagging"]},
+            {"Sid": "Bucket", "Effect": "Allow", "Resource": "arn:aws:s3:::photos",
+             "Action": ["s3:HeadBucket", "s3:GetBucketLocation", "s3:ListAllMyBuckets"]},
+            {"Sid": "Listing", "Effect": "Allow", "Resource": "arn:aws:s3:::photos", "Action": ["s3:ListBucket", "s3:ListBucketVersions"]}]}"#;
+        let updated = |document: &str| Scope::updated_policy("bucket-photos", document);
+        assert_eq!(updated(stored), Some(scope.policy(BucketAccess::ReadOnly)));
+        assert_eq!(updated(&stored.replace(r#""s3:GetObjectTagging", "#, "")), None);
+        assert_eq!(Scope::updated_policy("own-name", stored), None);
+        for access in [BucketAccess::ReadOnly, BucketAccess::ReadWrite, BucketAccess::WriteOnly, BucketAccess::Replica]
+        {
+            assert_eq!(updated(&scope.policy(access)), None, "{access}");
+        }
     }
 
     #[test]

@@ -258,7 +258,9 @@ impl WantedIdentity {
             if old.is_none_or(|old| old.document != new.document) {
                 let (field, value) = new.field(|_| true);
                 if !plan.differs(&field, old.map(|old| old.field(|_| true).1), Some(value)) {
-                    plan.warnings.push(format!("{field} is from an earlier release, and gains cairn:Commit"));
+                    plan.warnings.push(format!(
+                        "{field} is from an earlier release, and gains the actions that such a grant has now"
+                    ));
                 }
                 let (name, document) = (new.name.clone(), new.document.to_string());
                 changes.push(Change::PutInline(InlinePolicy { name, document }));

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `setup`, `export` | a whole file |
 //! | `minio`, `bucket_copy` | the identities and the bucket configuration of a server that is migrated |
+//! | `website` | publishing a bucket as a website |
 //! | `bucket`, `identity` | one table of the file: parsing, planning and exporting it |
 //! | `settings`, `document` | S3 configurations and policy documents, in the form in which they are compared |
 //! | `plan` | differences, and the requests that remove them |
@@ -27,6 +28,7 @@ mod setup;
 mod source;
 mod text;
 mod transport;
+pub mod website;
 
 pub use self::bucket_copy::{BucketCopy, is_minio_acl, omitted_quota};
 pub use self::export::export;

@@ -26,6 +26,7 @@ mod settings;
 mod tables;
 mod tags;
 mod versioning;
+mod website;
 
 use cairn_gateway::BucketSetting;
 use cairn_iam::history::GET_HISTORY;
@@ -77,6 +78,12 @@ pub static ROUTES: &[Route] = routes![
     GET "bucket-private" => public_access::private_dialog,
     GET "bucket-block" => public_access::block_dialog,
     POST "bucket-block" => public_access::block,
+    GET "bucket-website" => website::dialog,
+    POST "bucket-website" => website::publish,
+    GET "bucket-unpublish" => website::unpublish_dialog,
+    POST "bucket-unpublish" => website::unpublish,
+    GET "website-host-remove" => website::host_removal_dialog,
+    POST "website-host-remove" => website::remove_host,
     GET "bucket-tables" => tables::page,
     GET "table" => tables::details::table,
     GET "view" => tables::details::view,
@@ -118,11 +125,12 @@ fn editor(setting: BucketSetting) -> Option<(Card, Editor)> {
         BucketSetting::Tags => (Card::Management, Editor::List(&tags::TAGS)),
         BucketSetting::Lifecycle => (Card::Storage, Editor::List(&lifecycle::RULES)),
         BucketSetting::Cors => (Card::Access, Editor::List(&cors::RULES)),
+        BucketSetting::Website => (Card::Access, Editor::Row(|cx, bucket| Box::pin(website::row(cx, bucket)))),
         BucketSetting::Notification => (Card::Transfers, Editor::List(&notifications::RULES)),
         BucketSetting::Replication => (Card::Transfers, Editor::List(&replication::RULES)),
         // The page renders these two itself, at the top of their card, because they decide whether the bucket is public.
         BucketSetting::Policy | BucketSetting::PublicAccess => return None,
-        BucketSetting::Website | BucketSetting::Ownership | BucketSetting::Acl | BucketSetting::Logging => return None,
+        BucketSetting::Ownership | BucketSetting::Acl | BucketSetting::Logging => return None,
     })
 }
 

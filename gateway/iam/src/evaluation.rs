@@ -106,12 +106,15 @@ pub struct Denial {
     pub reason: Reason,
     /// Whether the caller may learn the reason. The policies of another account are not disclosed.
     pub disclose: bool,
+    /// How the request can be allowed, in whole sentences.
+    pub advice: Option<String>,
 }
 
 impl Denial {
     pub fn new(principal: &Principal, request: &Request<'_>, reason: Reason) -> Box<Self> {
         let (caller, action, resource) = (principal.arn().into(), request.action.into(), request.resource.into());
-        Box::new(Self { caller, action, resource, reason, disclose: principal.account() == Some(request.account) })
+        let disclose = principal.account() == Some(request.account);
+        Box::new(Self { caller, action, resource, reason, disclose, advice: None })
     }
 }
 

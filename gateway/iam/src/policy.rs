@@ -16,7 +16,7 @@ mod principals;
 use core::fmt;
 use std::sync::Arc;
 
-use cairn_state_machine::batch::RELEASE_0_3_VERSION;
+use cairn_state_machine::batch::{RELEASE_0_3_VERSION, RELEASE_0_4_VERSION};
 use cairn_state_machine::rows::identity::EntityId;
 use serde_json::{Map, Value};
 
@@ -315,6 +315,12 @@ impl Policy {
     /// Checks that the policy may be stored at this state machine version. A node of an earlier release would refuse every request
     /// that depends on a policy which it cannot parse.
     pub fn check_version(&self, machine_version: u8) -> Result<(), PolicyError> {
+        if machine_version < RELEASE_0_4_VERSION {
+            let mut named = self.statements.iter().flat_map(|statement| &statement.actions.values);
+            if let Some(action) = named.find(|action| actions::needs_release_0_4(action)) {
+                return Err(malformed(format!("the action {action} is available after `cairn upgrade finalize`")));
+            }
+        }
         let mut keys = self.statements.iter().flat_map(Statement::condition_keys);
         match keys.find(|key| machine_version < RELEASE_0_3_VERSION && condition_keys::needs_release_0_3(key)) {
             Some(key) => Err(malformed(format!("the condition key {key} is available after `cairn upgrade finalize`"))),

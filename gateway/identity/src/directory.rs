@@ -239,6 +239,6 @@ impl Access<'_> {
     /// A denial that no policy can override.
     pub(crate) fn deny(&self, action: &str, resource: &str, rule: &'static str) -> IdentityError {
         let (caller, action, resource) = (self.principal().arn().into(), action.into(), resource.into());
-        Box::new(Denial { caller, action, resource, reason: Reason::Rule(rule), disclose: true }).into()
+        Box::new(Denial { caller, action, resource, reason: Reason::Rule(rule), disclose: true, advice: None }).into()
     }
 }

@@ -139,7 +139,7 @@ impl Access<'_> {
         let disclose = user.is_none() && arn.account == self.principal().account();
         let denied = |action: &str, reason| {
             let (caller, action, resource) = (caller.clone(), action.to_owned(), role_arn.to_owned());
-            IdentityError::from(Box::new(Denial { caller, action, resource, reason, disclose }))
+            IdentityError::from(Box::new(Denial { caller, action, resource, reason, disclose, advice: None }))
         };
         let role =
             arn.resolve(self.view())?.filter(|role| user.is_none_or(|user| user.provider.account == role.account));

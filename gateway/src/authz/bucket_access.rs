@@ -22,6 +22,7 @@ use cairn_state_machine::rows::upload::UploadId;
 
 use crate::authz::decision::ObjectInputs;
 use crate::authz::request_context::RequestContext;
+use crate::http::headers::text;
 use crate::http::request_notes::{self, LoggedBucket};
 use crate::operations::requirements::{self, RequiredGrant, Requirement};
 use crate::protocol::error::GatewayError;
@@ -167,6 +168,14 @@ impl AccessConfig {
         self.ownership != Some(Ownership::OwnerEnforced)
     }
 
+    /// Whether the bucket's policy or ACL grants something to anyone, and the public access block does not override it.
+    pub fn is_public(&self) -> bool {
+        let by_acl =
+            self.acls_enabled() && !self.block.ignore_acls && self.acl().is_some_and(|acl| acl::is_public(&acl.grants));
+        let by_policy = !self.block.restrict && self.policy().is_some_and(Policy::is_public);
+        by_acl || by_policy
+    }
+
     /// Whether `acl` grants a permission to the caller's account, and whether it grants it publicly.
     fn grants(&self, acl: Option<&Acl>, principal: &Principal, permission: Permission) -> (bool, bool) {
         let Some(acl) = acl.filter(|_| self.acls_enabled()) else { return (false, false) };
@@ -188,6 +197,31 @@ impl AccessConfig {
             || may_allow(requirements::DELETE.action)
             || may_allow(requirements::DELETE.version_action)
     }
+}
+
+/// Whether a bucket is public, as GetBucketPolicyStatus reports it.
+pub fn is_public(view: &View, id: BucketId, row: &BucketRow) -> Result<bool, GatewayError> {
+    // Setting a policy or an ACL sets `access_changed`.
+    Ok(row.access_changed.is_some() && AccessConfig::read(view, id, row)?.is_public())
+}
+
+/// If a user or a role of `account` lacks the permission to set the ACL `public-read`, the command that grants it.
+fn public_acl_advice(denial: &Denial, account: EntityId) -> Option<String> {
+    let is_acl_action = matches!(denial.action.as_str(), "s3:PutObjectAcl" | "s3:PutObjectVersionAcl");
+    if !is_acl_action || denial.reason != Reason::NoIdentityPolicy {
+        return None;
+    }
+    let (bucket, _) = denial.resource.strip_prefix(S3_ARN_PREFIX)?.split_once('/')?;
+    let (kind, name) = match denial.caller.split_once(":user/") {
+        Some((_, path)) => ("user", path.rsplit('/').next()?),
+        None => ("role", denial.caller.split_once(":assumed-role/")?.1.split_once('/')?.0),
+    };
+    let account = if account == EntityId::DEFAULT_ACCOUNT { String::new() } else { format!(" --account {account}") };
+    Some(format!(
+        "An administrator can allow public files with `cairn {kind} grant {name}{account} --bucket {bucket} --access \
+         read-write-public`. That also allows reading, writing and deleting every object in the bucket. To limit it to one folder, \
+         use --bucket {bucket}/FOLDER."
+    ))
 }
 
 fn attributes_of(row: &ObjectRow) -> Option<Attributes> {
@@ -316,10 +350,10 @@ impl BucketAccess {
     /// The account that initiated an upload. `None` if there is no such upload.
     fn initiator(&self, object_ref: Option<ObjectRef<'_>>) -> Result<Option<String>, GatewayError> {
         let parse = |object_ref: ObjectRef<'_>| {
-            Some((names::key(object_ref.key.to_owned()).ok()?, object_ref.upload?.parse().ok()?))
+            Some((names::key(object_ref.key.to_owned()).ok()?, UploadId::from_client(object_ref.upload?)?))
         };
         let Some((key, upload)) = object_ref.and_then(parse) else { return Ok(None) };
-        Ok(query::upload(&self.view, self.id, &key, UploadId(upload))?.map(|row| row.initiator))
+        Ok(query::upload(&self.view, self.id, &key, upload)?.map(|row| row.initiator))
     }
 
     /// Which attributes of the existing object are read to evaluate a requirement.
@@ -382,6 +416,9 @@ impl BucketAccess {
         let request = Request { action, resource, account: self.account, context: request_context };
         let mut denial = Denial::new(request_context.principal, &request, reason);
         denial.disclose &= disclose;
+        if text(request_context.headers, "x-amz-acl") == Some("public-read") {
+            denial.advice = public_acl_advice(&denial, self.account);
+        }
         denial.into()
     }
 

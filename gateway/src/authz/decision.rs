@@ -272,6 +272,7 @@ impl Decision {
         let principal = request_context.principal.refresh((&view, view.index()))?;
         let mut request_context = RequestContext { principal: &principal, ..request_context.clone() };
         let mut target = Target::of_request(&view, (bucket, key), &request_context)?;
+        request_notes::bucket(target.bucket);
         request_notes::target(target.row.name.as_str(), key, target.logged(configs, &view));
         target.authorize_alias(&request_context)?;
         let opened = target.open(&view, &request_context);

@@ -62,7 +62,7 @@ pub fn authorize(
     };
     if let Some(reason) = reason {
         let (caller, action, resource) = (SERVICE.into(), PUT.action.into(), resource(key.as_str()));
-        return Err(Box::new(Denial { caller, action, resource, reason, disclose: true }).into());
+        return Err(Box::new(Denial { caller, action, resource, reason, disclose: true, advice: None }).into());
     }
     Ok(Guard { decided_at: view.index(), access_key: None, bucket: Some(id), object: None, entities: Vec::new() })
 }

@@ -2,7 +2,7 @@
 //! domain>`.
 //!
 //! `bucket.s3-website.localhost` is the website endpoint of the bucket. Any other host, such as an IP address or an
-//! unknown name, means a path-style request.
+//! unknown name, means a path-style request, unless an administrator has assigned it to a website.
 
 use std::net::IpAddr;
 
@@ -11,10 +11,13 @@ use http::{HeaderMap, Uri, header};
 use s3s::S3Result;
 use s3s::host::{S3Host, VirtualHost};
 
-/// The base domains for virtual-hosted requests.
+/// The host names of this server.
 #[derive(Debug, Clone)]
 pub struct Hosts {
+    /// The base domains for virtual-hosted requests.
     domains: Vec<String>,
+    /// The other names that the S3 endpoint and the console are known to have.
+    own_names: Vec<String>,
 }
 
 impl Hosts {
@@ -24,12 +27,28 @@ impl Hosts {
         let mut domains: Vec<_> = configured.chain(["localhost".to_owned()]).filter(|d| !d.is_empty()).collect();
         // Longest first, so that the most specific domain matches.
         domains.sort_by_key(|domain| std::cmp::Reverse(domain.len()));
-        Self { domains }
+        Self { domains, own_names: Vec::new() }
+    }
+
+    pub fn with_own_names(self, names: &[String]) -> Self {
+        Self { own_names: names.iter().map(|name| canonical_name(name)).collect(), ..self }
+    }
+
+    /// The base domain that a [`canonical_name`] is equal to, or below.
+    pub fn domain_of(&self, name: &str) -> Option<&str> {
+        let contains = |domain: &&String| {
+            name.strip_suffix(domain.as_str()).is_some_and(|before| before.is_empty() || before.ends_with('.'))
+        };
+        self.domains.iter().find(contains).map(String::as_str)
+    }
+
+    /// Whether the settings give this [`canonical_name`] itself to the S3 endpoint or the console.
+    pub fn is_own_name(&self, name: &str) -> bool {
+        self.domains.iter().chain(&self.own_names).any(|own| own == name)
     }
 
     pub fn bucket_name(&self, headers: &HeaderMap, uri: &Uri) -> Option<String> {
-        let header = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-        self.bucket(header.or_else(|| uri.authority().map(Authority::as_str))?)
+        self.bucket(of_request(headers, uri)?)
     }
 
     pub fn website_bucket(&self, headers: &HeaderMap, uri: &Uri) -> Option<String> {
@@ -57,6 +76,17 @@ impl Hosts {
             Err(_) => !name.contains('.') || self.domains.iter().any(|domain| domain.eq_ignore_ascii_case(name)),
         }
     }
+}
+
+/// The host that a request is addressed to, as it was sent.
+pub fn of_request<'r>(headers: &'r HeaderMap, uri: &'r Uri) -> Option<&'r str> {
+    let header = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    header.or_else(|| uri.authority().map(Authority::as_str))
+}
+
+/// A host in lower case, without its port and its final dot.
+pub fn canonical_name(host: &str) -> String {
+    without_port(host).trim_end_matches('.').to_ascii_lowercase()
 }
 
 /// The label between the bucket and the domain in a website endpoint.

@@ -3,12 +3,14 @@
 //! Byte counts are approximate, because a client may disconnect before it has read a response. Exact usage is in the
 //! ledger.
 
+mod buckets;
 mod limits;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cairn_core::BucketId;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -16,6 +18,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+pub use self::buckets::{BUCKETS_WITH_METRICS_MAX, BucketCounters, BucketTraffic};
 pub use self::limits::{LimitMetrics, Phase, Resource};
 
 /// Histogram buckets for the time to first byte, in seconds.
@@ -69,6 +72,7 @@ pub struct RequestMetrics {
     client_activity: Arc<AtomicBool>,
     traffic: Arc<OnceLock<Arc<dyn TrafficCounter>>>,
     pub limits: LimitMetrics,
+    pub buckets: BucketTraffic,
 }
 
 impl Default for RequestMetrics {
@@ -82,6 +86,7 @@ impl Default for RequestMetrics {
             client_activity: Arc::default(),
             traffic: Arc::default(),
             limits: LimitMetrics::default(),
+            buckets: BucketTraffic::default(),
         }
     }
 }
@@ -90,6 +95,8 @@ impl Default for RequestMetrics {
 pub struct CompletedRequest {
     /// The S3 operation or one of the labels above. `None` if the request was rejected before that was known.
     pub operation: Option<&'static str>,
+    /// `None` if the request names no existing bucket, or was rejected before the bucket was looked up.
+    pub bucket: Option<BucketId>,
     pub status: u16,
     /// Time until the response began.
     pub latency: Duration,
@@ -123,6 +130,9 @@ impl RequestMetrics {
         let is_s3 = ![HEALTH, ADMINISTRATION, IAM, STS, ICEBERG].contains(&operation);
         if let Some(traffic) = self.traffic.get().filter(|_| is_s3) {
             traffic.count(&completed);
+        }
+        if let Some(bucket) = completed.bucket.filter(|_| is_s3) {
+            self.buckets.count(bucket, &completed);
         }
         // Store the flag only if it is not set yet, so that the cores do not contend for it.
         if is_s3 && completed.status < 300 && !self.client_activity.load(Ordering::Relaxed) {

@@ -10,6 +10,9 @@ use http::HeaderValue;
 
 const DIGITS: usize = 16;
 
+/// Set in every id, so that its first digit is a letter. The XML parsers of some clients convert an id without one to a number.
+const LEADING_BITS: u64 = 0b11 << 62;
+
 /// The id of the request that this task is serving, if any.
 pub fn current() -> Option<RequestId> {
     RequestScope::with(|scope| scope.id)
@@ -28,10 +31,12 @@ impl RequestIds {
         Self { node, start: entropy.next_u64(), next: AtomicU64::new(0) }
     }
 
-    /// The ids look random but do not repeat, because multiplying the counter by an odd constant is a permutation of `u64`.
+    /// The ids look random but do not repeat, because multiplying the counter by an odd constant permutes the values of
+    /// the other 62 bits.
     pub fn next(&self) -> RequestId {
         let count = self.next.fetch_add(1, Ordering::Relaxed);
-        RequestId { node: self.node, number: self.start.wrapping_add(count.wrapping_mul(0x9E37_79B9_7F4A_7C15)) }
+        let number = self.start.wrapping_add(count.wrapping_mul(0x9E37_79B9_7F4A_7C15));
+        RequestId { node: self.node, number: number | LEADING_BITS }
     }
 }
 

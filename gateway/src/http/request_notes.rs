@@ -47,6 +47,10 @@ pub struct Notes {
     pub identity_action: Option<(String, String)>,
     /// Whether authorization has found the bucket, so that `logged` is known.
     pub is_resolved: bool,
+    /// The bucket for whose metrics the request counts.
+    pub bucket: Option<BucketId>,
+    /// Whether the request is for a website, so that its path names no bucket.
+    pub is_website: bool,
     /// The bucket and key that were authorized. For a POST form or a website they differ from the path.
     pub target: Option<(String, Option<String>)>,
     pub logged: Option<Arc<LoggedBucket>>,
@@ -116,10 +120,19 @@ pub fn target(bucket: &str, key: Option<&str>, logged: Option<Arc<LoggedBucket>>
     });
 }
 
+/// Notes the bucket that the request is for. The first call counts.
+pub fn bucket(id: BucketId) {
+    note(|notes| notes.bucket = notes.bucket.or(Some(id)));
+}
+
+pub fn website() {
+    note(|notes| notes.is_website = true);
+}
+
 /// Clears the notes that a provisional authorization decision has written.
 pub fn forget_decision() {
     note(|notes| {
-        (notes.is_resolved, notes.target, notes.logged) = (false, None, None);
+        (notes.is_resolved, notes.bucket, notes.target, notes.logged) = (false, None, None, None);
         (notes.acl_required, notes.denial, notes.denied, notes.denials) = (false, None, None, 0);
     });
 }

@@ -16,7 +16,13 @@ table! {
         |context, Account(access), request| ok(bucket::list(context, request.input, access).await?)
     }
     CreateBucket: requires(bucket("s3:CreateBucket", Account))
-        .headers(&["x-amz-acl", "x-amz-bucket-object-lock-enabled", "x-amz-grant-*", "x-amz-object-ownership"])
+        .headers(&[
+            "x-amz-acl",
+            "x-amz-bucket-namespace",
+            "x-amz-bucket-object-lock-enabled",
+            "x-amz-grant-*",
+            "x-amz-object-ownership",
+        ])
         .body(XML)
     => {
         fn create_bucket(CreateBucketInput) -> CreateBucketOutput;
@@ -90,6 +96,6 @@ table! {
         .headers(PAYER)
     => {
         fn list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput;
-        |_, Read(decision), request| ok(multipart::list_uploads::list(&decision, request.input)?)
+        |_, Read(decision), request| ok(multipart::list_uploads::list(&decision, request.input, &request.headers)?)
     }
 }

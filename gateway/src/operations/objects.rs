@@ -242,7 +242,10 @@ table! {
         .serves_alias()
     => {
         fn get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
-        |_, Read(decision), _| ok(acl::get_object_acl(&decision)?)
+        |_, Read(decision), request| {
+            let output = acl::get_object_acl(&decision)?;
+            if minio::is_sdk(&request.headers) { Ok(minio::acl_document(&output).into_response()) } else { ok(output) }
+        }
     }
     PutObjectAcl: requires(PUT_OBJECT_ACL)
         .needs_signature()

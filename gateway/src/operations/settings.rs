@@ -106,7 +106,11 @@ table! {
     }
     PutBucketTagging: requires(bucket("s3:PutBucketTagging", Owner)).setting(Tags).body(XML) => {
         fn put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput;
-        |_, Write(write), request| empty(bucket::tagging::put(write, request.input).await).map(no_content)
+        |_, Write(write), request| {
+            let response = empty(bucket::tagging::put(write, request.input).await)?;
+            // AWS returns 204, but minio-js accepts only 200.
+            Ok(if minio::is_sdk(&request.headers) { response } else { no_content(response) })
+        }
     }
     DeleteBucketTagging: requires(bucket("s3:PutBucketTagging", Owner)).setting(Tags) => {
         fn delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput;

@@ -186,7 +186,8 @@ impl From<GatewayError> for S3Error {
             GatewayError::Request(error) => error,
             GatewayError::Credential(error) => credential_error(&error),
             GatewayError::Denied(denial) if denial.disclose => {
-                s3_error!(AccessDenied, "{}", names::xml_text(denial.to_string()))
+                let advice = denial.advice.as_ref().map(|advice| format!(". {advice}")).unwrap_or_default();
+                s3_error!(AccessDenied, "{}", names::xml_text(format!("{denial}{advice}")))
             }
             GatewayError::Denied(_) => s3_error!(AccessDenied),
             GatewayError::NotModified { etag, modified } => {

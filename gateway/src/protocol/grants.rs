@@ -58,6 +58,10 @@ pub fn from_headers(headers: &HeaderMap) -> S3Result<Option<RequestedAcl>> {
         let text = value.to_str().map(str::to_owned);
         text.map_err(|_| s3_error!(InvalidArgument, "ACL headers must be ASCII."))
     };
+    // A policy condition on this header must have seen the value that takes effect.
+    if headers.get_all("x-amz-acl").iter().count() > 1 {
+        return Err(s3_error!(InvalidArgument, "A request can have only one x-amz-acl header."));
+    }
     let named = headers.get("x-amz-acl").map(|value| canned(&text(value)?)).transpose()?;
     let mut grants = Vec::new();
     for (name, permission) in GRANT_HEADERS {

@@ -10,7 +10,7 @@ use cairn_core::lock::Mutex;
 use cairn_core::request::RequestScope;
 use cairn_core::share::Share;
 use cairn_core::spans::Traces;
-use cairn_core::{BucketName, Clock, MonotonicTime, WallTime};
+use cairn_core::{BucketId, BucketName, Clock, MonotonicTime, WallTime};
 use cairn_metadata::query;
 use cairn_objects::transfer::{self, Transfer};
 use http::{HeaderMap, HeaderValue, Method, Request, Version, header};
@@ -148,6 +148,11 @@ impl Recording<'_> {
         }
     }
 
+    /// The bucket that the request is for, once it has been found.
+    pub fn bucket(&self) -> Option<BucketId> {
+        self.notes.lock().bucket
+    }
+
     /// Records the request when the body of `response` has been written or dropped.
     pub fn finish(mut self, response: HttpResponse) -> HttpResponse {
         let has_body = !response.body().is_end_stream() && self.summary.method != Method::HEAD;
@@ -179,7 +184,7 @@ impl Recording<'_> {
         if label == Some(metrics::HEALTH) {
             return None;
         }
-        if status >= 400 && !notes.is_resolved {
+        if status >= 400 && !notes.is_resolved && !notes.is_website {
             notes.logged = recorder.find_logged(self.summary);
         }
         let sampled = self.sampled.take();
@@ -188,6 +193,7 @@ impl Recording<'_> {
         }
         let (bucket, key) = match notes.target.take() {
             Some((bucket, key)) => (Some(bucket), key),
+            None if notes.is_website => (None, None),
             None => self.summary.target(&recorder.hosts),
         };
         let bucket = bucket.filter(|bucket| BucketName::new(bucket.as_str()).is_ok());

@@ -14,6 +14,7 @@ use crate::authz::authorized_write::AuthorizedWrite;
 use crate::context::Context;
 use crate::operations;
 use crate::protocol::error::GatewayError;
+use crate::protocol::minio;
 use crate::s3::bucket::{self, unsupported};
 use crate::s3::object::raw_headers::NonAsciiHeaders;
 use crate::s3::{acl, atomic, multipart, object};

@@ -23,7 +23,7 @@ use crate::authn::{VerifiedKey, scheme};
 use crate::http::query_string::{self, Pair, with_query};
 use crate::operations::parameters::{self, Role};
 use crate::protocol::anonymous_body::{self, PAYLOAD_HEADER};
-use crate::protocol::{alias, names};
+use crate::protocol::{alias, minio, names};
 use crate::s3::object::raw_headers::{self, CONTENT_HEADERS, NonAsciiHeaders, OriginalHeaders, non_ascii_value};
 
 /// Headers of GET and HEAD that the gateway parses itself, and that s3s might reject.
@@ -69,6 +69,9 @@ pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
         return true;
     }
     if !read && (normalize_copy_source(headers).is_some() || shorten_copy_source(headers).is_some()) {
+        return true;
+    }
+    if !read && minio::has_unset_source_condition(headers) {
         return true;
     }
     if !read && !repeated_lists(headers).is_empty() {
@@ -193,6 +196,9 @@ pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
         }
         if let Some(texts) = NonAsciiHeaders::take(&mut headers) {
             extensions.insert(texts);
+        }
+        if minio::has_unset_source_condition(&headers) {
+            headers.remove(minio::SOURCE_IF_NONE_MATCH);
         }
         for name in &WRITE_ETAG_HEADERS {
             if let Some(quoted) = quote_etag(&headers, name) {

@@ -1,7 +1,7 @@
 //! Handles one HTTP request: routing, panic recovery, memory accounting and metrics.
 //!
 //! ```text
-//! health, CORS preflight, website, IAM and STS, the Iceberg catalog
+//! CORS preflight, website, health, IAM and STS, the Iceberg catalog
 //! anything else -> verify the signature -+-> fast path ------------+-> admission -> operation -> finish the response
 //!                                        +-> s3s (route, dispatch) +
 //!                                        +-> POST form -> s3s -----+
@@ -37,6 +37,7 @@ use crate::http::host::Hosts;
 use crate::http::metrics::{self, CompletedRequest, RequestMetrics};
 use crate::http::peer::Peer;
 use crate::http::request_id::RequestIds;
+use crate::http::request_notes;
 use crate::http::server::Handler;
 use crate::http::shutdown::Shutdown;
 use crate::protocol::anonymous_body;
@@ -54,6 +55,7 @@ use crate::request::{admin_route, normalize, route};
 use crate::s3::object::raw_headers::{self, NonAsciiHeaders};
 use crate::s3::post_object;
 use crate::web::console::{self, ConsoleAddress};
+use crate::web::website_host::WebsiteHost;
 use crate::web::{WebContext, cors, website};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -261,34 +263,37 @@ impl Service {
     }
 
     async fn route(&self, request: Request<Body>, monitor: &BodyMonitor) -> HttpResponse {
+        // Look for a website first: at its host, every path names a page.
+        let website_host = match WebsiteHost::of_request(&self.web, request.headers(), request.uri()) {
+            Ok(website_host) => website_host,
+            Err(error) => return response::from_error(GatewayError::from(error).into()),
+        };
+        if *request.method() == Method::OPTIONS {
+            monitor.set_operation(metrics::PREFLIGHT);
+            let (head, _body) = request.into_parts();
+            if website_host.is_some() {
+                request_notes::website();
+            }
+            if self.api(&head) != Api::S3 {
+                return response::from_error(cors::forbidden("CORSResponse: CORS applies only to the S3 API."));
+            }
+            let preflight = cors::preflight(&self.web, &head.uri, &head.headers, self.default_cors.as_ref());
+            return Box::pin(preflight).await.unwrap_or_else(response::from_error);
+        }
+        if let Some(host) = website_host {
+            monitor.set_operation(metrics::WEBSITE);
+            return Box::pin(website::serve(&self.web, &host, &request.into_parts().0)).await;
+        }
         let redirect = self.console.as_ref().and_then(|address| console::redirect(address, &self.hosts, &request));
         if let Some(response) = redirect {
             monitor.set_operation(metrics::WEBSITE);
             return response;
         }
-        match self.health(&request).await {
-            Some(response) => {
-                monitor.set_operation(metrics::HEALTH);
-                response
-            }
-            None if *request.method() == Method::OPTIONS => {
-                monitor.set_operation(metrics::PREFLIGHT);
-                let (head, _body) = request.into_parts();
-                if self.api(&head) != Api::S3 {
-                    return response::from_error(cors::forbidden("CORSResponse: CORS applies only to the S3 API."));
-                }
-                Box::pin(cors::preflight(&self.web, &head.uri, &head.headers, self.default_cors.as_ref()))
-                    .await
-                    .unwrap_or_else(response::from_error)
-            }
-            None => match self.hosts.website_bucket(request.headers(), request.uri()) {
-                Some(bucket) => {
-                    monitor.set_operation(metrics::WEBSITE);
-                    Box::pin(website::serve(&self.web, &bucket, &request.into_parts().0)).await
-                }
-                None => self.s3(request, monitor).await,
-            },
+        if let Some(response) = self.health(&request).await {
+            monitor.set_operation(metrics::HEALTH);
+            return response;
         }
+        self.s3(request, monitor).await
     }
 
     async fn respond_and_record(
@@ -319,6 +324,7 @@ impl Service {
         let latency = self.clock.elapsed().since(started);
         self.request_metrics.record(CompletedRequest {
             operation: monitor.operation(),
+            bucket: recording.bucket(),
             status: http_response.status().as_u16(),
             latency,
             received_bytes: monitor.received_bytes(),

@@ -53,7 +53,7 @@ fn upload_key_error(error: ObjectError) -> GatewayError {
 
 /// Parses an upload id. A malformed id means NoSuchUpload.
 fn upload_id(sent: &str) -> Result<UploadId, GatewayError> {
-    sent.parse().map(UploadId).map_err(|_| no_such_upload())
+    UploadId::from_client(sent).ok_or_else(no_such_upload)
 }
 
 /// Identifies the upload that the authorized request names. Does not check that the upload exists.

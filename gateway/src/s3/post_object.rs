@@ -34,6 +34,7 @@ use crate::http::peer::scheme;
 use crate::http::url_encoding;
 use crate::protocol::form::{self, Form, FormProgress, HEAD_BYTES_MAX};
 use crate::protocol::form_file::FileBody;
+use crate::protocol::minio;
 use crate::protocol::{response, tags};
 use crate::s3::object::raw_headers::{NonAsciiHeaders, literal_metadata};
 use crate::s3::object::request_body::UnknownLength;
@@ -166,6 +167,7 @@ fn target(uri: &Uri, key: &str) -> S3Result<Uri> {
 }
 
 fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
+    minio::refuse_fan_out(form)?;
     let is_sent = |name: &&str| sent.contains_key(*name) || form.fields.iter().any(|(field, _)| field == name);
     if let Some(name) = ["if-match", "if-none-match", "if-unmodified-since"].into_iter().find(is_sent) {
         return Err(s3_error!(NotImplemented, "The condition {name} of PostObject is not implemented."));

@@ -21,6 +21,7 @@ use crate::protocol::error::{GatewayError, custom_error};
 use crate::protocol::names;
 use crate::s3::bucket::cors::METHODS;
 use crate::web::WebContext;
+use crate::web::website_host::WebsiteHost;
 
 const VARY_VALUE: HeaderValue =
     HeaderValue::from_static("Origin, Access-Control-Request-Headers, Access-Control-Request-Method");
@@ -41,7 +42,12 @@ impl CorsRequest {
         let text = |name| headers.get(name).and_then(|value| HeaderValue::to_str(value).ok());
         let origin = text(ORIGIN).filter(|origin| !origin.is_empty())?.to_owned();
         let requested_method = text(ACCESS_CONTROL_REQUEST_METHOD);
-        let by_host = web.hosts.website_bucket(headers, uri).or_else(|| web.hosts.bucket_name(headers, uri));
+        // If the rows cannot be read, no rule applies, and the browser blocks the response.
+        let by_host = match WebsiteHost::of_request(web, headers, uri).ok()? {
+            Some(WebsiteHost::Endpoint(bucket)) => Some(bucket),
+            Some(host) => Some(host.bucket(&web.client.read_stale()).ok()??.1.name.to_string()),
+            None => web.hosts.bucket_name(headers, uri),
+        };
         let bucket = by_host.or_else(|| {
             let first = uri.path().trim_start_matches('/').split('/').next().unwrap_or_default();
             (!first.is_empty()).then(|| first.to_owned())

@@ -254,7 +254,11 @@ async fn prepare(server: &Server, name: &str, case: Case, change: Change) -> (St
         upload =
             as_user(http.request("POST", &format!("/{name}/k?uploads="))).send().await.ok().xml("UploadId").unwrap();
         as_user(http.request("PUT", &format!("/{name}/k?partNumber=1&uploadId={upload}"))).send().await.ok();
-        emptying.push(Operation::AbortUpload { bucket, key: key("k"), upload: UploadId(upload.parse().unwrap()) });
+        emptying.push(Operation::AbortUpload {
+            bucket,
+            key: key("k"),
+            upload: UploadId::from_client(&upload).unwrap(),
+        });
     }
     let operations = match change {
         Change::BucketCreated => unreachable!("returned above"),

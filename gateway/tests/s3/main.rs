@@ -25,6 +25,7 @@ mod indirect_access;
 mod lifecycle;
 mod limits;
 mod memory;
+mod minio_clients;
 mod multipart;
 mod notifications;
 mod object_keys;

@@ -4,18 +4,20 @@ use cairn_admin_api::api::bucket::{
     Bucket, BucketLimit, BucketLimitRequest, BucketPage, Compression, ListBucketsRequest, SetBucketLimitRequest,
     SetCompressionRequest, SetQuotaRequest,
 };
+use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_core::{BucketId, BucketName};
 use cairn_iam::entity;
 use cairn_metadata::{Client, View, query};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
-use cairn_state_machine::rows::config::{BucketCompression, BucketConfig, ConfigKind};
+use cairn_state_machine::rows::config::{BucketCompression, BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::identity::{EntityId, EntityKind};
 use cairn_state_machine::rows::owner::{EVERY_OWNER, OwnerRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
+use cairn_state_machine::rows::website::WebsiteHostRow;
 use cairn_state_machine::{Operation, Row};
 
-use crate::api_error::{Result, commit, invalid, not_found};
+use crate::api_error::{AdminError, Result, commit, invalid, not_found};
 
 const PAGE_MAX: usize = 1000;
 
@@ -33,7 +35,8 @@ pub(super) async fn list(client: Client, request: ListBucketsRequest) -> Result<
     }
     found.extend(query::buckets(&view, after.or(from).as_ref(), limit - found.len())?);
     let next = found.get(limit - 1).map(|(name, ..)| name.to_string());
-    let buckets = found.into_iter().map(|(_, id, row)| describe(&view, id, row)).collect::<Result<_>>()?;
+    let hosts = WebsiteHostRow::all(&view)?;
+    let buckets = found.into_iter().map(|(_, id, row)| describe(&view, id, row, &hosts)).collect::<Result<_>>()?;
     Ok(BucketPage { buckets, next })
 }
 
@@ -47,7 +50,7 @@ pub(super) async fn set_quota(client: Client, request: SetQuotaRequest) -> Resul
     }
     let view = client.read().await?;
     let (id, row) = find(&view, &request.bucket)?;
-    describe(&view, id, row)
+    describe(&view, id, row, &WebsiteHostRow::all(&view)?)
 }
 
 pub(super) async fn set_compression(client: Client, request: SetCompressionRequest) -> Result<Bucket> {
@@ -64,7 +67,7 @@ pub(super) async fn set_compression(client: Client, request: SetCompressionReque
     }
     let view = client.read().await?;
     let (id, row) = find(&view, &request.bucket)?;
-    describe(&view, id, row)
+    describe(&view, id, row, &WebsiteHostRow::all(&view)?)
 }
 
 fn compression(view: &View, bucket: BucketId) -> Result<Compression> {
@@ -118,7 +121,10 @@ pub(super) fn find_account(view: &View, name: &str) -> Result<EntityId> {
     found.map(|found| found.id).ok_or_else(|| not_found(format_args!("account {name} does not exist")))
 }
 
-fn describe(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket> {
+fn describe(view: &View, id: BucketId, row: BucketRow, hosts: &[(String, WebsiteHostRow)]) -> Result<Bucket> {
+    let public = cairn_gateway::is_public(view, id, &row)
+        .map_err(|error| ApiError::new(ErrorCode::Internal, error))
+        .map_err(AdminError)?;
     let BucketLedgerRow { objects, versions, bytes } = BucketLedgerRow::get(view, &id)?.unwrap_or_default();
     let uploads = BucketUploadsRow::get(view, &id)?.unwrap_or_default();
     let quota = row.quota.unwrap_or_default();
@@ -143,6 +149,9 @@ fn describe(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket> {
         quota_objects: quota.objects,
         history_bytes: HistoryRow::get(view, &id)?.filter(|it| it.settings.is_some()).map(|it| it.bytes()),
         filling: row.filling.is_some(),
+        public,
+        website: BucketConfigRow::get(view, &(id, ConfigKind::Website))?.is_some(),
+        hosts: hosts.iter().filter(|(_, row)| row.bucket == id).map(|(host, _)| host.clone()).collect(),
         compression: compression(view, id)?,
     })
 }

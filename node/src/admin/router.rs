@@ -16,6 +16,7 @@ use cairn_gateway::AdminPermission;
 use cairn_identity::Caller;
 use cairn_repair::recovery::salvage::Salvager;
 use futures::future::BoxFuture;
+use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use http_body_util::BodyExt as _;
 use percent_encoding::percent_decode_str;
@@ -27,7 +28,7 @@ use super::trace::{self, Tracer};
 use super::{
     AdminDeps, alert, audit, backup, bucket, clients, console, consumer, drive, history, identity, jobs, limit, log,
     metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, report, space, sso,
-    standby, target, unreadable, upgrade,
+    standby, target, unreadable, upgrade, website,
 };
 use crate::api_error::{AdminError, Result, invalid};
 use crate::backup::service::{self as backup_service, BackupService};
@@ -118,6 +119,9 @@ pub(super) fn build(
     routes.add(api::SET_COMPRESSION, client, bucket::set_compression);
     routes.add(api::GET_BUCKET_LIMIT, client, bucket::get_limit);
     routes.add(api::SET_BUCKET_LIMIT, client, bucket::set_limit);
+    routes.add(api::LIST_WEBSITE_HOSTS, client, website::list);
+    routes.add_with_head(api::ADD_WEBSITE_HOST, &(client.clone(), deps.hosts.clone()), website::add);
+    routes.add(api::REMOVE_WEBSITE_HOST, client, website::remove);
     routes.add(api::GET_DEFAULT_HISTORY, &buckets, history::get_default);
     routes.add_with_caller(api::SET_DEFAULT_HISTORY, &buckets, history::set_default);
     routes.add_with_caller(api::PURGE_HISTORY, &buckets, history::deleted::purge);
@@ -261,7 +265,7 @@ async fn in_memory(body: Body) -> Bytes {
 }
 
 /// A handler without its types, so that axum's generic code is compiled only once.
-type ErasedHandler = Arc<dyn Fn(Option<Caller>, Uri, Bytes) -> BoxFuture<'static, Result<Vec<u8>>> + Send + Sync>;
+type ErasedHandler = Arc<dyn Fn(Parts, Bytes) -> BoxFuture<'static, Result<Vec<u8>>> + Send + Sync>;
 
 #[derive(Default)]
 struct Routes {
@@ -279,8 +283,8 @@ impl Routes {
     {
         let (route, state) = (endpoint.route, state.clone());
         assert!(!route.is_authorized_by_handler(), "the handler of {} must authorize its caller", route.name);
-        let erased = move |_: Option<Caller>, uri: Uri, body: Bytes| -> BoxFuture<'static, _> {
-            let response = decode(route, &uri, &body).map(|request| handler(state.clone(), request));
+        let erased = move |head: Parts, body: Bytes| -> BoxFuture<'static, _> {
+            let response = decode(route, &head.uri, &body).map(|request| handler(state.clone(), request));
             Box::pin(async move { encode(&response?.await?) })
         };
         self.add_erased(route, Arc::new(erased));
@@ -295,9 +299,28 @@ impl Routes {
         F: Future<Output = Result<R>> + Send + 'static,
     {
         let (route, state) = (endpoint.route, state.clone());
-        let erased = move |caller: Option<Caller>, uri: Uri, body: Bytes| -> BoxFuture<'static, _> {
+        let erased = move |mut head: Parts, body: Bytes| -> BoxFuture<'static, _> {
+            let caller = head.extensions.remove::<Caller>();
             let caller = caller.ok_or_else(|| AdminError(ApiError::new(ErrorCode::AccessDenied, "not authenticated")));
-            let response = caller.and_then(|caller| Ok(handler(state.clone(), caller, decode(route, &uri, &body)?)));
+            let response =
+                caller.and_then(|caller| Ok(handler(state.clone(), caller, decode(route, &head.uri, &body)?)));
+            Box::pin(async move { encode(&response?.await?) })
+        };
+        self.add_erased(route, Arc::new(erased));
+    }
+
+    /// Like [`Self::add`], for a handler that also receives the head of the request.
+    fn add_with_head<S, Q, R, F>(&mut self, endpoint: Endpoint<Q, R>, state: &S, handler: fn(S, Parts, Q) -> F)
+    where
+        S: Clone + Send + Sync + 'static,
+        Q: Serialize + DeserializeOwned + 'static,
+        R: Serialize,
+        F: Future<Output = Result<R>> + Send + 'static,
+    {
+        let (route, state) = (endpoint.route, state.clone());
+        assert!(!route.is_authorized_by_handler(), "the handler of {} must authorize its caller", route.name);
+        let erased = move |head: Parts, body: Bytes| -> BoxFuture<'static, _> {
+            let response = decode(route, &head.uri, &body).map(|request| handler(state.clone(), head, request));
             Box::pin(async move { encode(&response?.await?) })
         };
         self.add_erased(route, Arc::new(erased));
@@ -305,8 +328,8 @@ impl Routes {
 
     fn add_erased(&mut self, route: &'static Route, handler: ErasedHandler) {
         let serve = move |request: Request| async move {
-            let (mut head, body) = request.into_parts();
-            match handler(head.extensions.remove(), head.uri, in_memory(body).await).await {
+            let (head, body) = request.into_parts();
+            match handler(head, in_memory(body).await).await {
                 Ok(_) if route.status == StatusCode::NO_CONTENT => response(route.status, Vec::new()),
                 Ok(body) => response(route.status, body),
                 Err(AdminError(error)) => error_response(&error),
@@ -417,7 +440,7 @@ mod tests {
         let (mut routes, served) = (Routes::default(), Arc::new(std::sync::Mutex::new(None)));
         for &route in api::ALL {
             let served = served.clone();
-            let handler = move |_: Option<Caller>, _: Uri, _: Bytes| -> BoxFuture<'static, Result<Vec<u8>>> {
+            let handler = move |_: Parts, _: Bytes| -> BoxFuture<'static, Result<Vec<u8>>> {
                 *served.lock().unwrap() = Some(route.name);
                 Box::pin(async { Ok(Vec::new()) })
             };

@@ -118,7 +118,7 @@ fn add_uploads(
             page.versions.push(UnreadableVersion {
                 bucket: bucket_name(view, bucket)?,
                 key: name.as_str().to_owned(),
-                version: upload.to_string(),
+                version: upload.for_client(view)?,
                 upload: true,
                 bytes: UploadLedgerRow::get(view, &upload)?.unwrap_or_default().bytes,
                 modified: timestamp(UploadRow::decode(key, value)?.initiated.displayed()),

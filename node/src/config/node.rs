@@ -451,10 +451,13 @@ impl NodeConfig {
     pub fn gateway(&self) -> GatewayConfig {
         let default = GatewayConfig::default();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let urls = self.console.url.iter().chain(&self.console.s3_url);
+        let own_names = urls.map(|url| url.host().to_owned()).chain([cairn_platform::network::host_name()]).collect();
         GatewayConfig {
             connections_max: self.connections_max.unwrap_or(default.connections_max.max(CONNECTIONS_PER_CORE * cores)),
             signature_v2: self.signature_v2,
             domains: self.domains.clone(),
+            own_names,
             has_public_key: self.root_secret_key.as_ref().is_some_and(|key| key.expose() == PUBLIC_SECRET_KEY),
             region: self.region.clone(),
             // The `cairn` command, the console and `mc admin` sign without knowing the region.

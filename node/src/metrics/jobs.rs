@@ -7,7 +7,7 @@ use prometheus_client::registry::Registry;
 use crate::metrics::register::{Labels, counters, gauge, gauges};
 
 pub fn register(registry: &mut Registry, repair: &RepairStatus) {
-    let labels = |job: &RepairJob| -> Labels { vec![("job", job.kind.to_string())] };
+    let labels = |job: &RepairJob| -> Labels { vec![("kind", job.kind.to_string())] };
     let each = |of: fn(&RepairJob) -> Option<u64>| {
         repair.jobs.iter().filter_map(move |job| of(job).map(|value| (labels(job), value)))
     };

@@ -74,7 +74,14 @@ mod tests {
         let counters = Counters::default();
         for (operation, status) in [(Some("GetObject"), 200), (Some("HeadObject"), 404), (None, 503)] {
             let latency = Duration::from_millis(1);
-            counters.count(&CompletedRequest { operation, status, latency, received_bytes: 1, sent_bytes: 10 });
+            counters.count(&CompletedRequest {
+                operation,
+                bucket: None,
+                status,
+                latency,
+                received_bytes: 1,
+                sent_bytes: 10,
+            });
         }
         assert_eq!(counters.take().counts, [2, 0, 0, 0, 1, 1, 1, 3, 20]);
         assert_eq!(counters.take(), Sample::default());

@@ -282,6 +282,7 @@ impl<'a> Shared<'a> {
             entropy: env.entropy.clone(),
             master_keys: gateway.master_keys.clone(),
             console: gateway.console.clone(),
+            hosts: gateway.hosts(),
             drive_adder: self.drive_adder(),
             directory: self.directory.clone(),
         }))

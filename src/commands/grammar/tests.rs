@@ -35,8 +35,11 @@ fn every_noun_has_the_same_verbs_and_aliases() {
 fn what_can_be_added_can_be_listed_and_removed() {
     let mut missing = Vec::new();
     walk(&help::command(), "cairn", &mut |path, command| {
-        if command.get_subcommands().any(|verb| verb.get_name().starts_with("add")) {
-            let absent = ["ls", "rm"].into_iter().filter(|verb| command.find_subcommand(verb).is_none());
+        for suffix in command.get_subcommands().filter_map(|verb| verb.get_name().strip_prefix("add")) {
+            // `add-host` is undone by `rm-host` if there is one, and otherwise by `rm`.
+            let own = format!("rm{suffix}");
+            let removal = if command.find_subcommand(&own).is_some() { &own } else { "rm" };
+            let absent = ["ls", removal].into_iter().filter(|verb| command.find_subcommand(verb).is_none());
             missing.extend(absent.map(|verb| format!("{path} {verb}")));
         }
     });

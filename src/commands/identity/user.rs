@@ -13,7 +13,7 @@ pub enum UserCommand {
     /// Create a user with permissions and an access key
     ///
     /// The user can do nothing but what --bucket, --policy and --group allow. --bucket covers objects only: not the bucket's settings,
-    /// policy or ACLs, and not creating it. The secret key is shown only once.
+    /// policy or ACL, and not creating it. Only read-write-public allows making an object public. The secret key is shown only once.
     #[command(
         after_help = "Examples:\n  cairn user add app --bucket photos --access read-write\n  cairn user add backup --bucket archive/db --access write-only --expires 90d --json\n  cairn user add monitor --policy CairnReadOnlyAccess\n  cairn user add ada --group developers --no-key"
     )]

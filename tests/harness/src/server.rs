@@ -261,6 +261,15 @@ impl Server {
         stdout_and_code(&self.cli_command(args).output().expect("the program starts"))
     }
 
+    /// Runs a `cairn` command that must fail. Returns stdout followed by stderr.
+    #[track_caller]
+    pub fn cli_refused(&self, args: &[&str]) -> String {
+        let output = self.cli_command(args).output().expect("the program starts");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert_eq!(output.status.code(), Some(1), "{args:?}: {text}");
+        text
+    }
+
     /// Like [`Self::cli`], but does not block, so that other futures of the same task keep running.
     pub async fn cli_async(&self, args: &[&str]) -> (String, i32) {
         let mut command = tokio::process::Command::from(self.cli_command(args));

@@ -94,6 +94,42 @@ def test_read_write_key_can_do_that_and_nothing_else():
     assert "Errors" not in s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "b"}]})
 
 
+def test_keys_handle_the_acls_of_private_files_and_the_refusal_of_a_public_one_has_advice():
+    bucket = new_bucket("a")
+    target, copy = {"Bucket": bucket, "Key": "a"}, {"Bucket": bucket, "Key": "b"}
+    reader, app = add_user(f"--bucket {bucket} --access read-only"), add_user(f"--bucket {bucket} --access read-write")
+    private = reader.s3.get_object_acl(**target)
+    assert "grant" not in denied(reader.s3.put_object_acl, **target, ACL="private")
+    # These are the requests with which Flysystem moves a file, and sets its visibility.
+    app.s3.get_object_acl(**target)
+    app.s3.copy_object(**copy, CopySource=target, ACL="private")
+    app.s3.put_object_acl(**copy, ACL="private")
+
+    everyone = "http://acs.amazonaws.com/groups/global/AllUsers"
+    document = {"Owner": private["Owner"], "Grants": [{"Grantee": {"Type": "Group", "URI": everyone}, "Permission": "READ"}]}
+    denied(app.s3.put_object_acl, **copy, AccessControlPolicy=document)
+    denied(app.s3.put_object, **copy, GrantRead=f"uri={everyone}")
+    fails("UnexpectedContent", app.s3.put_object_acl, **copy, ACL="private", AccessControlPolicy=document)
+    fails("InvalidRequest", app.s3.put_object, **copy, ACL="private", GrantRead=f"uri={everyone}")
+    assert fetch(f"{ENDPOINT}/{bucket}/b")[0] == 403
+
+    advice = denied(app.s3.put_object, **copy, ACL="public-read")
+    run(advice.split("`")[1].removeprefix("cairn "))
+    app.s3.put_object(**copy, ACL="public-read")
+    assert fetch(f"{ENDPOINT}/{bucket}/b")[0] == 200
+    assert "grant" not in denied(app.s3.put_object, **copy, ACL="public-read-write")
+    denied(app.s3.put_bucket_acl, Bucket=bucket, ACL="public-read")
+
+
+def test_advice_for_a_public_acl_names_the_account_of_the_user():
+    account, bucket = unique("account"), unique("bucket")
+    holder(cairn(f"account add {account}")).s3.create_bucket(Bucket=bucket)
+    app = add_user(f"--account {account} --bucket {bucket} --access read-write")
+    advice = denied(app.s3.put_object, Bucket=bucket, Key="a", ACL="public-read")
+    run(advice.split("`")[1].removeprefix("cairn "))
+    app.s3.put_object(Bucket=bucket, Key="a", ACL="public-read")
+
+
 def test_read_only_write_only_and_later_grants():
     bucket = new_bucket("a")
     user, target = add_user(f"--bucket {bucket} --access read-only"), {"Bucket": bucket, "Key": "a"}

@@ -58,6 +58,15 @@ pub struct Bucket {
     pub history_bytes: Option<u64>,
     /// Whether it is a fork that is not complete yet.
     pub filling: bool,
+    /// Whether its policy or its ACL gives access to anyone. The ACLs of single objects are not considered.
+    #[serde(default)]
+    pub public: bool,
+    /// Whether it has a website configuration.
+    #[serde(default)]
+    pub website: bool,
+    /// The host names of its website.
+    #[serde(default)]
+    pub hosts: Vec<String>,
     /// Which new objects are compressed.
     pub compression: Compression,
 }

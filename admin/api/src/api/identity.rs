@@ -209,10 +209,12 @@ pub enum Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum BucketAccess {
-    /// List and read objects, their versions and their tags.
+    /// List and read objects, their versions, their tags and their ACLs.
     ReadOnly,
-    /// Also write, tag and delete them.
+    /// Also write, tag and delete them, and make them private.
     ReadWrite,
+    /// Also give them the ACL `public-read`, with which anyone can download them.
+    ReadWritePublic,
     /// Upload objects, but not list, read or delete them.
     WriteOnly,
     /// The access that replication from another cluster needs. It does not allow deleting noncurrent versions.

@@ -120,8 +120,9 @@ fn parse_inline(node: &Node<'_>, fields: &Fields<'_>, defined: &Names) -> Parsed
         let bucket = scope.bucket.as_str();
         entry.require(defined.buckets.contains(bucket), format!("bucket {bucket} is not in the file"))?;
         let access = serde_json::from_value(entry.string()?.into()).ok().filter(|it| *it != BucketAccess::None);
-        let access =
-            access.ok_or_else(|| entry.problem(r#"expected "read-only", "read-write", "write-only" or "replica""#))?;
+        let access = access.ok_or_else(|| {
+            entry.problem(r#"expected "read-only", "read-write", "read-write-public", "write-only" or "replica""#)
+        })?;
         add(&entry, scope.policy_name(), document::validate(&entry, &scope.policy(access), PolicyKind::Identity)?)?;
     }
     for entry in fields.entries("inline_policies")? {

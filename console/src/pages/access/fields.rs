@@ -12,9 +12,10 @@ use crate::ui::{Command, Field};
 const CHOICES_MAX: usize = 200;
 
 /// Each access level, its label, and the flags that precede the bucket in the equivalent CLI command.
-const ACCESS: [(BucketAccess, &str, &str); 4] = [
+const ACCESS: [(BucketAccess, &str, &str); 5] = [
     (BucketAccess::ReadOnly, "Read only", "--access read-only --bucket"),
     (BucketAccess::ReadWrite, "Read and write", "--access read-write --bucket"),
+    (BucketAccess::ReadWritePublic, "Read, write and make public", "--access read-write-public --bucket"),
     (BucketAccess::WriteOnly, "Upload only", "--access write-only --bucket"),
     (BucketAccess::Replica, "Receive replicas", "--access replica --bucket"),
 ];

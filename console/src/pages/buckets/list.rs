@@ -175,6 +175,7 @@ fn row(entry: &Element, details: &Details) -> Markup {
             td { div.actions {
                 a.bucket-name href=(url!("objects", bucket = name)) { (ui::text(name)) }
                 @if let Some(badge) = details.badges.get(name) { (badge) }
+                @if bucket.is_some_and(|it| it.website) { (ui::badge(Tone::Info, "Website")) }
                 @if let Some(degraded) = degraded { (redundancy(&degraded.counts)) }
                 @if bucket.is_some_and(|it| it.object_lock) {
                     (ui::badge(Tone::Neutral, "Object Lock"))

@@ -37,6 +37,9 @@ const CAIRN_ACTIONS: &str = "AddDrive ApplyProfile ChangeRaft CheckNodeStop Chec
     ClearFailures ListConsumers ListFailures ListTargets PutTarget RemoveTarget RetryFailures TestTarget VerifyReplica \
     SetBucketCompression ClearDrive AbandonDrive ListAlerts ManageAlerts TestAlerts GetStandby ManageStandby GetSpace GetReport";
 
+/// The actions that release 0.3.0 does not know.
+const CAIRN_ACTIONS_0_4: &str = "ManageWebsiteHosts";
+
 const STS_ACTIONS: &str = "AssumeRole AssumeRoleWithLDAPIdentity AssumeRoleWithSAML AssumeRoleWithWebIdentity AssumeRoot \
     DecodeAuthorizationMessage GetAccessKeyInfo GetCallerIdentity GetFederationToken GetServiceBearerToken GetSessionToken \
     SetContext SetSourceIdentity TagSession";
@@ -89,12 +92,8 @@ pub(super) fn parse(text: &str, kind: PolicyKind<'_>) -> Result<String, PolicyEr
         PolicyKind::Trust if service != "sts" => return Err(malformed("a trust policy can name only sts: actions")),
         _ => {}
     }
-    // Only the text before the first wildcard is checked.
-    let prefix = name.split(['*', '?']).next().unwrap_or_default();
-    let matches = |known: &str| {
-        known.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
-            && (prefix != name || known.len() == name.len())
-    };
+    let prefix = before_wildcard(name);
+    let matches = |known: &str| may_match(name, known);
     let known = match service {
         "s3" => {
             S3_ACTIONS
@@ -103,10 +102,7 @@ pub(super) fn parse(text: &str, kind: PolicyKind<'_>) -> Result<String, PolicyEr
                 || prefix == "describe"
                 || FEATURES.iter().any(|feature| name.contains(feature))
         }
-        "cairn" => {
-            let history = history::BUCKET_ACTIONS.iter().chain(&history::CLUSTER_ACTIONS);
-            CAIRN_ACTIONS.split(' ').chain(history.filter_map(|action| action.strip_prefix("cairn:"))).any(matches)
-        }
+        "cairn" => cairn_actions_0_3().chain(CAIRN_ACTIONS_0_4.split(' ')).any(matches),
         "sts" => STS_ACTIONS.split(' ').any(matches),
         "iam" => is_iam_action(prefix, prefix != name),
         _ => true,
@@ -115,4 +111,25 @@ pub(super) fn parse(text: &str, kind: PolicyKind<'_>) -> Result<String, PolicyEr
         return Err(malformed(format!("unknown action {text}")));
     }
     Ok(lower)
+}
+
+fn before_wildcard(pattern: &str) -> &str {
+    pattern.split(['*', '?']).next().unwrap_or_default()
+}
+
+/// Whether a pattern may match the action `known`. Only the text before its first wildcard is compared.
+fn may_match(pattern: &str, known: &str) -> bool {
+    let prefix = before_wildcard(pattern);
+    known.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+        && (prefix != pattern || known.len() == pattern.len())
+}
+
+fn cairn_actions_0_3() -> impl Iterator<Item = &'static str> {
+    let history = history::BUCKET_ACTIONS.iter().chain(&history::CLUSTER_ACTIONS);
+    CAIRN_ACTIONS.split(' ').chain(history.filter_map(|action| action.strip_prefix("cairn:")))
+}
+
+/// Whether release 0.3.0 would refuse an action that [`parse`] has returned.
+pub(super) fn needs_release_0_4(action: &str) -> bool {
+    action.strip_prefix("cairn:").is_some_and(|name| !cairn_actions_0_3().any(|known| may_match(name, known)))
 }

@@ -5,6 +5,7 @@ use http::{HeaderMap, HeaderValue};
 use s3s::{S3Result, s3_error};
 
 use crate::operations::{ALL_CONDITIONS, BodyKind, OperationSpec};
+use crate::protocol::minio;
 use crate::s3::object::preconditions;
 use crate::s3::sse::request::{KEY_ID_HEADER, METHOD_HEADER};
 
@@ -16,6 +17,7 @@ const CONDITION_HEADERS: [&str; 4] = ["if-", "x-amz-if-", "x-amz-copy-source-if-
 
 /// The values of ACL and expected-owner headers are checked during authorization.
 pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
+    minio::refuse_extensions(spec.name, headers)?;
     for (name, value) in headers {
         let name = name.as_str();
         if FOREIGN_HEADERS.iter().any(|prefix| name.starts_with(prefix)) {
@@ -75,6 +77,8 @@ fn validate_value(spec: &OperationSpec, name: &str, value: &str) -> S3Result<()>
         "x-amz-checksum-type" if matches!(spec.body, BodyKind::Object) => value == "FULL_OBJECT",
         // The AWS SDK for C++, which Apache Arrow uses, sends this header. S3 has only this one API version.
         "x-amz-api-version" => value == "2006-03-01",
+        // All accounts share one namespace of bucket names.
+        "x-amz-bucket-namespace" => value == "global",
         "x-amz-request-payer" => value == "requester",
         // Objects have no annotations, so both directives are equivalent.
         "x-amz-object-annotation-directive" => matches!(value, "COPY" | "EXCLUDE"),

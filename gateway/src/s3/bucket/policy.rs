@@ -1,6 +1,5 @@
 //! GetBucketPolicy, PutBucketPolicy and GetBucketPolicyStatus. [`cairn_iam::policy`] evaluates policies.
 
-use cairn_iam::acl;
 use cairn_iam::policy::{Policy, PolicyKind};
 use cairn_objects::transfer;
 use cairn_state_machine::operation::Operation;
@@ -22,12 +21,8 @@ pub fn get(decision: &Decision) -> Result<GetBucketPolicyOutput, GatewayError> {
 
 /// Reports whether the bucket is public through its policy or its ACL.
 pub fn status(decision: &Decision) -> Result<GetBucketPolicyStatusOutput, GatewayError> {
-    let bucket_access = decision.bucket_access()?;
-    let by_acl = bucket_access.acls_enabled()
-        && !bucket_access.block.ignore_acls
-        && bucket_access.acl().is_some_and(|acl| acl::is_public(&acl.grants));
-    let by_policy = !bucket_access.block.restrict && bucket_access.policy().is_some_and(Policy::is_public);
-    Ok(GetBucketPolicyStatusOutput { policy_status: Some(PolicyStatus { is_public: Some(by_acl || by_policy) }) })
+    let is_public = decision.bucket_access()?.is_public();
+    Ok(GetBucketPolicyStatusOutput { policy_status: Some(PolicyStatus { is_public: Some(is_public) }) })
 }
 
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketPolicyInput) -> Result<(), GatewayError> {

@@ -52,14 +52,16 @@ pub async fn create(
         other => return Err(unexpected("CreateUpload", &other)),
     };
     let (checksum_algorithm, checksum_type) = checksum::to_s3(checksum);
-    let abort_rule = context.abort_rule(&context.client.read_stale(), bucket, &key, context.clock.wall())?;
+    // The form of the id depends on an upgrade that may have been committed just before the upload.
+    let view = context.client.read().await?;
+    let abort_rule = context.abort_rule(&view, bucket, &key, context.clock.wall())?;
     let (abort_date, abort_rule_id) = abort_rule.unzip();
     let mut output = CreateMultipartUploadOutput {
         abort_date,
         abort_rule_id,
         bucket: Some(input.bucket),
         key: Some(names::xml_text(input.key)),
-        upload_id: Some(upload.to_string()),
+        upload_id: Some(upload.for_client(&view)?),
         checksum_algorithm,
         checksum_type,
         ..CreateMultipartUploadOutput::default()

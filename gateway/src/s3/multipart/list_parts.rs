@@ -67,7 +67,8 @@ pub async fn list(
         abort_rule_id,
         bucket: Some(input.bucket),
         key: Some(names::xml_text(input.key)),
-        upload_id: Some(named.upload.to_string()),
+        // Return the form of the id that the client has.
+        upload_id: Some(input.upload_id),
         part_number_marker: Some(marker),
         next_part_number_marker: Some(next),
         max_parts: Some(max_parts),

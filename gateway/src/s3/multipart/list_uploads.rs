@@ -3,18 +3,25 @@
 use cairn_metadata::View;
 use cairn_metadata::query::{self, UploadsEntry, UploadsPage, UploadsRequest, UploadsStart};
 use cairn_state_machine::RowError;
+use cairn_state_machine::batch::RELEASE_0_4_VERSION;
+use cairn_state_machine::rows::upload::UploadId;
+use http::HeaderMap;
 use s3s::dto::{CommonPrefix, ListMultipartUploadsInput, ListMultipartUploadsOutput, MultipartUpload, Owner};
 use s3s::s3_error;
 
 use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 use crate::protocol::grants;
-use crate::protocol::names;
+use crate::protocol::{minio, names};
 use crate::s3::bucket::listing::{self, encoded, non_empty, non_empty_parameter};
 use crate::s3::multipart::{checksum, initiator, upload_id};
 use crate::s3::object::storage_class;
 
-pub fn list(decision: &Decision, input: ListMultipartUploadsInput) -> Result<ListMultipartUploadsOutput, GatewayError> {
+pub fn list(
+    decision: &Decision,
+    input: ListMultipartUploadsInput,
+    headers: &HeaderMap,
+) -> Result<ListMultipartUploadsOutput, GatewayError> {
     let (prefix, delimiter) =
         (input.prefix.as_deref().unwrap_or_default(), non_empty_parameter(input.delimiter.as_deref()));
     let sent = [input.prefix.as_deref(), input.delimiter.as_deref(), input.key_marker.as_deref()];
@@ -27,7 +34,9 @@ pub fn list(decision: &Decision, input: ListMultipartUploadsInput) -> Result<Lis
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(text_of(entry)));
     // The key of the next marker must fit in XML too. It can belong to an upload of a migration, which the listing hides.
     let url = url || matches!(&page.next, Some(UploadsStart::Upload { key, .. }) if !names::fits_xml(key));
-    let mut output = to_s3(&grants::owner_to_s3(&decision.target().row.owner), view, page, url)?;
+    // minio-js resumes the uploads that it finds here, so an old id that it takes for a number would block its key for good.
+    let always_prefix = minio::is_sdk(headers) && decision.machine_version()? >= RELEASE_0_4_VERSION;
+    let mut output = to_s3(&grants::owner_to_s3(&decision.target().row.owner), view, page, url, always_prefix)?;
     output.prefix = Some(encoded(prefix, url));
     output.delimiter = delimiter.map(|delimiter| encoded(delimiter, url));
     output.key_marker = Some(encoded(input.key_marker.as_deref().unwrap_or_default(), url));
@@ -68,7 +77,9 @@ fn to_s3(
     view: &View,
     page: UploadsPage,
     url: bool,
+    always_prefix: bool,
 ) -> Result<ListMultipartUploadsOutput, RowError> {
+    let id_of = |upload: UploadId| if always_prefix { Ok(upload.with_prefix()) } else { upload.for_client(view) };
     let (mut uploads, mut prefixes) = (Vec::new(), Vec::new());
     for entry in page.entries {
         match entry {
@@ -79,7 +90,7 @@ fn to_s3(
                 let (checksum_algorithm, checksum_type) = checksum::to_s3(row.checksum);
                 uploads.push(MultipartUpload {
                     key: Some(encoded(key.as_str(), url)),
-                    upload_id: Some(upload.to_string()),
+                    upload_id: Some(id_of(upload)?),
                     initiated: Some(names::whole_seconds(row.initiated.displayed())),
                     initiator: Some(initiator(&row)),
                     owner: Some(listing::owner_for(row.acl.as_ref(), bucket_owner)),
@@ -93,7 +104,7 @@ fn to_s3(
     let (next_key_marker, next_upload_id_marker) = match &page.next {
         // As on AWS, the last page also has markers. They name its last upload, or are empty.
         None => uploads.last().map_or((None, None), |last| (last.key.clone(), last.upload_id.clone())),
-        Some(UploadsStart::Upload { key, upload }) => (Some(encoded(key, url)), Some(upload.to_string())),
+        Some(UploadsStart::Upload { key, upload }) => (Some(encoded(key, url)), Some(id_of(*upload)?)),
         Some(UploadsStart::Key(text) | UploadsStart::CommonPrefix(text)) => (Some(encoded(text, url)), None),
     };
     Ok(ListMultipartUploadsOutput {

@@ -19,6 +19,8 @@ pub const NARROW: &str = "NARROW";
 pub const COLD: &str = "COLD";
 const CLOUD: &str = "CLOUD";
 
+const HOST: &str = "www.example.org";
+
 const PAST: &str = "<Date>2020-01-01T00:00:00Z</Date>";
 
 #[rustfmt::skip]
@@ -65,9 +67,21 @@ impl ModelClient<'_> {
             let call = self.setting(kind, &bucket);
             let response = self.call(&call).await;
             coverage::operation(&format!("Set{kind:?}"), describe(response.as_ref()));
+        } else if self.setup.is_empty() {
+            self.move_host_name(&bucket).await;
         } else {
             self.continue_setup().await;
         }
+    }
+
+    /// Assigns a host name to a bucket, or removes it. All buckets compete for the one name.
+    async fn move_host_name(&mut self, bucket: &str) {
+        let (name, call) = match self.generator.one_in(3) {
+            true => ("RemoveWebsiteHost", admin("DELETE", &format!("website-hosts/{HOST}"), &json!({}))),
+            false => ("AddWebsiteHost", admin("POST", "website-hosts", &json!({"bucket": bucket, "host": HOST}))),
+        };
+        let response = self.call(&call).await;
+        coverage::operation(name, describe(response.as_ref()));
     }
 
     pub(super) async fn continue_setup(&mut self) {

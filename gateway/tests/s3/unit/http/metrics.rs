@@ -18,6 +18,7 @@ fn encoded(request_metrics: &RequestMetrics) -> String {
 fn requests_are_counted_by_operation_and_status() {
     let request_metrics = RequestMetrics::default();
     let completed = CompletedRequest {
+        bucket: None,
         operation: Some("PutObject"),
         status: 200,
         latency: Duration::from_millis(3),
@@ -50,4 +51,25 @@ fn request_is_in_flight_until_guard_is_dropped() {
     assert!(encoded(&request_metrics).contains("cairn_requests_in_flight 2"));
     drop((one, other));
     assert!(encoded(&request_metrics).contains("cairn_requests_in_flight 0"));
+}
+
+#[test]
+fn only_the_oldest_buckets_are_counted_and_deleted_ones_make_room() {
+    use cairn_core::BucketId;
+    use cairn_gateway::{BUCKETS_WITH_METRICS_MAX, BucketTraffic};
+
+    let (traffic, limit) = (BucketTraffic::default(), BUCKETS_WITH_METRICS_MAX as u64);
+    let latency = Duration::ZERO;
+    let request =
+        CompletedRequest { operation: None, bucket: None, status: 404, latency, received_bytes: 0, sent_bytes: 0 };
+    let requests = |ids: std::ops::RangeInclusive<u64>| -> Vec<u64> {
+        traffic.read(&Vec::from_iter(ids.map(BucketId))).iter().map(|counters| counters.requests.get()).collect()
+    };
+    for id in (1..=2 * limit).rev() {
+        traffic.count(BucketId(id), &request);
+    }
+    assert!(requests(1..=limit).iter().all(|count| *count == 1));
+    assert_eq!(requests(2..=limit + 1).last(), Some(&0));
+    traffic.count(BucketId(limit + 1), &request);
+    assert_eq!(requests(2..=limit + 1).last(), Some(&1));
 }
