@@ -53,7 +53,8 @@ async fn website_is_published_listed_and_withdrawn() {
     for _ in 0..2 {
         assert_eq!(json(&server, "website publish site --host WWW.example.org. --yes")["added_hosts"], json!([HOST]));
     }
-    let server = server.kill().start();
+    let server = server.kill().args(&["--domains", "example.org"]).start();
+    json(&server, &format!("website publish site --host {HOST} --yes"));
     assert_eq!(visit(&server, HOST, "/"), (200, "index.html".into()));
     for path in ["/missing", "/drafts/a.html"] {
         assert_eq!(visit(&server, HOST, path), (404, "404.html".into()));
@@ -80,11 +81,19 @@ async fn plan_warns_of_public_access_that_exists_and_of_a_missing_home_page() {
     let s3 = server.s3();
     let listing = json!({"Effect": "Allow", "Principal": {"AWS": ["*"]}, "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::site"});
     put_policy(&s3, &json!([listing, public_read_statement("site", "releases/")])).await;
+    s3.request("PUT", "/site", "acl=", &[("x-amz-acl", "public-read-write")], "".into()).await.ok();
+    let redirect = "<WebsiteConfiguration><RedirectAllRequestsTo><HostName>a.example</HostName></RedirectAllRequestsTo>\
+                    </WebsiteConfiguration>";
+    s3.request("PUT", "/site", "website=", &[], redirect.into()).await.ok();
     let plan = server.cli_refused(&["website", "publish", "site"]);
-    for warning in ["may include listing", "Only the objects below releases/", "no object index.html"] {
+    for warning in
+        ["policy already gives", "ACL already gives", "below releases/", "redirects all", "no object index.html"]
+    {
         assert!(plan.contains(warning), "{plan}");
     }
 
+    json(&server, "website unpublish site --yes");
+    s3.request("PUT", "/site", "acl=", &[("x-amz-acl", "private")], "".into()).await.ok();
     put_policy(&s3, &public_read_statement("site", "")).await;
     s3.put("site", "index.html", "home".into()).await.ok();
     assert_eq!(json(&server, "website publish site --yes")["warnings"], json!([]));

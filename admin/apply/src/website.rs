@@ -51,6 +51,14 @@ impl Publication {
             Some(document) => from_xml(&transport::xml(&document)?),
             None => Value::Null,
         };
+        let mut warnings = policy_warnings(bucket, &policy);
+        if has_public_acl(server, bucket).await? {
+            warnings.push("The bucket's ACL already gives access to anyone, which may include listing or uploading. That access remains.".to_owned());
+        }
+        if website.get("RedirectAllRequestsTo").is_some() {
+            warnings
+                .push("The website redirects all requests to another host now. That setting is replaced.".to_owned());
+        }
         // Keep the routing rules of an existing website. A redirect of all requests excludes pages, so it is replaced.
         if website.get("IndexDocument").is_none() {
             website = json!({});
@@ -75,7 +83,6 @@ impl Publication {
             added_hosts.push(check_host(server, &request).await?);
             requests.push(admin_request(endpoints::ADD_WEBSITE_HOST, &AddHostRequest { dry_run: false, ..request })?);
         }
-        let mut warnings = policy_warnings(bucket, &policy);
         if is_missing(server, bucket, &index).await? {
             warnings.push(format!("The bucket has no object {index} yet, so its home page is missing."));
         }
@@ -140,6 +147,18 @@ async fn check_host(server: &dyn Transport, request: &AddHostRequest) -> Result<
     }
 }
 
+/// False also if the caller may not read the ACL.
+async fn has_public_acl(server: &dyn Transport, bucket: &str) -> Result<bool> {
+    let document = match server.send(&bucket_request(Method::GET, bucket, "acl", String::new())).await {
+        Ok(document) => transport::xml(&document)?,
+        Err(error) if error.status() == Some(403) => return Ok(false),
+        Err(error) => return Err(error.into()),
+    };
+    let grants = document.all("AccessControlList").flat_map(|list| list.all("Grant"));
+    let mut groups = grants.flat_map(|grant| grant.all("Grantee")).filter_map(|grantee| grantee.text("URI"));
+    Ok(groups.any(|group| group.ends_with("/AllUsers") || group.ends_with("/AuthenticatedUsers")))
+}
+
 /// False also if the caller may not read the object.
 async fn is_missing(server: &dyn Transport, bucket: &str, key: &str) -> Result<bool> {
     let request = HttpRequest::s3(Method::HEAD, format!("/{bucket}/{}", encode_path(key)), String::new(), Bytes::new());
@@ -171,6 +190,7 @@ fn policy_warnings(bucket: &str, policy: &Value) -> Vec<String> {
             Some(prefix) => warnings.push(format!(
                 "Only the objects below {prefix} are public now. That setting is replaced, and unpublishing does not restore it."
             )),
+            None if items(&statement["Action"]) == ["s3:GetObject"] => {}
             None => has_other_public_statement |= is_for_anyone && statement["Effect"] == "Allow",
         }
     }

@@ -416,7 +416,8 @@ impl BucketAccess {
         let request = Request { action, resource, account: self.account, context: request_context };
         let mut denial = Denial::new(request_context.principal, &request, reason);
         denial.disclose &= disclose;
-        if text(request_context.headers, "x-amz-acl") == Some("public-read") {
+        let allows_public_acls = self.acls_enabled() && !self.block.block_acls && !self.block.ignore_acls;
+        if allows_public_acls && text(request_context.headers, "x-amz-acl") == Some("public-read") {
             denial.advice = public_acl_advice(&denial, self.account);
         }
         denial.into()

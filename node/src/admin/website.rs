@@ -26,9 +26,14 @@ pub(super) async fn add((client, hosts): (Client, Hosts), head: Parts, request: 
     if ClusterRow::version(&view)? < RELEASE_0_4_VERSION {
         return Err(conflict("host names for websites are available after `cairn upgrade finalize`"));
     }
-    check_not_reserved(&view, &hosts, &head, &name)?;
     let (id, row) = bucket::find(&view, &request.bucket)?;
-    if let Some(current) = WebsiteHostRow::get(&view, &name)?.filter(|current| current.bucket != id)
+    let current = WebsiteHostRow::get(&view, &name)?;
+    // The request can be repeated for a name that is being served, even if --domains has changed since its assignment.
+    let is_served = current.as_ref().is_some_and(|current| current.bucket == id) && !hosts.is_own_name(&name);
+    if !is_served {
+        check_not_reserved(&view, &hosts, &head, &name)?;
+    }
+    if let Some(current) = current.filter(|current| current.bucket != id)
         && let Some(other) = BucketRow::get(&view, &current.bucket)?
     {
         return Err(conflict(format_args!(

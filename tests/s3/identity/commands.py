@@ -123,8 +123,12 @@ def test_keys_handle_the_acls_of_private_files_and_the_refusal_of_a_public_one_h
 
 def test_advice_for_a_public_acl_names_the_account_of_the_user():
     account, bucket = unique("account"), unique("bucket")
-    holder(cairn(f"account add {account}")).s3.create_bucket(Bucket=bucket)
+    owner = holder(cairn(f"account add {account}")).s3
+    owner.create_bucket(Bucket=bucket)
     app = add_user(f"--account {account} --bucket {bucket} --access read-write")
+    owner.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={"BlockPublicAcls": True})
+    assert "grant" not in denied(app.s3.put_object, Bucket=bucket, Key="a", ACL="public-read"), "the advice would not help"
+    owner.delete_public_access_block(Bucket=bucket)
     advice = denied(app.s3.put_object, Bucket=bucket, Key="a", ACL="public-read")
     run(advice.split("`")[1].removeprefix("cairn "))
     app.s3.put_object(Bucket=bucket, Key="a", ACL="public-read")
