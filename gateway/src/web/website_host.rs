@@ -27,7 +27,7 @@ impl WebsiteHost {
     pub fn of_request(web: &WebContext, headers: &HeaderMap, uri: &Uri) -> Result<Option<Self>, RowError> {
         let Some(name) = host::of_request(headers, uri).map(host::canonical_name) else { return Ok(None) };
         // The settings may have changed since a name was assigned. If they name it, they take precedence, so that the server stays
-        // reachable. If it is merely below one of their domains, it must not pass to whoever creates the bucket that it stands for.
+        // reachable. If it is merely below one of their domains, it must not pass to any tenant that creates the matching bucket.
         if is_host_name(&name)
             && !web.hosts.is_own_name(&name)
             && WebsiteHostRow::get(&web.client.read_stale(), &name)?.is_some()
