@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use cairn_admin_api::api::bucket::{Bucket, Compression, ListBucketsRequest, SetCompressionRequest};
+use cairn_admin_api::api::website::describe_host;
 use cairn_admin_api::client::{Client, ClientError, HttpRequest};
 use cairn_admin_api::endpoints;
 use cairn_admin_api::format::{bytes, counted, timestamp};
@@ -95,7 +96,8 @@ pub async fn run(command: BucketCommand) -> anyhow::Result<ExitCode> {
             let bucket = find(&connection, &bucket).await?;
             let mut text = render(std::slice::from_ref(&bucket));
             if !bucket.hosts.is_empty() {
-                text += &format!("\nHost names of its website: {}\n", bucket.hosts.join(", "));
+                let hosts = bucket.hosts.iter().map(|host| describe_host(host, &bucket.unserved_hosts));
+                text += &format!("\nHost names of its website: {}\n", Vec::from_iter(hosts).join(", "));
             }
             output::print(connection.json, &bucket, text)?;
         }

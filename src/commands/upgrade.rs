@@ -44,11 +44,12 @@ pub async fn run(command: UpgradeCommand) -> anyhow::Result<()> {
     }
     output::confirm(*yes, "Finalize the upgrade? No node can return to the previous release afterwards.")?;
     let status = client.call(endpoints::FINALIZE_UPGRADE, &FinalizeUpgradeRequest { version }).await?;
+    status.warnings.iter().for_each(|warning| output::notice(format_args!("warning: {warning}")));
     let text = format!("The upgrade is finalized: state machine version {} is in use.\n", status.version);
     output::print(connection.json, &status, text)
 }
 
-fn render(UpgradeStatus { version, target, blockers, nodes }: &UpgradeStatus) -> String {
+fn render(UpgradeStatus { version, target, blockers, nodes, .. }: &UpgradeStatus) -> String {
     let mut table = Table::new(&["NODE", "RELEASE", "SUPPORTS"]);
     for node in nodes {
         // A standalone server has no address, so its name is its id.

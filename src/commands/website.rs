@@ -1,6 +1,7 @@
 //! `cairn website`: publishes buckets as websites, and gives them host names.
 
 use anyhow::Context as _;
+use cairn_admin_api::api::website::describe_host;
 use cairn_admin_api::api::website::{AddHostRequest, HostRequest};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_apply::website::{self, Publication, WebsiteOptions};
@@ -176,6 +177,8 @@ struct Listed {
     website: bool,
     public: bool,
     hosts: Vec<String>,
+    /// Those of `hosts` that now lead to the S3 endpoint or the console.
+    unserved_hosts: Vec<String>,
 }
 
 async fn list(connection: &ConnectionArgs) -> anyhow::Result<()> {
@@ -183,17 +186,30 @@ async fn list(connection: &ConnectionArgs) -> anyhow::Result<()> {
     for bucket in bucket::list(connection).await? {
         if bucket.website || !bucket.hosts.is_empty() {
             let (website, public) = (bucket.website, bucket.public);
-            listed.push(Listed { bucket: Some(bucket.name), website, public, hosts: bucket.hosts });
+            listed.push(Listed {
+                bucket: Some(bucket.name),
+                website,
+                public,
+                hosts: bucket.hosts,
+                unserved_hosts: bucket.unserved_hosts,
+            });
         }
     }
     for assigned in connection.client()?.call(endpoints::LIST_WEBSITE_HOSTS, &Empty {}).await? {
         if assigned.bucket.is_none() {
-            listed.push(Listed { bucket: None, website: false, public: false, hosts: vec![assigned.host] });
+            listed.push(Listed {
+                bucket: None,
+                website: false,
+                public: false,
+                hosts: vec![assigned.host],
+                unserved_hosts: Vec::new(),
+            });
         }
     }
     let mut table = Table::new(&["BUCKET", "WEBSITE", "ACCESS", "HOST NAMES"]);
     for site in &listed {
-        let hosts = if site.hosts.is_empty() { "-".to_owned() } else { site.hosts.join(", ") };
+        let hosts = Vec::from_iter(site.hosts.iter().map(|host| describe_host(host, &site.unserved_hosts)));
+        let hosts = if hosts.is_empty() { "-".to_owned() } else { hosts.join(", ") };
         let website = if site.website { "on" } else { "off" };
         let access = if site.public { "PUBLIC" } else { "private" };
         match &site.bucket {

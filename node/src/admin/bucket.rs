@@ -6,6 +6,7 @@ use cairn_admin_api::api::bucket::{
 };
 use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_core::{BucketId, BucketName};
+use cairn_gateway::host::Hosts;
 use cairn_iam::entity;
 use cairn_metadata::{Client, View, query};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
@@ -21,7 +22,7 @@ use crate::api_error::{AdminError, Result, commit, invalid, not_found};
 
 const PAGE_MAX: usize = 1000;
 
-pub(super) async fn list(client: Client, request: ListBucketsRequest) -> Result<BucketPage> {
+pub(super) async fn list((client, names): (Client, Hosts), request: ListBucketsRequest) -> Result<BucketPage> {
     let parse =
         |name: Option<String>| name.filter(|it| !it.is_empty()).map(BucketName::new).transpose().map_err(invalid);
     let (after, from) = (parse(request.after)?, parse(request.from)?);
@@ -36,24 +37,33 @@ pub(super) async fn list(client: Client, request: ListBucketsRequest) -> Result<
     found.extend(query::buckets(&view, after.or(from).as_ref(), limit - found.len())?);
     let next = found.get(limit - 1).map(|(name, ..)| name.to_string());
     let hosts = WebsiteHostRow::all(&view)?;
-    let buckets = found.into_iter().map(|(_, id, row)| describe(&view, id, row, &hosts)).collect::<Result<_>>()?;
+    let buckets =
+        found.into_iter().map(|(_, id, row)| describe(&view, id, row, &hosts, &names)).collect::<Result<_>>()?;
     Ok(BucketPage { buckets, next })
 }
 
-pub(super) async fn set_quota(client: Client, request: SetQuotaRequest) -> Result<Bucket> {
+pub(super) async fn set_quota((client, names): (Client, Hosts), request: SetQuotaRequest) -> Result<Bucket> {
+    change_quota(&client, &request).await?;
+    let view = client.read().await?;
+    let (id, row) = find(&view, &request.bucket)?;
+    describe(&view, id, row, &WebsiteHostRow::all(&view)?, &names)
+}
+
+pub(super) async fn change_quota(client: &Client, request: &SetQuotaRequest) -> Result<()> {
     let (id, row) = find(&client.read().await?, &request.bucket)?;
     let current = row.quota.unwrap_or_default();
     let quota =
         Quota { bytes: request.bytes.unwrap_or(current.bytes), objects: request.objects.unwrap_or(current.objects) };
     if quota != current {
-        commit(&client, vec![Operation::SetQuota(id, quota)]).await?;
+        commit(client, vec![Operation::SetQuota(id, quota)]).await?;
     }
-    let view = client.read().await?;
-    let (id, row) = find(&view, &request.bucket)?;
-    describe(&view, id, row, &WebsiteHostRow::all(&view)?)
+    Ok(())
 }
 
-pub(super) async fn set_compression(client: Client, request: SetCompressionRequest) -> Result<Bucket> {
+pub(super) async fn set_compression(
+    (client, names): (Client, Hosts),
+    request: SetCompressionRequest,
+) -> Result<Bucket> {
     let view = client.read().await?;
     let (id, _) = find(&view, &request.bucket)?;
     if compression(&view, id)? != request.compression {
@@ -67,7 +77,7 @@ pub(super) async fn set_compression(client: Client, request: SetCompressionReque
     }
     let view = client.read().await?;
     let (id, row) = find(&view, &request.bucket)?;
-    describe(&view, id, row, &WebsiteHostRow::all(&view)?)
+    describe(&view, id, row, &WebsiteHostRow::all(&view)?, &names)
 }
 
 fn compression(view: &View, bucket: BucketId) -> Result<Compression> {
@@ -121,7 +131,14 @@ pub(super) fn find_account(view: &View, name: &str) -> Result<EntityId> {
     found.map(|found| found.id).ok_or_else(|| not_found(format_args!("account {name} does not exist")))
 }
 
-fn describe(view: &View, id: BucketId, row: BucketRow, hosts: &[(String, WebsiteHostRow)]) -> Result<Bucket> {
+fn describe(
+    view: &View,
+    id: BucketId,
+    row: BucketRow,
+    hosts: &[(String, WebsiteHostRow)],
+    names: &Hosts,
+) -> Result<Bucket> {
+    let hosts = Vec::from_iter(hosts.iter().filter(|(_, row)| row.bucket == id).map(|(host, _)| host.clone()));
     let public = cairn_gateway::is_public(view, id, &row)
         .map_err(|error| ApiError::new(ErrorCode::Internal, error))
         .map_err(AdminError)?;
@@ -151,7 +168,8 @@ fn describe(view: &View, id: BucketId, row: BucketRow, hosts: &[(String, Website
         filling: row.filling.is_some(),
         public,
         website: BucketConfigRow::get(view, &(id, ConfigKind::Website))?.is_some(),
-        hosts: hosts.iter().filter(|(_, row)| row.bucket == id).map(|(host, _)| host.clone()).collect(),
+        unserved_hosts: hosts.iter().filter(|host| names.is_own_name(host)).cloned().collect(),
+        hosts,
         compression: compression(view, id)?,
     })
 }

@@ -3,6 +3,8 @@
 //! The metadata crate checks only that the Raft members support the new version. This handler also checks storage-only nodes,
 //! because they too decode rows and chunks whose format depends on that version.
 
+use std::cmp::Ordering;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use cairn_admin_api::api::upgrade::{FinalizeUpgradeRequest, UpgradeStatus};
@@ -21,6 +23,8 @@ use crate::status::upgrade::describe;
 use crate::status::{StatusService, nodes};
 
 const ENTITIES_PER_PAGE: usize = 100;
+
+const WARNINGS_MAX: usize = 100;
 
 pub(super) async fn finalize(
     service: Arc<StatusService>,
@@ -44,16 +48,27 @@ pub(super) async fn finalize(
         )));
     }
     // Earlier releases understand the updated grants. Updating them first lets a repeated request complete an interrupted one.
+    let mut warnings = Vec::new();
     if before.version < RELEASE_0_4_VERSION && version >= RELEASE_0_4_VERSION {
-        update_grants(&service.client).await?;
+        update_grants(&service.client, &mut warnings).await?;
     }
     service.client.finalize_upgrade(version).await?;
     tracing::info!(version, "finalized the upgrade: earlier state machine versions can no longer be used");
-    read().await
+    Ok(UpgradeStatus { warnings, ..read().await? })
 }
 
 /// Gives the grants of earlier releases the actions that a new grant has. A standby receives them from its primary.
-async fn update_grants(client: &Client) -> Result<()> {
+async fn update_grants(client: &Client, warnings: &mut Vec<String>) -> Result<()> {
+    let mut skip = |entity: &Entity, reason: &dyn Display| {
+        let (kind, name, account) = (entity.kind(), &entity.name, entity.account);
+        let warning = format!("the grants of {kind} {name} in account {account} were not updated: {reason}");
+        tracing::warn!("{warning}");
+        match warnings.len().cmp(&WARNINGS_MAX) {
+            Ordering::Less => warnings.push(warning),
+            Ordering::Equal => warnings.push("the server's log names further such identities".to_owned()),
+            Ordering::Greater => {}
+        }
+    };
     if Site::write_refusal(&client.read().await?)?.is_some() {
         return Ok(());
     }
@@ -69,10 +84,7 @@ async fn update_grants(client: &Client) -> Result<()> {
             let Some(entity) = with_updated_grants(&row.entity) else { continue };
             let bytes: usize = entity.inline_policies.iter().map(|(name, document)| name.len() + document.len()).sum();
             if bytes > INLINE_BYTES_MAX {
-                tracing::warn!(
-                    name = entity.name,
-                    "cannot update the grants of an identity: its inline policies would be too large"
-                );
+                skip(&entity, &"its inline policies would be too large. Move some of its grants to a group");
                 continue;
             }
             // The guard keeps this from undoing a concurrent change, such as the removal of a grant.
@@ -80,7 +92,7 @@ async fn update_grants(client: &Client) -> Result<()> {
             let update = IdentityChange::Update(id, Box::new(entity)).into();
             let outcomes = client.propose(vec![Operation::Guarded(guard, Box::new(update))]).await?;
             if let [Outcome::Rejected(rejection)] = &outcomes[..] {
-                tracing::warn!(name = row.entity.name, %rejection, "cannot update the grants of an identity; grant its access again");
+                skip(&row.entity, &format_args!("{rejection}. Grant its access again"));
             }
         }
     }

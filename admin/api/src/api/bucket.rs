@@ -67,6 +67,9 @@ pub struct Bucket {
     /// The host names of its website.
     #[serde(default)]
     pub hosts: Vec<String>,
+    /// Those of `hosts` that the settings of the responding node have since given to the S3 endpoint or the console.
+    #[serde(default)]
+    pub unserved_hosts: Vec<String>,
     /// Which new objects are compressed.
     pub compression: Compression,
 }

@@ -15,6 +15,9 @@ pub struct UpgradeStatus {
     pub blockers: Vec<String>,
     /// All registered nodes.
     pub nodes: Vec<NodeRelease>,
+    /// After a finalization, what it has left for the operator to do.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// The release of one node.
@@ -42,7 +45,7 @@ impl UpgradeStatus {
     /// Derives the target version, and what blocks the upgrade to it, from the nodes' releases.
     pub fn new(version: u8, nodes: Vec<NodeRelease>) -> Self {
         let target = nodes.iter().filter_map(|node| node.version_max).max().filter(|newest| *newest > version);
-        let status = Self { version, target, blockers: Vec::new(), nodes };
+        let status = Self { version, target, blockers: Vec::new(), nodes, warnings: Vec::new() };
         Self { blockers: target.map(|target| status.blockers_of(target)).unwrap_or_default(), ..status }
     }
 

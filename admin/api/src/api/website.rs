@@ -32,3 +32,12 @@ pub struct HostRequest {
     /// The host name.
     pub host: String,
 }
+
+/// A host name, with a remark if it is among the `unserved_hosts` of its bucket.
+pub fn describe_host(host: &String, unserved_hosts: &[String]) -> String {
+    if unserved_hosts.contains(host) {
+        format!("{host} (not served: it is now a name of the S3 endpoint or the console)")
+    } else {
+        host.clone()
+    }
+}

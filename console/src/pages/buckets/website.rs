@@ -1,6 +1,7 @@
 //! Publishes a bucket as a website, and manages the website's host names.
 
 use cairn_admin_api::api::website::HostRequest;
+use cairn_admin_api::api::website::describe_host;
 use cairn_admin_api::client::ClientError;
 use cairn_admin_api::endpoints;
 use cairn_apply::ServerError;
@@ -26,7 +27,8 @@ pub async fn row(cx: &Context<'_>, bucket: &str) -> Markup {
 
 async fn state(cx: &Context<'_>, bucket: &str) -> Result<State> {
     let website = setting::get(cx, bucket, "website").await?;
-    let hosts = if cx.may("cairn:ListBuckets") { quota::usage(cx, bucket).await?.hosts } else { Vec::new() };
+    let listed = if cx.may("cairn:ListBuckets") { Some(quota::usage(cx, bucket).await?) } else { None };
+    let (hosts, unserved) = listed.map(|listed| (listed.hosts, listed.unserved_hosts)).unwrap_or_default();
     let is_on = !website.children.is_empty();
     let description = html! {
         @if let Some(index) = website.all("IndexDocument").next().and_then(|document| document.text("Suffix")) {
@@ -38,7 +40,7 @@ async fn state(cx: &Context<'_>, bucket: &str) -> Result<State> {
         }
         @for host in &hosts {
             p {
-                "Host name " code { (host) } " "
+                "Host name " code { (describe_host(host, &unserved)) } " "
                 @if cx.may(MANAGE_HOSTS) { (setting::button(url!("website-host-remove", host = host), "Remove", host)) }
             }
         }
