@@ -154,7 +154,7 @@ enum Command {
     /// Counts all objects, versions, chunks and references at one log index while the server keeps running, and compares the result
     /// with the ledger, the counters that each operation updates. With --physical, also checks the chunks on the drives.
     ///
-    /// This is not an audit log. For who did what, see `cairn log tail`, `cairn trace` and the setting --access-log.
+    /// This is not an audit log. For who did what, see `cairn log tail --audit`, `cairn trace` and the setting --access-log.
     ///
     /// Exit code: 0 if everything matches, 3 if something differs or could not be checked, 1 if no node responds.
     #[command(after_help = "Examples:\n  cairn audit\n  cairn audit --physical --json")]
@@ -323,7 +323,7 @@ enum Command {
     /// it. Finalizing enables the new features and ends that.
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Rotate the secret that authenticates nodes to each other
+    /// Revoke join tokens, temporary keys and console logins
     #[command(subcommand)]
     Secret(secret::SecretCommand),
     /// Show, reload and rotate the master keys for encryption at rest

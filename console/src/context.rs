@@ -80,7 +80,9 @@ impl<'a> Context<'a> {
     /// Whether to offer a feature that needs `action`. A cluster action is authorized exactly. For any other action this is only
     /// a guess: true if the user's own policies allow it on some resource. Bucket policies are not considered.
     pub fn may(&self, action: &str) -> bool {
-        if action.starts_with("cairn:") && !cairn_iam::history::is_bucket_action(action) {
+        if action == "cairn:ReadLog" {
+            self.caller.authorize_trail().is_ok()
+        } else if action.starts_with("cairn:") && !cairn_iam::history::is_bucket_action(action) {
             self.caller.authorize_cluster(action).is_ok()
         } else {
             self.caller.principal.may_allow(action)

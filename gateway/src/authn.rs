@@ -87,11 +87,10 @@ impl Authenticator {
         token: Option<&SessionToken>,
     ) -> Result<Principal, GatewayError> {
         let Some(VerifiedKey { access_key }) = key else {
-            principal::set("");
+            principal::set("", None);
             request_notes::principal(&Principal::ANONYMOUS);
             return token.map_or(Ok(Principal::ANONYMOUS), |_| Err(CredentialError::InvalidToken.into()));
         };
-        principal::set(access_key);
         request_notes::access_key(access_key);
         let now = self.clock.wall();
         let mut principal = self.keys.principal(access_key, token).await?;
@@ -108,6 +107,7 @@ impl Authenticator {
             transfer.hold(Box::pin(self.budgets.request.reserve(bytes)).await?);
             principal = self.keys.principal(access_key, token).await?;
         }
+        principal::set(access_key, principal.recorded_name());
         request_notes::principal(&principal);
         principal.check_expiry(now)?;
         self.key_use.record(&principal, now);

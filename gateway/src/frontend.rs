@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use cairn_core::request::RequestScope;
 use cairn_iam::Principal;
 use cairn_identity::Caller;
 use cairn_identity::sso::Sso;
@@ -167,7 +168,7 @@ impl Client {
 
     /// Adds the condition keys of the client's connection to its principal, and records it as the author of the request.
     pub fn caller(&self, principal: Principal) -> Caller {
-        principal::set(principal.access_key().unwrap_or_default());
+        principal::set(principal.access_key().unwrap_or_default(), principal.recorded_name());
         Caller { principal, context: connection_keys(&HeaderMap::new(), Some(self.peer), self.service.clock.wall()) }
     }
 
@@ -242,7 +243,9 @@ impl Handler for FrontendHandler {
                 failure(StatusCode::SERVICE_UNAVAILABLE, "too many responses are in progress; try again")
             })
         };
-        Box::pin(transfer::scope(transfer).run(responding))
+        Box::pin(
+            RequestScope { source: Some(peer.address.to_canonical()), ..transfer::scope(transfer) }.run(responding),
+        )
     }
 
     fn metrics(&self) -> &RequestMetrics {

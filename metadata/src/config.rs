@@ -13,6 +13,7 @@ use cairn_state_machine::STATE_MACHINE_VERSION;
 use crate::apply::state::FlushPressure;
 use crate::error::ApplyPanic;
 use crate::peers::{NoPeers, Peers};
+use crate::trail::TrailConfig;
 
 #[derive(Debug, Clone)]
 pub struct MetadataConfig {
@@ -43,6 +44,7 @@ pub struct MetadataConfig {
     pub flush: FlushPolicy,
     /// How much of the log to retain before the latest checkpoint.
     pub retention: RetentionPolicy,
+    pub trail: TrailConfig,
     /// The delay between a start and the first scrub.
     pub scrub_delay: Duration,
     pub scrub_interval: Duration,
@@ -92,6 +94,7 @@ impl MetadataConfig {
             runs_in_flight: 8,
             flush: FlushPolicy::default(),
             retention: RetentionPolicy::default(),
+            trail: TrailConfig::default(),
             scrub_delay: Duration::from_secs(60),
             scrub_interval: Duration::from_secs(24 * 3600),
             sessions: SessionPolicy::default(),

@@ -24,7 +24,7 @@
 //! - [`query`]: typed reads over a view, such as object lookups and listings
 //! - [`export`], [`restore`]: copying the metadata out of a node, and rebuilding it offline for a disaster recovery
 //! - `peers`, `wire`: the transport trait and the message framing
-//! - `read_log`, [`principal`]: the log as an audit trail
+//! - `read_log`, [`principal`], [`trail`]: reading the log, the authors of its operations, and their records in the audit trail
 //! - [`fixture`]: a voter for tests and benchmarks
 //!
 //! Decisions are pure functions in files of their own. All background tasks are started through `tasks`. A failure of
@@ -67,6 +67,7 @@ mod read_log;
 pub mod restore;
 mod status;
 mod tasks;
+pub mod trail;
 #[doc(hidden)]
 pub mod wire;
 

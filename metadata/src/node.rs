@@ -40,6 +40,7 @@ use crate::raft::snapshot_transfer::{SnapshotReceiver, Transfers, handle_offer};
 use crate::raft::{AppliedState, CheckpointRecord, LatestCheckpoint, OpenError, Raft, RaftStartError, StoredRecord};
 use crate::status::{MetadataStatus, SnapshotProgress};
 use crate::tasks::Tasks;
+use crate::trail::TrailWriter;
 
 /// A running voter or learner. Cheap to clone; close it only once.
 #[derive(Debug, Clone)]
@@ -129,7 +130,8 @@ impl MetadataNode {
             let (lsm, directories) = (store.rows.clone(), config.run_locations().all());
             let incoming_runs = Arc::new(config.blocking.run(move || lsm.receiver(&directories)).await);
             let leader = start_raft(&store, &recovered, entropy.clone(), &tasks).await?;
-            let (proposer, queue) = Proposer::new(leader.clone(), read_only.clone(), config.idle.clone());
+            let trail = TrailWriter::new(store.rows.clone(), config.trail);
+            let (proposer, queue) = Proposer::new(leader.clone(), read_only.clone(), config.idle.clone(), trail);
             // A read-only node does no maintenance and leaves old sessions alone.
             let (swept_sender, swept) = channel(read_only.is_some());
             let monitored = config.reserves.clone().map(|reserves| (reserves, run_locations.subscribe()));

@@ -28,6 +28,7 @@ mod parts;
 mod profiles;
 mod removed;
 mod stored;
+pub mod trail;
 mod uploads;
 mod versions;
 

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use cairn_core::{LogIndex, WallTime, legacy_text};
 use cairn_lsm::{CompactionPolicy, LsmError, LsmOptions, LsmStore, RunSet};
 use cairn_oplog::{OpLog, OpLogError};
+use cairn_state_machine::batch::RELEASE_0_4_VERSION;
 use cairn_state_machine::batch::{RELEASE_0_3_VERSION, RequestId};
 use cairn_state_machine::operation::RecoveryStart;
 use cairn_state_machine::rows::backup::{BACKUP_TEXT_BYTES_MAX, LogPoint};
@@ -32,6 +33,7 @@ use crate::raft::{
     AppliedState, CheckpointRecord, FormatError, MembershipRecord, Position, PurgePoint, StoredEntry, StoredRecord,
     decode_entry,
 };
+use crate::trail;
 
 /// A generation begins at least this many indexes after the last one that is known to have been used.
 pub const GENERATION_GAP: u64 = 1 << 36;
@@ -298,10 +300,15 @@ impl Restored {
         }
         let mut position = Position { term: before.last.map_or(0, |last| last.term) + 1, index: generation };
         for (request, operations) in proposals {
+            // The amendments are steps of the recovery, so one record covers them.
+            let is_recorded = self.applied.version() >= RELEASE_0_4_VERSION
+                && matches!(operations[..], [Operation::BeginRecovery(_)]);
+            let authors =
+                if is_recorded { trail::add_notes(&self.rows(), self.config.trail, &operations, None) } else { None };
             let batch = Batch {
                 machine_version: self.applied.version(),
                 time: before.time.max(now),
-                proposals: vec![Proposal { request, operations, authors: None }],
+                proposals: vec![Proposal { request, operations, authors }],
                 // Keep the previous confirmed time, so that one machine's clock cannot expire object locks.
                 confirmed_time: Some(before.confirmed_time()),
             };

@@ -61,6 +61,7 @@ use cairn_standby::{Standby, StandbyError, protocol};
 use futures::future::BoxFuture;
 
 use self::minio::MinioApi;
+pub use self::minio::minio_routes;
 use self::trace::Tracer;
 use crate::alerts::Monitor;
 use crate::backup::{BackupAccess, external};

@@ -1,4 +1,4 @@
-//! Watches the verdict, and sends messages and heartbeats (ADR 0147).
+//! Watches the verdict and the security events, and sends messages and heartbeats (ADR 0147).
 //!
 //! ```text
 //! each check: update the delays -> exchange what was sent with the other members -> decide -> send, if no lower node does -> save
@@ -8,6 +8,7 @@
 //! its delivery, so a crash in between causes it to be sent again.
 
 mod decide;
+mod security;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,9 +26,12 @@ use cairn_core::{ClusterId, NodeId};
 use cairn_events::{TargetError, TargetSettings, Targets};
 use cairn_jobs::Runner;
 use cairn_journal::FileSystem;
+use cairn_metadata::principal;
+use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::alert::AlertSettingsRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::standby::Site;
+use cairn_state_machine::rows::trail::SecurityEventsRow;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -66,6 +70,9 @@ const DETAILS_MAX: usize = 6;
 pub struct Receiver {
     pub format: AlertFormat,
     pub webhook: TargetSettings,
+    /// The number of security events from before the alert was added, which it is not sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_events: Option<u64>,
 }
 
 /// A node's reply to [`ALERT_STATE`]. Both maps are keyed by the name of the alert.
@@ -93,6 +100,12 @@ pub struct Monitor {
     files: Arc<dyn FileSystem>,
     threads: StoreContext,
     path: Option<PathBuf>,
+}
+
+/// Identifies a receiver by the last bytes of its encrypted settings. They are part of the authentication tag, so an alert that is
+/// removed and added again under the same name starts with an empty record.
+fn receiver_id(encrypted: &[u8]) -> u64 {
+    encrypted.last_chunk().copied().map_or(0, u64::from_le_bytes)
 }
 
 impl Monitor {
@@ -162,6 +175,7 @@ impl Monitor {
                 Ok(())
             };
         }
+        let events = SecurityEventsRow::get(&rows, &())?.unwrap_or_default();
         drop(rows);
         let (problems, text) = self.observe().await;
         checks.record(problems);
@@ -169,7 +183,7 @@ impl Monitor {
         let is_call_due = number.is_multiple_of(CHECKS_PER_CALL);
         let deliveries = settings.alerts.iter().map(|(name, encrypted)| {
             let is_sender = lower.iter().all(|other| other.errors.contains_key(name));
-            self.deliver(name, encrypted, is_sender.then_some(&*checks), &text, is_call_due)
+            self.deliver(name, encrypted, is_sender.then_some(&*checks), (&text, &events), is_call_due)
         });
         join_all(deliveries).await;
         self.describe(&settings);
@@ -242,7 +256,14 @@ impl Monitor {
     }
 
     /// Sends one alert's message or heartbeat if it is due. `checks` is `None` if another node is responsible for sending.
-    async fn deliver(&self, name: &str, encrypted: &[u8], checks: Option<&Checks>, text: &str, is_call_due: bool) {
+    async fn deliver(
+        &self,
+        name: &str,
+        encrypted: &[u8],
+        checks: Option<&Checks>,
+        (text, events): (&str, &SecurityEventsRow),
+        is_call_due: bool,
+    ) {
         let Some(checks) = checks else { return self.record(name, Ok(())) };
         let receiver: Receiver = match self.targets.decrypt_alert(name, encrypted) {
             Ok(receiver) => receiver,
@@ -255,24 +276,49 @@ impl Monitor {
             return;
         }
         let Deliveries { mut sent, errors } = self.deliveries();
-        // Identify the receiver by the last bytes of its encrypted settings. They are part of the authentication tag, so an alert
-        // that is removed and added again under the same name starts with an empty record.
-        let before =
-            sent.remove(name).unwrap_or_default().to(encrypted.last_chunk().copied().map_or(0, u64::from_le_bytes));
-        let (event, after) = checks.decide(&before, self.status.clock.wall().0);
-        if let Some(event) = event {
+        let mut before = sent.remove(name).unwrap_or_default().to(receiver_id(encrypted));
+        let try_send = async |event, text: &str| {
             if errors.contains_key(name) && !is_call_due {
-                return;
+                return false;
             }
             let result = self.send(&receiver, event, text).await;
             self.record(name, result.clone());
-            if result.is_err() {
-                return;
-            }
+            result.is_ok()
+        };
+        if let Some((text, last)) = security::pending(events, receiver.earlier_events.unwrap_or(0), before.last_event)
+            && try_send(Event::Security, &text).await
+        {
+            before = before.with_last_event(last);
+            self.deliveries.lock().sent.insert(name.to_owned(), before.clone());
+        }
+        let (event, after) = checks.decide(&before, self.status.clock.wall().0);
+        if let Some(event) = event
+            && !try_send(event, text).await
+        {
+            return;
         }
         if after != before {
             self.deliveries.lock().sent.insert(name.to_owned(), after);
         }
+    }
+
+    /// Sends an alert that is about to be removed a message about that, with the security events that it has not been sent yet.
+    /// Otherwise a thief could remove the alerts before the next check. A heartbeat needs no message, because its end is one.
+    pub async fn announce_removal(
+        &self,
+        name: &str,
+        encrypted: &[u8],
+        events: &SecurityEventsRow,
+    ) -> Result<(), TargetError> {
+        let receiver: Receiver = self.targets.decrypt_alert(name, encrypted)?;
+        if receiver.format == AlertFormat::Heartbeat {
+            return Ok(());
+        }
+        let sent = self.deliveries().sent.remove(name).unwrap_or_default().to(receiver_id(encrypted));
+        let pending = security::pending(events, receiver.earlier_events.unwrap_or(0), sent.last_event);
+        let removal = security::removal(name, principal::current(), self.status.clock.wall());
+        let text = pending.map(|(text, _)| text).unwrap_or_default() + &removal;
+        self.send(&receiver, Event::Security, &text).await
     }
 
     /// Notes the result of an attempt to reach a receiver.
@@ -306,6 +352,9 @@ impl Monitor {
             Event::Problem => format!("Cairn on {host}: {text}\n`cairn status` says what to do."),
             Event::Reminder => format!("Cairn on {host} has not recovered: {text}\n`cairn status` says what to do."),
             Event::Recovery => format!("Cairn on {host} has recovered: {text}"),
+            Event::Security => format!(
+                "Cairn on {host}: a change may have weakened its protection.{text}\nIf that was not intended, see `cairn log tail --audit --since 1d`."
+            ),
             Event::Test => format!("Cairn on {host}: {text}"),
         };
         let body = match receiver.format {

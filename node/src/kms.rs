@@ -24,6 +24,7 @@ use crate::config::master_keys;
 use crate::peers::forward;
 use crate::peers::rpc::MASTER_KEYS;
 use crate::status::nodes::{NodeDirectory, id_of};
+use crate::trail::record_request;
 
 /// Short, because `cairn doctor` waits for it.
 const VAULT_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -62,10 +63,12 @@ pub async fn get(kms: Arc<Kms>, _: Empty) -> Result<KmsStatus> {
 }
 
 pub async fn reload(kms: Arc<Kms>, _: Empty) -> Result<KmsStatus> {
+    record_request(&kms.nodes.client, "ReloadMasterKeys", "that the master keys be read again").await;
     kms.broadcast(&NodeRequest::Reload).await
 }
 
 pub async fn stop_rewrap(kms: Arc<Kms>, _: Empty) -> Result<KmsStatus> {
+    record_request(&kms.nodes.client, "StopRewrap", "that the rewraps stop").await;
     kms.broadcast(&NodeRequest::StopRewrap).await
 }
 

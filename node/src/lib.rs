@@ -30,5 +30,7 @@ pub mod setup;
 pub mod start;
 mod status;
 mod terminal;
+mod trail;
 
+pub use admin::minio_routes;
 pub use metrics::listener::MetricsSource;

@@ -170,6 +170,8 @@ impl MetadataStore {
         let rows = lsm_options(env, reserves.clone());
         config.flush.memtable_bytes = rows.sizes.memtable_bytes;
         config.retention = env.log_retention.policy(smallest_drive_bytes(locked));
+        config.trail.keep_days = env.log_retention.audit_days.unwrap_or(config.trail.keep_days);
+        config.trail.name_policy = crate::trail::name_grant;
         if env.writer_mode == WriterMode::Task {
             config.blocking = BlockingMode::Inline;
         }

@@ -19,7 +19,7 @@ use cairn_admin_api::api::identity::{
 };
 use cairn_admin_api::endpoints;
 use clap::Args;
-use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use crate::connection::ConnectionArgs;
 use crate::output;
@@ -61,7 +61,7 @@ pub struct Permissions {
     #[arg(long, value_name = "BUCKET[/PREFIX]", requires = "access")]
     bucket: Vec<String>,
     /// What may be done with those objects; `replica` is for the key of a cluster that replicates to them, and `none` removes an earlier grant
-    #[arg(long, requires = "bucket", value_parser = PossibleValuesParser::new(ACCESS_LEVELS).try_map(|level| serde_json::from_value::<BucketAccess>(level.into())))]
+    #[arg(long, requires = "bucket", value_parser = access_parser(ACCESS_LEVELS))]
     access: Option<BucketAccess>,
     /// Attach a managed or built-in policy; repeatable
     #[arg(long, value_name = "NAME")]
@@ -69,6 +69,10 @@ pub struct Permissions {
 }
 
 const ACCESS_LEVELS: [&str; 6] = ["read-only", "read-write", "read-write-public", "write-only", "replica", "none"];
+
+fn access_parser(levels: impl IntoIterator<Item = &'static str>) -> impl TypedValueParser<Value = BucketAccess> {
+    PossibleValuesParser::new(levels).try_map(|level| serde_json::from_value(level.into()))
+}
 
 impl Permissions {
     fn changes(&self) -> Vec<Change> {
@@ -159,12 +163,16 @@ impl RemoveArgs {
     }
 }
 
-fn add_key(expires: Option<Duration>) -> Change {
-    Change::AddKey { expires_in_seconds: expires.map(|lifetime| lifetime.as_secs()) }
+fn add_key(expires: Option<Duration>, policy: Option<String>) -> Change {
+    Change::AddKey { expires_in_seconds: expires.map(|lifetime| lifetime.as_secs()), policy }
 }
 
 /// Reads a policy from a file, or from standard input if the path is `-`.
 fn read_document(path: &Path) -> anyhow::Result<Document> {
+    read_policy(path).map(Document::Text)
+}
+
+fn read_policy(path: &Path) -> anyhow::Result<String> {
     let mut text = String::new();
     let read = if path == Path::new("-") {
         std::io::stdin().take(DOCUMENT_BYTES_MAX).read_to_string(&mut text)
@@ -172,5 +180,5 @@ fn read_document(path: &Path) -> anyhow::Result<Document> {
         std::fs::File::open(path).and_then(|file| file.take(DOCUMENT_BYTES_MAX).read_to_string(&mut text))
     };
     read.with_context(|| path.display().to_string())?;
-    Ok(Document::Text(text))
+    Ok(text)
 }

@@ -11,10 +11,10 @@ use crate::output::{self, Table, Text, or_dash};
 
 #[derive(Debug, Subcommand)]
 pub enum SecretCommand {
-    /// Replace the peer secret while the cluster runs, for example after a join token has leaked
+    /// Revoke all join tokens, temporary keys and console logins, for example after a leak
     ///
-    /// The old secret is revoked only after every node has the new one, and clients are not affected. An interrupted rotation can be
-    /// repeated. A node that joined with a leaked secret has also seen the users' access keys, so replace those too.
+    /// Replaces the peer secret while the cluster runs. Then it ends all temporary keys and console logins, so their clients must log
+    /// in again. Access keys keep working: the command lists what it has not revoked. An interrupted rotation can be repeated.
     ///
     /// Exit code: 0 if the secret was replaced, 1 if not. The nodes stay connected in both cases.
     #[command(
@@ -54,9 +54,20 @@ pub async fn run(command: SecretCommand) -> anyhow::Result<()> {
         }
         SecretCommand::Rotate { without, connection } => {
             let status = connection.client()?.call(endpoints::ROTATE_SECRET, &RotateSecretRequest { without }).await?;
-            text.line("the secret was rotated, and the old secret is revoked");
-            text.append(&render(&status));
-            text.line("earlier join tokens are invalid: `cairn node token` prints a new one");
+            if !status.nodes.is_empty() {
+                text.line("the peer secret was rotated");
+                text.append(&render(&status));
+                text.line("earlier join tokens cannot add a node: `cairn node token` prints a new one");
+            }
+            if status.ended_sessions {
+                text.line("all temporary keys and console logins have ended, and an earlier token cannot be used to forge one");
+            } else if status.not_revoked.is_empty() {
+                text.line("earlier join tokens are not yet revoked: upgrade the servers, finalize the upgrade, and rotate again");
+            }
+            if !status.not_revoked.is_empty() {
+                text.line("\nNot revoked:");
+                status.not_revoked.iter().for_each(|remaining| text.line(format!("- {}", output::escape(remaining))));
+            }
             output::print(connection.json, &status, text.into())
         }
         SecretCommand::Renew { token, dir, json } => {

@@ -25,6 +25,9 @@ const BUCKET_SCOPE: &str = "history/";
 /// For endpoints below this path, a caller who lacks permission for the action sees only their own usage.
 const OWN_SCOPE: &str = "usage/";
 
+/// At this endpoint, a caller of another account than the default one reads the audit trail of that account.
+const LOG_PATH: &str = "log";
+
 /// The client's timeout for a read.
 const SHORT: Duration = Duration::from_secs(30);
 
@@ -70,7 +73,10 @@ pub enum Input {
 impl Route {
     /// Whether the handler authorizes the caller, because the resource depends on the request.
     pub fn is_authorized_by_handler(&self) -> bool {
-        self.action == IDENTITY || self.path.starts_with(BUCKET_SCOPE) || self.path.starts_with(OWN_SCOPE)
+        self.action == IDENTITY
+            || self.path == LOG_PATH
+            || self.path.starts_with(BUCKET_SCOPE)
+            || self.path.starts_with(OWN_SCOPE)
     }
 
     pub fn input(&self) -> Input {
@@ -132,7 +138,7 @@ endpoints! {
 
     /// Returns the fingerprints of the peer secrets that each node accepts.
     GET_SECRET: GET "secret", Empty => OK secret::SecretStatus, SHORT, "cairn:GetSecretFingerprints";
-    /// Rotates the peer secret, or resumes an interrupted rotation.
+    /// Rotates the peer secret, or resumes an interrupted rotation. Then ends all temporary keys and console logins.
     ROTATE_SECRET: POST "secret", secret::RotateSecretRequest => OK secret::SecretStatus, LONG, "cairn:RotateSecret";
 
     /// Returns the master keys of each gateway, and whether it can use Vault.
@@ -356,7 +362,7 @@ endpoints! {
     GET_PLACEMENT: GET "placement", placement::PlacementRequest => OK placement::Placement, SHORT, "cairn:GetPlacement";
     /// Returns a page of unreadable object versions.
     LIST_UNREADABLE: GET "unreadable", unreadable::UnreadableRequest => OK unreadable::UnreadablePage, SHORT, "cairn:ListUnreadable";
-    /// Returns a page of the operation log.
+    /// Returns a page of the operation log or of the audit trail.
     READ_LOG: GET "log", log::LogRequest => OK log::LogPage, SHORT, "cairn:ReadLog";
     /// Returns the requests that all nodes have served since a cursor, and waits up to two seconds for one.
     GET_TRACE: GET "trace", trace::TraceRequest => OK trace::TracePage, SHORT, "cairn:GetTrace";

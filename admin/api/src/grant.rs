@@ -152,6 +152,13 @@ impl Scope {
         Self::recognize(name, policy).map(|(scope, access, _)| (scope, access))
     }
 
+    /// Like [`Self::of_policy`], for a policy without a name, such as that of a restricted key.
+    pub fn of_document(document: &str) -> Option<(Self, BucketAccess)> {
+        let policy: Value = document.parse().ok()?;
+        let (bucket, prefix) = parse_resource(&policy["Statement"][0]["Resource"])?;
+        Self::of_policy(&Self::parse(&format!("{bucket}/{prefix}")).ok()?.policy_name(), &policy)
+    }
+
     /// The current form of a grant that release 0.2.0 or 0.3.0 has stored. `None` for any other policy, including an edited grant.
     pub fn updated_policy(name: &str, document: &str) -> Option<String> {
         let (scope, access, edition) = Self::recognize(name, &document.parse().ok()?)?;

@@ -295,10 +295,11 @@ impl WantedIdentity {
             if (!current.key.active && !key.disabled) || (current.key.expired && key.expires_ms.is_none()) {
                 plan.warnings.push(format!("access key {id} is {}, and stays so", current.key.status()));
             }
-            // Moving a key creates it again, so carry over its disabled state and its expiry.
+            // Moving a key creates it again, so carry over its disabled state, its expiry and its restriction.
             if differs {
                 key.disabled |= !current.key.active;
                 key.expires_ms = key.expires_ms.or(current.key.expires_ms);
+                key.policy = key.policy.take().or(current.key.policy.clone());
             }
         }
         let old = current.as_ref().map(|current| &current.key);
@@ -312,6 +313,13 @@ impl WantedIdentity {
             let [before, after] = [old.and_then(|old| old.expires_ms), key.expires_ms]
                 .map(|time| time.map(|time| timestamp(WallTime(time)).into()));
             differs |= plan.differs(&format!("{field}.expires"), before, after);
+        }
+        if key.policy.is_some() {
+            let display = |policy: Option<&String>| -> Result<Option<Value>> {
+                policy.map(|text| Ok(document::display(&document::from_server(text.as_bytes())?))).transpose()
+            };
+            let before = display(old.and_then(|old| old.policy.as_ref()))?;
+            differs |= plan.differs(&format!("{field}.policy"), before, display(key.policy.as_ref())?);
         }
         Ok(differs.then_some(Change::ImportKey(key)))
     }
@@ -337,7 +345,13 @@ pub async fn export(
         let (field, value) = inline.field(|bucket| buckets.contains(bucket));
         lines.push(text::assignment(&field, &value));
     }
-    let keys = identity.keys.iter().map(|key| text::key(&key.access_key));
-    lines.extend(keys.map(|id| format!(r#"# keys.{id} = {{ secret_env = "..." }}"#)));
+    for key in &identity.keys {
+        let id = text::key(&key.access_key);
+        // A file cannot state a restriction, so it would create the key with all permissions of its user.
+        lines.push(match key.policy {
+            None => format!(r#"# keys.{id} = {{ secret_env = "..." }}"#),
+            Some(_) => format!("# The key {id} is restricted. Create such keys with `cairn key add`."),
+        });
+    }
     Ok(Some(lines))
 }

@@ -17,6 +17,7 @@ use cairn_admin_api::format::parse_timestamp;
 use cairn_core::WallTime;
 use cairn_iam::builtin;
 use cairn_identity::names;
+use cairn_state_machine::rows::access_key::KEY_POLICY_BYTES_MAX;
 use cairn_state_machine::rows::identity::{ATTACHED_POLICIES_MAX, EntityKind, GROUPS_PER_USER_MAX, KEYS_PER_USER_MAX};
 use serde_json::{Value, json};
 
@@ -73,7 +74,13 @@ fn require(condition: bool, reason: impl ToString) -> Imported {
 fn key(id: &str, entry: &Value) -> Imported<ImportedKey> {
     let secret_key = text(entry, "secretKey").to_owned();
     names::access_key(id).and(names::secret_key(&secret_key)).map_err(|error| error.to_string())?;
-    Ok(ImportedKey { access_key: id.to_owned(), secret_key, expires_ms: None, disabled: !is_enabled(entry) })
+    Ok(ImportedKey {
+        access_key: id.to_owned(),
+        secret_key,
+        expires_ms: None,
+        disabled: !is_enabled(entry),
+        policy: None,
+    })
 }
 
 /// The name of the user that is created for the service account `id` of `parent`; at most 64 characters. Any MinIO user can
@@ -242,8 +249,8 @@ impl Importer {
         Ok(())
     }
 
-    /// A service account becomes a key of its parent user. If it has its own policy, it becomes a separate user, because Cairn
-    /// has no policies for single keys.
+    /// A service account becomes a key of its parent user, restricted by its own policy if it has one. It becomes a separate user
+    /// only if that is impossible: the parent is MinIO's root or has too many keys, or the policy is too large.
     fn add_service_account(&mut self, id: &str, account: &Value, user: Option<&Value>, now: WallTime) -> Imported {
         let (parent, mut key) = (text(account, "parent"), key(id, account)?);
         let hint =
@@ -260,11 +267,19 @@ impl Importer {
         let own_policy = &account["sessionPolicy"];
         // MinIO ignores a service account's own policy only if it is completely blank. A policy with a version and no statement
         // allows nothing.
-        if !policy::statements(own_policy).is_empty() || !text(own_policy, "Version").is_empty() {
-            statements = policy::intersect(&statements, &self.translate(&format!("service account {id}"), own_policy)?);
-        } else if let Some(holder) = user.and(self.identities.get_mut(&Self::position(Kind::User, parent)))
+        let has_policy = !policy::statements(own_policy).is_empty() || !text(own_policy, "Version").is_empty();
+        let mut restriction = None;
+        if has_policy {
+            let own = self.translate(&format!("service account {id}"), own_policy)?;
+            require(own.iter().any(|it| it["Effect"] == "Allow"), "its policy has no permission that Cairn has too")?;
+            restriction = Some(policy::document(&own)?.to_string());
+            statements = policy::intersect(&statements, &own);
+        }
+        if let Some(holder) = user.and(self.identities.get_mut(&Self::position(Kind::User, parent)))
             && holder.keys.len() < KEYS_PER_USER_MAX
+            && restriction.as_ref().is_none_or(|policy| policy.len() <= KEY_POLICY_BYTES_MAX)
         {
+            key.policy = restriction;
             holder.keys.push(key);
             holder.former_holders.insert(id.to_owned(), user_name);
             return Ok(());

@@ -3,6 +3,7 @@
 //! ```text
 //! the cluster's root                                          allowed
 //! a Deny statement in any policy                              denied
+//! a restricted key's policy without a matching Allow          denied
 //! a session policy without a matching Allow                   denied, unless the resource's policy names that very session
 //! same account:  an identity policy, or a grant to the caller or to everyone in the resource's policy or ACL
 //! other account: an identity policy, and a grant in the resource's policy or ACL
@@ -70,6 +71,7 @@ pub enum Reason {
     },
     NoIdentityPolicy,
     NoSessionPolicy,
+    NoKeyPolicy,
     NoResourceGrant,
     NotTrusted,
     /// An evaluation exceeded its step budget.
@@ -89,6 +91,7 @@ impl fmt::Display for Reason {
             Self::Acl => "a public ACL allows it",
             Self::NoIdentityPolicy => "no identity policy allows it",
             Self::NoSessionPolicy => "no session policy allows it",
+            Self::NoKeyPolicy => "the access key is restricted, and its policy does not allow it",
             Self::NoResourceGrant => "no policy or ACL of the resource grants it to the caller",
             Self::NotTrusted => "the trust policy of the role does not allow it",
             Self::TooComplex => "the policies are too expensive to evaluate for this request",
@@ -270,6 +273,8 @@ impl Principal {
             within_session &=
                 any_allows(policies, if source.inherited { &inherited } else { request }, &mut steps)?.is_some();
         }
+        let within_key =
+            it.key_policy.is_none() || any_allows(it.key_policy.as_slice(), request, &mut steps)?.is_some();
         let same_account = it.account == request.account;
         // An `Allow` in the resource's policy that names this very session overrides the session policies. That does not hold for
         // a chained session, or a restricted session could escape its limits by creating a child with the allowed name.
@@ -283,7 +288,9 @@ impl Principal {
             (Some(_), _) => return Err(Reason::NoResourceGrant),
             (None, _) => return Err(Reason::NoIdentityPolicy),
         };
-        if within_session || (same_account && names_session) {
+        if !within_key {
+            Err(Reason::NoKeyPolicy)
+        } else if within_session || (same_account && names_session) {
             Ok(Verdict::allow(allowed))
         } else {
             Err(Reason::NoSessionPolicy)
@@ -313,7 +320,7 @@ impl Principal {
                         .iter()
                         .find_map(|named| find(&named.name, &named.policy, Caller::Holder, context, &mut steps))
                 };
-                find_in(&it.policies, &context).or_else(|| {
+                find_in(&it.policies, &context).or_else(|| find_in(it.key_policy.as_slice(), &context)).or_else(|| {
                     it.session_policies.iter().zip(&it.session()?.policies).find_map(|(policies, source)| match source
                         .inherited
                     {
@@ -324,11 +331,12 @@ impl Principal {
             })
     }
 
-    /// Whether its identity policies allow `action` on some resource under some condition.
+    /// Whether its identity policies, and the policy of its key, allow `action` on some resource under some condition.
     pub fn may_allow(&self, action: &str) -> bool {
         let Some(it) = &self.0 else { return false };
+        let allows = |named: &NamedPolicy| named.policy.may_allow(Caller::Holder, action);
         it.kind == PrincipalKind::Account
-            || it.policies.iter().any(|named| named.policy.may_allow(Caller::Holder, action))
+            || (it.policies.iter().any(allows) && it.key_policy.as_ref().is_none_or(allows))
     }
 }
 

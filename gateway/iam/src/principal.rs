@@ -8,12 +8,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cairn_core::request::{PRINCIPAL_NAME_BYTES_MAX, PrincipalName};
 use cairn_core::share::Share;
 use cairn_core::{LogIndex, WallTime};
 use cairn_state_machine::operation::Guard;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::cluster::CredentialSalt;
 use cairn_state_machine::rows::identity::{Detail, EntityId, EntityKind, EntityRow};
 use cairn_state_machine::rows::limit::{LimitRow, LimitScope, RateLimit};
+use cairn_state_machine::rows::trail::shorten;
 use cairn_state_machine::{Row, RowError, RowSource};
 
 use crate::condition_keys::{ConditionValue, is_session_claim};
@@ -58,7 +61,11 @@ pub(crate) struct Authenticated {
     pub policies: Vec<NamedPolicy>,
     /// One element for each [`SessionPolicy`].
     pub session_policies: Vec<Vec<NamedPolicy>>,
+    /// The policy of a restricted key. It also restricts the sessions that the key creates.
+    pub key_policy: Option<NamedPolicy>,
     credential: Credential,
+    /// `None` for a simulated principal.
+    recorded_name: Option<Arc<PrincipalName>>,
     /// The permanent key that signed the request or created the session.
     key: Option<AccessKeyRow>,
     /// The accounts of the entities that were read. A change of such an entity also raises its account's `changed` index.
@@ -76,9 +83,16 @@ pub(crate) struct Authenticated {
 struct Credential {
     access_key: String,
     session: Option<Arc<Session>>,
+    /// For a session, the index of the salt with which its token was decrypted. The token's own `issued_at` cannot serve instead,
+    /// because a forger chooses it.
+    salt_since: Option<LogIndex>,
 }
 
 impl Credential {
+    fn has_outdated_salt(&self, rows: &dyn RowSource) -> Result<bool, RowError> {
+        Ok(self.session.is_some() && CredentialSalt::read(rows)?.map(|salt| salt.since) > self.salt_since)
+    }
+
     fn permanent_key(&self) -> Option<&String> {
         self.session.as_ref().map_or(Some(&self.access_key), |session| session.origin_key.as_ref())
     }
@@ -185,6 +199,9 @@ impl Authenticated {
         credential: Credential,
         meter: CostMeter,
     ) -> Result<Self, CredentialError> {
+        if credential.has_outdated_salt(rows)? {
+            return Err(CredentialError::SessionRevoked);
+        }
         let session = credential.session.as_deref();
         let key = match (credential.permanent_key().map(|id| AccessKeyRow::get(rows, id)).transpose()?, session) {
             (None, _) => None,
@@ -217,9 +234,11 @@ impl Authenticated {
             Ok(stored)
         };
         let entity = read(id)?;
+        let mut ancestors = Vec::new();
         for ancestor in session.iter().flat_map(|session| session.ancestors.iter().chain(&owner)) {
-            read(*ancestor)?;
+            ancestors.push(read(*ancestor)?);
         }
+        let recorded_name = Some(Arc::new(recorded_name(&entity, &ancestors, session)));
         let mut loader = Loader::new(rows, meter);
         loader.add(&entity)?;
         let mut principal = Self::of_entity(entity, credential.clone(), index, meter);
@@ -241,15 +260,18 @@ impl Authenticated {
         for policy in session.iter().flat_map(|session| &session.policies) {
             principal.session_policies.push(loader.session_policy(policy, account)?);
         }
+        if let Some(document) = key.as_ref().and_then(|key| key.policy.as_ref()) {
+            loader.parse("the policy of the access key".to_owned(), document, account)?;
+            principal.key_policy = loader.policies.pop();
+        }
         // The permanent key of an account's root depends on no policy. Leave the account out of its guard, so that a change in
         // the account does not force its writes to be retried.
         accounts.retain(|_| session.is_some() || principal.kind != PrincipalKind::Account);
-        for id in limited.into_iter().filter(|_| id != EntityId::DEFAULT_ACCOUNT) {
-            let rate = LimitRow::get(rows, &id)?.map(|row| row.rate).filter(|rate| *rate != RateLimit::default());
-            principal.rate_limits.extend(rate.map(|rate| (LimitScope::Entity(id), rate)));
+        if id != EntityId::DEFAULT_ACCOUNT {
+            principal.rate_limits = rate_limits(rows, limited)?;
         }
         principal.bytes += loader.bytes;
-        Ok(Self { policies, key, accounts, ..principal })
+        Ok(Self { policies, key, accounts, recorded_name, ..principal })
     }
 
     /// A principal without any policy.
@@ -271,7 +293,9 @@ impl Authenticated {
             entity,
             policies: Vec::new(),
             session_policies: Vec::new(),
+            key_policy: None,
             credential,
+            recorded_name: None,
             key: None,
             accounts: Vec::new(),
             rate_limits: Vec::new(),
@@ -287,6 +311,9 @@ impl Authenticated {
         {
             return Ok(false);
         }
+        if self.credential.has_outdated_salt(rows)? {
+            return Ok(false);
+        }
         for id in &self.accounts {
             if EntityRow::get(rows, id)?.is_none_or(|account| account.changed > self.loaded_at) {
                 return Ok(false);
@@ -300,18 +327,67 @@ impl Authenticated {
     }
 }
 
+fn rate_limits(rows: &dyn RowSource, entities: BTreeSet<EntityId>) -> Result<Vec<(LimitScope, RateLimit)>, RowError> {
+    let mut limits = Vec::new();
+    for id in entities {
+        let rate = LimitRow::get(rows, &id)?.map(|row| row.rate).filter(|rate| *rate != RateLimit::default());
+        limits.extend(rate.map(|rate| (LimitScope::Entity(id), rate)));
+    }
+    Ok(limits)
+}
+
+/// Names the person or program behind a credential. `entity` has its permissions, and `ancestors` has the identity provider, the
+/// roles and the key's owner from which a session derives.
+fn recorded_name(entity: &Stored, ancestors: &[Stored], session: Option<&Session>) -> PrincipalName {
+    let origin_key = session.and_then(|session| session.origin_key.clone());
+    let is_provider = |stored: &&Stored| stored.kind() == EntityKind::Provider;
+    let origin = match &origin_key {
+        Some(_) => ancestors.last(),
+        None => ancestors.iter().find(is_provider),
+    };
+    let origin = origin.unwrap_or(entity);
+    let user = match (origin.kind(), session) {
+        (EntityKind::Account, _) => "root".to_owned(),
+        (EntityKind::Provider, Some(Session { subject: Subject::Federated { name, .. }, .. }))
+        | (EntityKind::Provider, Some(Session { external_user: Some(name), .. })) => {
+            format!("sso/{}/{name}", origin.name)
+        }
+        (EntityKind::Provider, _) => format!("sso/{}", origin.name),
+        // These names mean the root of an account, the server itself and an unsigned request.
+        _ if ["root", "cairn", ANONYMOUS].iter().any(|name| origin.name.eq_ignore_ascii_case(name)) => {
+            format!("user/{}", origin.name)
+        }
+        _ => origin.name.clone(),
+    };
+    let role = match session.map(|session| &session.subject) {
+        Some(Subject::Role { session_name, .. }) => {
+            Some(qualified(entity.account, format!("{}/{session_name}", entity.name)))
+        }
+        _ => None,
+    };
+    PrincipalName { user: qualified(origin.account, user), account: origin.account.0, origin_key, role }
+}
+
+/// Puts the account before a name, except for the default account.
+fn qualified(account: EntityId, name: String) -> String {
+    let mut name = if account == EntityId::DEFAULT_ACCOUNT { name } else { format!("{account}/{name}") };
+    shorten(&mut name, PRINCIPAL_NAME_BYTES_MAX);
+    name
+}
+
 impl Principal {
     pub const ANONYMOUS: Self = Self(None);
 
-    /// Loads the principal of an access key, or of the session that was issued with it, from the rows at `index`. The cost of
-    /// parsing and evaluating its policies is reported to `meter`. Expiry is checked by [`Self::check_expiry`].
+    /// Loads the principal of an access key, or of the session that was issued with it, from the rows at `index`. The
+    /// session must have been decrypted with the salt of those rows. The cost of parsing and evaluating its policies is reported to `meter`. Expiry is checked by [`Self::check_expiry`].
     pub fn load(
         (rows, index): (&dyn RowSource, LogIndex),
         access_key: &str,
         session: Option<Session>,
         meter: CostMeter,
     ) -> Result<Self, CredentialError> {
-        let credential = Credential { access_key: access_key.to_owned(), session: session.map(Arc::new) };
+        let salt_since = if session.is_some() { CredentialSalt::read(rows)?.map(|salt| salt.since) } else { None };
+        let credential = Credential { access_key: access_key.to_owned(), session: session.map(Arc::new), salt_since };
         Authenticated::load(rows, index, credential, meter).map(|loaded| Self(Some(Arc::new(loaded))))
     }
 
@@ -320,7 +396,7 @@ impl Principal {
     pub fn simulate(rows: &dyn RowSource, entity: Stored, meter: CostMeter) -> Result<Self, CredentialError> {
         let mut loader = Loader::new(rows, meter);
         loader.add(&entity)?;
-        let credential = Credential { access_key: String::new(), session: None };
+        let credential = Credential { access_key: String::new(), session: None, salt_since: None };
         let principal = Authenticated::of_entity(entity, credential, LogIndex(0), meter);
         Ok(Self(Some(Arc::new(Authenticated {
             policies: loader.policies,
@@ -382,7 +458,17 @@ impl Principal {
 
     /// Whether the principal has all permissions of its entity, because neither its key nor its session has a policy.
     pub fn is_unrestricted(&self) -> bool {
-        self.0.as_ref().is_some_and(|it| it.session_policies.is_empty())
+        self.0.as_ref().is_some_and(|it| it.session_policies.is_empty() && it.key_policy.is_none())
+    }
+
+    /// Whether it uses a restricted key, or a session that such a key has created.
+    pub fn has_restricted_key(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.key_policy.is_some())
+    }
+
+    /// How the log, the audit trail and the change feed name it. `None` if it is anonymous.
+    pub fn recorded_name(&self) -> Option<Arc<PrincipalName>> {
+        self.0.as_ref()?.recorded_name.clone()
     }
 
     pub fn account(&self) -> Option<EntityId> {
@@ -441,7 +527,9 @@ impl Principal {
     }
 
     pub(crate) fn all_policies(&self) -> impl Iterator<Item = &NamedPolicy> {
-        self.0.iter().flat_map(|it| it.policies.iter().chain(it.session_policies.iter().flatten()))
+        self.0
+            .iter()
+            .flat_map(|it| it.policies.iter().chain(it.session_policies.iter().flatten()).chain(&it.key_policy))
     }
 
     /// Whether evaluating its policies needs the tags of the existing object.

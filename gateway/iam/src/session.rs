@@ -5,12 +5,14 @@
 //! secret key      keyed hash of the id, so a signature can be verified without the token
 //! session token   the Session, encrypted, with the id as associated data
 //! ```
-//! All three keys derive from the cluster secret. The format is described in `docs/formats/encrypted-secrets.md`.
+//! All three keys derive from the cluster secret and the [`CredentialSalt`]. The format is described in `docs/formats/encrypted-secrets.md`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use cairn_core::{Entropy, LogIndex, WallTime};
+use cairn_state_machine::rows::cluster::CredentialSalt;
 use cairn_state_machine::rows::identity::EntityId;
+use cairn_state_machine::{RowError, RowSource};
 use minicbor::{Decode, Encode};
 use zeroize::Zeroizing;
 
@@ -61,6 +63,9 @@ pub struct Session {
     /// The bucket or alias that serves this session's GetObject and HeadObject requests, whichever bucket they name (ADR 0133).
     #[n(11)]
     pub redirect: Option<String>,
+    /// If the first session of this chain was issued to a user of an identity provider, the provider's name for that user.
+    #[n(12)]
+    pub external_user: Option<String>,
 }
 
 /// Whose permissions a session has.
@@ -113,6 +118,29 @@ cairn_core::opaque_debug!(TemporaryCredentials, access_key);
 #[error("the session policies and tags do not fit in a session token of {TOKEN_BYTES_MAX} bytes")]
 pub struct TokenTooLarge;
 
+/// The cluster secret, as the source of the keys of temporary credentials and console logins.
+#[derive(Clone)]
+pub struct CredentialSecret(Zeroizing<[u8; 32]>);
+
+cairn_core::opaque_debug!(CredentialSecret);
+
+impl CredentialSecret {
+    pub fn new(cluster_secret: &[u8; 32]) -> Self {
+        Self(Zeroizing::new(*cluster_secret))
+    }
+
+    /// The material from which the keys are derived. A credential must be checked against the same `rows` that have supplied its
+    /// key, or one that was forged before a rotation could be accepted after it.
+    pub fn salted(&self, rows: &dyn RowSource) -> Result<Zeroizing<Vec<u8>>, RowError> {
+        let salt = CredentialSalt::read(rows)?;
+        Ok(Zeroizing::new([&self.0[..], salt.as_ref().map_or(&[], |salt| &salt.random[..])].concat()))
+    }
+
+    pub fn sessions(&self, rows: &dyn RowSource) -> Result<SessionCipher, RowError> {
+        Ok(SessionCipher::new(&self.salted(rows)?))
+    }
+}
+
 /// Issues the temporary credentials of one cluster, and decrypts their session tokens.
 #[derive(Clone)]
 pub struct SessionCipher {
@@ -124,8 +152,8 @@ pub struct SessionCipher {
 cairn_core::opaque_debug!(SessionCipher);
 
 impl SessionCipher {
-    pub fn new(cluster_secret: &[u8; 32]) -> Self {
-        let derive = |context| Zeroizing::new(blake3::derive_key(context, cluster_secret));
+    pub fn new(material: &[u8]) -> Self {
+        let derive = |context| Zeroizing::new(blake3::derive_key(context, material));
         Self {
             id_key: derive("cairn 2026 temporary access key ids v1"),
             secret_key: derive("cairn 2026 temporary secret keys v1"),
@@ -136,6 +164,11 @@ impl SessionCipher {
     fn id_of(&self, random: &str) -> String {
         let mac = blake3::keyed_hash(&self.id_key, random.as_bytes());
         [ID_PREFIX, random, &hex::encode_upper(&mac.as_bytes()[..ID_MAC_BYTES])].concat()
+    }
+
+    /// A check that needs no key. If it is false, so is [`Self::is_temporary`].
+    pub fn may_be_temporary(access_key: &str) -> bool {
+        access_key.starts_with(ID_PREFIX)
     }
 
     /// Whether this cluster issued the id. The short MAC only tells temporary ids from unknown ones; it grants nothing.

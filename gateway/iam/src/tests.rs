@@ -6,6 +6,8 @@ use cairn_state_machine::MapRows;
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityRow, Role};
+use proptest::prelude::*;
+use proptest::sample::select;
 use serde_json::{Value, json};
 
 use crate::condition_keys::KeyValues;
@@ -54,6 +56,7 @@ fn put_key(rows: &mut MapRows, generation: u64, active: bool) {
         expires: None,
         last_used: None,
         retired: false,
+        policy: None,
     };
     rows.apply([(AccessKeyRow::key(&"key".into()), Some(key.encode()))]);
 }
@@ -97,6 +100,7 @@ fn session(policies: &[Value]) -> Session {
         claims: Vec::new(),
         chained: policies.len() > 1,
         redirect: None,
+        external_user: None,
     }
 }
 
@@ -345,5 +349,59 @@ fn trust_policy_knows_the_account_of_its_role() {
 fn pattern_that_cannot_match_below_a_prefix_is_ruled_out() {
     for (pattern, prefix) in [("logs/*", "photos/"), ("?ogs/*", "photos/"), ("logs", "logs/")] {
         assert!(!may_match_below(pattern.as_bytes(), prefix), "{pattern} below {prefix}");
+    }
+}
+
+const ACTIONS: [&str; 3] = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject"];
+
+/// The statements of an identity policy, over so few actions and keys that different policies often overlap.
+fn any_statements() -> impl Strategy<Value = Value> {
+    let effect = select(vec!["Allow", "Allow", "Allow", "Deny"]);
+    let action = (select(vec!["Action", "Action", "NotAction"]), select([&ACTIONS[..], &["s3:*"]].concat()));
+    let keys = select(vec!["*", "*", "app/*", "other/*", "${aws:username}/*"]);
+    let resource = (select(vec!["Resource", "Resource", "NotResource"]), keys);
+    let statement = (effect, action, resource).prop_map(|(effect, (action_member, action), (resource_member, keys))| {
+        json!({"Effect": effect, action_member: action, resource_member: format!("arn:aws:s3:::b/{keys}")})
+    });
+    prop::collection::vec(statement, 1..4).prop_map(Value::from)
+}
+
+proptest! {
+    /// The limits are computed without the code for restricted keys: by an ordinary key of the user, and by an ordinary key of a
+    /// user who has only the restriction as a policy. Sessions stand for all that can be derived from a key, including the vended
+    /// keys of the catalog. A console login loads the principal of the key itself.
+    #[test]
+    fn restricted_key_is_within_its_user_and_its_policy(
+        of_user in any_statements(),
+        of_key in any_statements(),
+        of_sessions in prop::option::of(prop::collection::vec(any_statements(), 0..3)),
+        grantee in prop::option::of(select(vec!["*", "111111111111", "arn:aws:iam::111111111111:user/app"])),
+        owner in select(vec![OWN, FOREIGN]),
+        has_public_acl: bool,
+    ) {
+        let bucket_policy = grantee.map(|grantee| {
+            let grant = json!({"Effect": "Allow", "Principal": {"AWS": grantee}, "Action": "s3:*", "Resource": "arn:aws:s3:::b/*"});
+            Policy::parse(&document(grant), PolicyKind::Bucket("b"), owner, drop).unwrap()
+        });
+        let grant = ResourceGrant { policy: bucket_policy.as_ref(), account: owner == OWN || has_public_acl, public: has_public_acl, only_deny: false };
+        let mut restricted = rows(std::slice::from_ref(&of_user));
+        let key = AccessKeyRow::require(&restricted, &"key".into()).unwrap();
+        let key = AccessKeyRow { policy: Some(document(of_key.clone())), ..key };
+        restricted.apply([(AccessKeyRow::key(&"key".into()), Some(key.encode()))]);
+        let session = of_sessions.map(|policies| Session { subject: Subject::KeyOwner, ..session(&policies) });
+        let (derived, restricted) = (load(&restricted, session), load(&restricted, None));
+        let (user, policy) = (load(&rows(&[of_user]), None), load(&rows(&[of_key]), None));
+
+        let context = KeyValues::default();
+        for action in ACTIONS {
+            for resource in ["arn:aws:s3:::b/app/k", "arn:aws:s3:::b/other/k", "arn:aws:s3:::b/k"] {
+                let request = Request { action, resource, account: owner, context: &context };
+                let own_grant = ResourceGrant { account: true, ..ResourceGrant::default() };
+                let by_policy = policy.evaluate(&Request { account: OWN, ..request }, own_grant).allowed;
+                let by_both = by_policy && user.evaluate(&request, grant).allowed;
+                prop_assert_eq!(restricted.evaluate(&request, grant).allowed, by_both, "{} {}", action, resource);
+                prop_assert!(by_both || !derived.evaluate(&request, grant).allowed, "{} {}", action, resource);
+            }
+        }
     }
 }

@@ -16,7 +16,7 @@ use cairn_core::{Clock, Entropy, WallTime};
 use cairn_iam::condition_keys::KeyValues;
 use cairn_iam::entity::{self, Stored};
 use cairn_iam::matching::CostMeter;
-use cairn_iam::session::{SessionCipher, Subject};
+use cairn_iam::session::{CredentialSecret, Subject};
 use cairn_iam::{Denial, Principal, Reason, Request, SecretCipher};
 use cairn_metadata::{Client, View};
 use cairn_state_machine::operation::IdentityChange;
@@ -26,20 +26,21 @@ use cairn_state_machine::{Operation, Outcome, Rejection};
 
 pub use self::entities::Page;
 use crate::error::{IdentityError, Result};
-use crate::login::LoginCipher;
 use crate::sso::ProviderCipher;
 
 /// The most attempts at one request. An attempt is repeated if a concurrent change has made its reads stale.
 const ATTEMPTS_MAX: usize = 64;
+
+/// The action with which a caller obtains the cluster secret and the metadata.
+const ENABLE_BACKUP: &str = "cairn:EnableExternalBackup";
 
 /// The identity services of one node.
 #[derive(Debug)]
 pub struct Directory {
     pub(crate) client: Client,
     pub(crate) secrets: SecretCipher,
-    pub(crate) sessions: SessionCipher,
+    pub(crate) credentials: CredentialSecret,
     pub(crate) providers: ProviderCipher,
-    pub(crate) logins: LoginCipher,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     /// Receives the cost of parsing and evaluating policies.
@@ -59,6 +60,10 @@ impl Caller {
     /// Authorizes a `cairn:` action. The cluster belongs to the default account, so the principals of other accounts are denied.
     pub fn authorize_cluster(&self, action: &str) -> Result<(), Box<Denial>> {
         let request = Request { action, resource: "*", account: EntityId::DEFAULT_ACCOUNT, context: &self.context };
+        if action == ENABLE_BACKUP && self.principal.has_restricted_key() {
+            let rule = "a backup has all access keys, so a restricted key cannot configure one";
+            return Err(Denial::new(&self.principal, &request, Reason::Rule(rule)));
+        }
         self.principal.authorize(&request).map_err(|mut denial| {
             if self.principal.account() != Some(EntityId::DEFAULT_ACCOUNT) {
                 // This reason depends on no policy, so it reveals nothing about the default account.
@@ -67,6 +72,18 @@ impl Caller {
             }
             denial
         })
+    }
+
+    /// The account whose audit trail the caller may read. For the default account, that includes the records of all others.
+    pub fn authorize_trail(&self) -> Result<EntityId, Box<Denial>> {
+        let account = self.principal.account().unwrap_or(EntityId::DEFAULT_ACCOUNT);
+        self.principal.authorize(&Request {
+            action: "cairn:ReadLog",
+            resource: "*",
+            account,
+            context: &self.context,
+        })?;
+        Ok(account)
     }
 
     pub fn authorize_bucket(&self, action: &str, bucket: &BucketRow) -> Result<(), Box<Denial>> {
@@ -100,13 +117,11 @@ impl Directory {
         entropy: Arc<dyn Entropy>,
         meter: CostMeter,
     ) -> Self {
-        let (secrets, sessions) = (SecretCipher::new(cluster_secret), SessionCipher::new(cluster_secret));
         Self {
             client,
-            secrets,
-            sessions,
+            secrets: SecretCipher::new(cluster_secret),
+            credentials: CredentialSecret::new(cluster_secret),
             providers: ProviderCipher::new(cluster_secret),
-            logins: LoginCipher::new(cluster_secret),
             clock,
             entropy,
             meter,
@@ -144,7 +159,7 @@ impl Directory {
             let mut access =
                 Access { directory: self, view, caller, account, now, read: Vec::new(), changes: Vec::new() };
             operations(&mut access)?;
-            let Some(operation) = access.into_operation() else { return Ok(()) };
+            let Some(operation) = access.into_operation()? else { return Ok(()) };
             match self.client.propose(vec![operation]).await?.pop().expect("each operation has one outcome") {
                 Outcome::Rejected(Rejection::AuthorizationChanged | Rejection::Conflict) => {}
                 Outcome::Rejected(rejection) => return Err(rejection.into()),
@@ -156,10 +171,19 @@ impl Directory {
 }
 
 impl Access<'_> {
-    fn into_operation(self) -> Option<Operation> {
+    fn into_operation(self) -> Result<Option<Operation>> {
+        if self.changes.is_empty() {
+            return Ok(None);
+        }
         let mut guard = self.caller.principal.guard(self.view.index());
         guard.entities.extend(self.read);
-        (!self.changes.is_empty()).then(|| guard.protect(Operation::Identity(self.changes)))
+        let operation = guard.protect(Operation::Identity(self.changes));
+        if !cairn_metadata::trail::has_complete_record(&self.view, &operation) {
+            let message =
+                "the request has too many changes for one record of the audit trail; send them in several requests";
+            return Err(IdentityError::LimitExceeded(message.to_owned()));
+        }
+        Ok(Some(operation))
     }
 
     /// Authorizes and validates `operations`, and discards their changes.
@@ -216,6 +240,10 @@ impl Access<'_> {
         // As in AWS, deny sessions from GetSessionToken. They could otherwise create a permanent key for their owner.
         if self.principal().session().is_some_and(|session| session.subject == Subject::KeyOwner) {
             return Err(self.deny(action, resource, "credentials from GetSessionToken cannot manage identities"));
+        }
+        // Nearly every change of an identity can lead to a wider key, so deny them all instead of telling them apart.
+        if !is_read && self.principal().has_restricted_key() {
+            return Err(self.deny(action, resource, "a restricted key cannot manage identities"));
         }
         if action.starts_with("cairn:") {
             return Ok(self.caller.authorize_cluster(action)?);

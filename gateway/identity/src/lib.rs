@@ -15,7 +15,7 @@ pub mod sso;
 pub mod sts;
 mod throttle;
 
-pub use directory::keys::{KeyOwner, NewKey};
+pub use directory::keys::{KeyLimits, KeyOwner, NewKey};
 pub use directory::policies::{INLINE_BYTES_MAX, POLICY_VERSIONS_MAX, PolicyRef};
 pub use directory::{Access, Caller, Directory, Page};
 pub use error::{IdentityError, Result};

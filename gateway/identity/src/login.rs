@@ -104,13 +104,14 @@ enum Purpose {
 }
 
 /// The encryption key for the values that the cluster hands to browsers, such as cookies and login links.
-pub(crate) struct LoginCipher(Zeroizing<[u8; 32]>);
+struct LoginCipher(Zeroizing<[u8; 32]>);
 
 cairn_core::opaque_debug!(LoginCipher);
 
 impl LoginCipher {
-    pub fn new(cluster_secret: &[u8; 32]) -> Self {
-        Self(Zeroizing::new(blake3::derive_key("cairn 2026 console logins v1", cluster_secret)))
+    fn new(directory: &Directory, view: &View) -> Result<Self, RowError> {
+        let material = directory.credentials.salted(view)?;
+        Ok(Self(Zeroizing::new(blake3::derive_key("cairn 2026 console logins v1", &material))))
     }
 }
 
@@ -119,6 +120,8 @@ pub struct Login {
     ticket: Ticket,
     pub principal: Principal,
     secret_key: Zeroizing<String>,
+    /// The key of the view in which the login was checked. Renewing its cookie with a later key would let it survive a rotation.
+    cipher: LoginCipher,
 }
 
 cairn_core::opaque_debug!(Login, principal);
@@ -150,14 +153,17 @@ impl Login {
 impl Directory {
     /// Returns the token for a single-use link that logs in as `principal`, and the time at which the token expires.
     pub fn login_link(&self, principal: &Principal) -> Result<(String, WallTime), IdentityError> {
-        let temporary = principal.session().map(|session| self.sessions.issue(session, &*self.entropy)).transpose()?;
+        let view = self.client.read_stale();
+        let principal = &principal.refresh((&view, view.index()))?;
+        let sessions = self.credentials.sessions(&view)?;
+        let temporary = principal.session().map(|session| sessions.issue(session, &*self.entropy)).transpose()?;
         let (access_key, session_token) = match temporary {
             Some(issued) => (issued.access_key, Some(issued.session_token.to_string())),
             None => (principal.access_key().ok_or(CredentialError::UnknownKey)?.to_owned(), None),
         };
         let generation = principal.key().map(|key| key.generation);
         let ticket = Ticket { id: self.login_id(LINK_LIFETIME), access_key, session_token, generation };
-        Ok((self.seal(Purpose::Link, &ticket, LINK_LIFETIME), ticket.id.expires))
+        Ok((self.seal(&LoginCipher::new(self, &view)?, Purpose::Link, &ticket, LINK_LIFETIME), ticket.id.expires))
     }
 
     fn after(&self, duration: Duration) -> WallTime {
@@ -168,21 +174,31 @@ impl Directory {
         LoginId { expires: self.after(lifetime), random: self.entropy.next_u64() }
     }
 
-    fn seal(&self, purpose: Purpose, value: &impl Encode<()>, lifetime: Duration) -> String {
+    fn seal(&self, cipher: &LoginCipher, purpose: Purpose, value: &impl Encode<()>, lifetime: Duration) -> String {
         let plaintext = minicbor::to_vec((self.after(lifetime), value)).expect("encoding into a Vec cannot fail");
-        BASE64.encode(secrets::encrypt(&self.logins.0, &[purpose as u8], &plaintext, &*self.entropy))
+        BASE64.encode(secrets::encrypt(&cipher.0, &[purpose as u8], &plaintext, &*self.entropy))
     }
 
-    /// Decrypts a result of `seal`. Returns `None` if it is from another cluster, has another purpose, or has expired.
-    fn open<T: for<'b> Decode<'b, ()>>(&self, purpose: Purpose, text: &str) -> Option<T> {
-        let plaintext = secrets::decrypt(&self.logins.0, &[purpose as u8], &BASE64.decode(text).ok()?).ok()?;
-        let (expires, value): (WallTime, T) = minicbor::decode(&plaintext).ok()?;
-        (self.clock.wall() < expires).then_some(value)
+    /// Decrypts a result of `seal`. Returns `None` if it is from another cluster or from before a rotation, has another purpose,
+    /// or has expired.
+    fn open<T: for<'b> Decode<'b, ()>>(
+        &self,
+        view: &View,
+        purpose: Purpose,
+        text: &str,
+    ) -> Result<Option<T>, RowError> {
+        let cipher = LoginCipher::new(self, view)?;
+        let open = || {
+            let plaintext = secrets::decrypt(&cipher.0, &[purpose as u8], &BASE64.decode(text).ok()?).ok()?;
+            let (expires, value): (WallTime, T) = minicbor::decode(&plaintext).ok()?;
+            (self.clock.wall() < expires).then_some(value)
+        };
+        Ok(open())
     }
 }
 
 /// A cookie that this cluster issued. Whether its login is still valid has not been checked.
-pub struct Cookie(Ticket);
+pub struct Cookie(String);
 
 cairn_core::opaque_debug!(Cookie);
 
@@ -221,15 +237,20 @@ impl Logins {
         // only one byte of the key's hash, so that an attacker cannot fill the throttle's table by inventing keys.
         let client = format!("{:?} {}", Source::from(source), blake3::hash(access_key.as_bytes()).as_bytes()[0]);
         let login = self.limit_failures(&client, async { self.check_key(&view, access_key, secret_key) }).await?;
-        Ok(self.directory.seal(Purpose::CatalogToken, &(login.ticket, view.index()), CATALOG_TOKEN_LIFETIME))
+        Ok(self.directory.seal(
+            &login.cipher,
+            Purpose::CatalogToken,
+            &(login.ticket, view.index()),
+            CATALOG_TOKEN_LIFETIME,
+        ))
     }
 
     /// Logs in with a catalog token. The token is refused if the sessions of its user or account were revoked after it was
     /// issued. Otherwise its holder could replace the revoked vended keys with new ones.
     pub async fn with_catalog_token(&self, token: &str) -> Result<Login, LoginError> {
-        let (ticket, issued_at): (Ticket, LogIndex) =
-            self.directory.open(Purpose::CatalogToken, token).ok_or(LoginError::Expired)?;
         let view = self.read().await?;
+        let (ticket, issued_at): (Ticket, LogIndex) =
+            self.directory.open(&view, Purpose::CatalogToken, token)?.ok_or(LoginError::Expired)?;
         let login = self.load(&view, ticket)?;
         let owner = login.principal.entity().ok_or(LoginError::Expired)?;
         let account = cairn_iam::entity::require(&view, owner.account)?;
@@ -256,12 +277,14 @@ impl Logins {
     /// Logs in with a link from [`Directory::login_link`], and revokes the link so that it works only once.
     pub async fn with_link(&self, source: IpAddr, token: &str) -> Result<Login, LoginError> {
         self.throttled(source, async {
-            let ticket: Ticket = self.directory.open(Purpose::Link, token).ok_or(LoginError::InvalidLink)?;
-            let mut login = match self.load(&self.read().await?, ticket) {
+            let view = self.read().await?;
+            let ticket: Ticket = self.directory.open(&view, Purpose::Link, token)?.ok_or(LoginError::InvalidLink)?;
+            let mut login = match self.load(&view, ticket) {
                 Err(LoginError::Expired) => return Err(LoginError::InvalidLink),
                 login => login?,
             };
             self.count(&login)?;
+            drop(view);
             if !self.revoke(&login.ticket).await? {
                 return Err(LoginError::InvalidLink);
             }
@@ -290,7 +313,8 @@ impl Logins {
         next: String,
     ) -> Result<(String, String), LoginError> {
         let (url, flow) = sso.begin_code_flow(caller, provider, redirect_uri, next).await?;
-        Ok((url, self.directory.seal(Purpose::CodeFlow, &flow, CODE_FLOW_LIFETIME)))
+        let cipher = LoginCipher::new(&self.directory, &self.directory.client.read_stale())?;
+        Ok((url, self.directory.seal(&cipher, Purpose::CodeFlow, &flow, CODE_FLOW_LIFETIME)))
     }
 
     /// Completes an OpenID Connect login. Also returns the page to go to, which was passed to [`Self::begin_oidc`] as `next`.
@@ -300,7 +324,10 @@ impl Logins {
         flow: &str,
         state_and_code: (&str, &str),
     ) -> Result<(Login, String), LoginError> {
-        let flow: CodeFlow = self.directory.open(Purpose::CodeFlow, flow).ok_or(LoginError::Expired)?;
+        let flow: CodeFlow = self
+            .directory
+            .open(&self.directory.client.read_stale(), Purpose::CodeFlow, flow)?
+            .ok_or(LoginError::Expired)?;
         let issued =
             async { self.adopt(sso.finish_code_flow(caller, &flow, state_and_code, longest_session()).await?) };
         Ok((self.throttled(source, issued).await?, flow.next))
@@ -308,21 +335,28 @@ impl Logins {
 
     /// The cookie of a login. It is valid for [`IDLE_TIMEOUT`].
     pub fn cookie(&self, login: &Login) -> String {
-        self.directory.seal(Purpose::Cookie, &login.ticket, IDLE_TIMEOUT)
+        self.directory.seal(&login.cipher, Purpose::Cookie, &login.ticket, IDLE_TIMEOUT)
     }
 
     pub fn open_cookie(&self, text: &str) -> Result<Cookie, LoginError> {
-        self.directory.open(Purpose::Cookie, text).map(Cookie).ok_or(LoginError::Expired)
+        let cookie = Cookie(text.to_owned());
+        self.ticket(&self.directory.client.read_stale(), &cookie).map(|_| cookie)
+    }
+
+    fn ticket(&self, view: &View, Cookie(text): &Cookie) -> Result<Ticket, LoginError> {
+        self.directory.open(view, Purpose::Cookie, text)?.ok_or(LoginError::Expired)
     }
 
     /// Checks a cookie against this node's rows, which may be stale. Unless the quorum is lost, the caller must first wait for
     /// them to catch up with the leader.
-    pub fn resume(&self, Cookie(ticket): Cookie) -> Result<Login, LoginError> {
-        self.load(&self.directory.client.read_stale(), ticket)
+    pub fn resume(&self, cookie: Cookie) -> Result<Login, LoginError> {
+        let view = self.directory.client.read_stale();
+        self.load(&view, self.ticket(&view, &cookie)?)
     }
 
     /// Ends a login on all nodes.
-    pub async fn log_out(&self, Cookie(ticket): Cookie) -> Result<(), LoginError> {
+    pub async fn log_out(&self, cookie: Cookie) -> Result<(), LoginError> {
+        let ticket = self.ticket(&self.directory.client.read_stale(), &cookie)?;
         // Skip a login that is already revoked, so that replaying its cookie does not cause a proposal each time.
         if RevokedLoginRow::get(&self.directory.client.read_stale(), &ticket.id)?.is_none() {
             self.revoke(&ticket).await?;
@@ -337,7 +371,7 @@ impl Logins {
     /// Returns false if the ticket had already been revoked.
     async fn revoke(&self, ticket: &Ticket) -> Result<bool, LoginError> {
         let outcomes = principal::request_scope(async {
-            principal::set(&ticket.access_key);
+            principal::set(&ticket.access_key, None);
             self.directory.client.propose(vec![IdentityChange::RevokeLogin(ticket.id).into()]).await
         });
         match outcomes.await.map_err(IdentityError::from)?.pop().expect("each operation has one outcome") {
@@ -383,11 +417,13 @@ impl Logins {
     fn adopt(&self, Issued { credentials, .. }: Issued) -> Result<Login, LoginError> {
         let (id, session_token) =
             (self.directory.login_id(LOGIN_LIFETIME), Some(credentials.session_token.to_string()));
-        self.resume(Cookie(Ticket { id, access_key: credentials.access_key, session_token, generation: None }))
+        let ticket = Ticket { id, access_key: credentials.access_key, session_token, generation: None };
+        self.load(&self.directory.client.read_stale(), ticket)
     }
 
     fn load(&self, view: &View, ticket: Ticket) -> Result<Login, LoginError> {
-        let Directory { sessions, secrets, clock, meter, .. } = &*self.directory;
+        let Directory { credentials, secrets, clock, meter, .. } = &*self.directory;
+        let sessions = credentials.sessions(view)?;
         if ticket.id.expires <= clock.wall() || RevokedLoginRow::get(view, &ticket.id)?.is_some() {
             return Err(LoginError::Expired);
         }
@@ -402,7 +438,7 @@ impl Logins {
             Some(key) => secrets.decrypt(id, &key.encrypted_secret).map_err(|_| LoginError::Expired)?,
             None => sessions.secret(id),
         };
-        Ok(Login { ticket, principal, secret_key })
+        Ok(Login { ticket, principal, secret_key, cipher: LoginCipher::new(&self.directory, view)? })
     }
 }
 

@@ -23,6 +23,7 @@ use cairn_iam::PrincipalKind;
 use cairn_state_machine::rows::identity::EntityKind;
 
 use self::actions::Handler;
+pub use self::actions::iam_actions;
 pub use self::error::QueryError;
 pub use self::parameters::Parameters;
 use self::xml::Xml;

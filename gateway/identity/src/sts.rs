@@ -99,6 +99,9 @@ impl Access<'_> {
 
     /// Issues credentials for a role whose trust policy accepts the caller.
     pub fn assume_role(&mut self, role: RoleRequest<'_>, request: &SessionRequest) -> Result<Issued> {
+        if self.principal().has_restricted_key() {
+            return Err(self.deny("sts:AssumeRole", "*", "a restricted key cannot assume a role"));
+        }
         names::tags(&request.tags)?;
         self.assume(role, request, None)
     }
@@ -120,7 +123,8 @@ impl Access<'_> {
         let seconds = duration(request, ROLE_SESSION_SECONDS, SESSION_SECONDS_MIN..=SESSION_SECONDS_MAX)?;
         let subject = Subject::Federated { provider: user.provider.id, name: user.name.clone(), grants };
         let session = self.new_session(subject, user.provider.account, seconds, request)?;
-        self.issue(Session { claims: user.claims.clone(), origin_key: None, ..session })
+        let external_user = Some(user.name.clone());
+        self.issue(Session { claims: user.claims.clone(), origin_key: None, external_user, ..session })
     }
 
     fn assume(
@@ -176,6 +180,7 @@ impl Access<'_> {
         if let Some(user) = user {
             (session.claims, session.ancestors, session.origin_key) =
                 (user.claims.clone(), vec![user.provider.id], None);
+            session.external_user = Some(user.name.clone());
         }
         self.issue(session)
     }
@@ -207,6 +212,7 @@ impl Access<'_> {
             claims: Vec::new(),
             chained: false,
             redirect: None,
+            external_user: self.principal().session().and_then(|parent| parent.external_user.clone()),
         };
         let Some(parent) = self.principal().session() else { return Ok(session) };
         if parent.transitive_tag_keys.iter().any(|key| has_key(&request.tags, key)) {
@@ -250,7 +256,8 @@ impl Access<'_> {
     }
 
     fn issue(&self, session: Session) -> Result<Issued> {
-        let credentials = self.directory.sessions.issue(&session, &*self.directory.entropy)?;
+        let credentials =
+            self.directory.credentials.sessions(self.view())?.issue(&session, &*self.directory.entropy)?;
         let rows = (self.view() as _, self.view().index());
         let principal = cairn_iam::Principal::load(rows, &credentials.access_key, Some(session), self.directory.meter)?;
         Ok(Issued { credentials, arn: principal.arn().to_owned(), unique_id: principal.unique_id().to_owned() })

@@ -29,6 +29,7 @@ use bytes::Bytes;
 use cairn_core::ExtentId;
 use cairn_core::lock::{Mutex, RwLock};
 use cairn_core::request::RequestScope;
+use cairn_core::request::Requester;
 use cairn_core::spans::{self, Step, Traces};
 use cairn_core::task::essential;
 use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
@@ -114,7 +115,7 @@ pub struct VerifiedObject {
 #[derive(Debug)]
 struct QueuedWrite {
     object: SmallObject,
-    author: Option<Arc<str>>,
+    author: Option<Requester>,
     traces: Traces,
     reply: oneshot::Sender<Result<Stored, ObjectError>>,
 }
@@ -377,7 +378,7 @@ fn clone_error(error: &ObjectError) -> ObjectError {
 /// Stores a batch, attributing each object to its access key, and returns one result per object.
 async fn flush(
     stripes: &StripePlacer,
-    objects: Vec<(SmallObject, Option<Arc<str>>)>,
+    objects: Vec<(SmallObject, Option<Requester>)>,
 ) -> Vec<Result<Stored, ObjectError>> {
     let span = spans::start(Step::Flush { objects: objects.len() });
     let bodies: Vec<Bytes> = objects.iter().map(|(object, _)| object.data.clone()).collect();

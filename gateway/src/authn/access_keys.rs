@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use cairn_core::lock::ShardedRwLock;
 use cairn_core::{Clock, LogIndex, MonotonicTime};
-use cairn_iam::session::SessionCipher;
+use cairn_iam::session::{CredentialSecret, SessionCipher};
 use cairn_iam::{CredentialError, Principal, SecretCipher};
 use cairn_metadata::{Client, View};
 use cairn_objects::transfer;
@@ -40,7 +40,7 @@ pub const KEY_CACHE_TTL: Duration = Duration::from_secs(10);
 pub struct AccessKeyCache {
     client: Client,
     cipher: SecretCipher,
-    sessions: SessionCipher,
+    credentials: CredentialSecret,
     clock: Arc<dyn Clock>,
     cached: ShardedRwLock<Entries>,
     /// Start of the last successful linearizable read. The local rows are at least this recent.
@@ -90,8 +90,15 @@ impl Entries {
 
 impl AccessKeyCache {
     pub fn new(client: Client, cluster_secret: &[u8; 32], clock: Arc<dyn Clock>) -> Self {
-        let (cipher, sessions) = (SecretCipher::new(cluster_secret), SessionCipher::new(cluster_secret));
-        Self { client, cipher, sessions, clock, cached: ShardedRwLock::default(), last_sync: ShardedRwLock::default() }
+        let (cipher, credentials) = (SecretCipher::new(cluster_secret), CredentialSecret::new(cluster_secret));
+        Self {
+            client,
+            cipher,
+            credentials,
+            clock,
+            cached: ShardedRwLock::default(),
+            last_sync: ShardedRwLock::default(),
+        }
     }
 
     /// Whether the local rows are recent enough for authentication.
@@ -152,13 +159,22 @@ impl AccessKeyCache {
         if id.is_empty() || id.len() > ACCESS_KEY_ID_BYTES_MAX {
             return Err(CredentialError::UnknownKey);
         }
-        let session = token.map(|token| self.sessions.open(id, token.as_str()).ok_or(CredentialError::InvalidToken));
+        let open = |token: &SessionToken| {
+            self.credentials.sessions(view)?.open(id, token.as_str()).ok_or(CredentialError::InvalidToken)
+        };
+        let session = token.map(open);
         Principal::load((view, view.index()), id, session.transpose()?, transfer::charge)
     }
 
-    /// The principal of a permanent key, or `None` for a temporary key, whose secret does not depend on any row.
-    async fn secret_owner(&self, id: &str) -> Result<Option<Principal>, GatewayError> {
-        if self.sessions.is_temporary(id) { Ok(None) } else { self.principal(id, None).await.map(Some) }
+    /// A temporary key from before a rotation has an id that is no longer recognized, and is refused as unknown.
+    async fn secret_owner(&self, id: &str) -> Result<SecretOwner, GatewayError> {
+        if SessionCipher::may_be_temporary(id) {
+            let sessions = self.credentials.sessions(&self.client.read_stale())?;
+            if sessions.is_temporary(id) {
+                return Ok(SecretOwner::Temporary(sessions));
+            }
+        }
+        self.principal(id, None).await.map(SecretOwner::Permanent)
     }
 
     /// Whether a signature is valid according to the local rows. `false` is not final: the rows may lack the key's new secret.
@@ -168,7 +184,7 @@ impl AccessKeyCache {
             Err(GatewayError::Credential(_)) => return Ok(false),
             other => other?,
         };
-        let generation = generation(owner.as_ref());
+        let generation = owner.generation();
         let cached_key = self.cached.read().secret(id, generation).and_then(|secret| {
             secret
                 .signing
@@ -179,7 +195,7 @@ impl AccessKeyCache {
         if let Some(key) = cached_key {
             return Ok(signature.verify(&key));
         }
-        let Ok(secret) = self.secret_of(id, owner.as_ref()) else { return Ok(false) };
+        let Ok(secret) = self.secret_of(id, &owner) else { return Ok(false) };
         let key = SigningKey::derive(secret.expose(), day, region);
         let valid = signature.verify(&key);
         if valid {
@@ -198,12 +214,15 @@ impl AccessKeyCache {
     async fn local_secret(&self, id: &str) -> Result<SecretKey, GatewayError> {
         let owner = self.secret_owner(id).await?;
         request_notes::access_key(id);
-        Ok(self.secret_of(id, owner.as_ref())?)
+        Ok(self.secret_of(id, &owner)?)
     }
 
-    fn secret_of(&self, id: &str, owner: Option<&Principal>) -> S3Result<SecretKey> {
-        let Some(key) = owner.and_then(Principal::key) else { return Ok(self.sessions.secret(id).as_str().into()) };
-        let generation = generation(owner);
+    fn secret_of(&self, id: &str, owner: &SecretOwner) -> S3Result<SecretKey> {
+        let key = match owner {
+            SecretOwner::Temporary(sessions) => return Ok(sessions.secret(id).as_str().into()),
+            SecretOwner::Permanent(principal) => principal.key().expect("a principal without a session has a key"),
+        };
+        let generation = owner.generation();
         if let Some(cached) = self.cached.read().secret(id, generation) {
             return Ok(cached.secret.clone());
         }
@@ -219,8 +238,19 @@ impl AccessKeyCache {
     }
 }
 
-fn generation(owner: Option<&Principal>) -> Option<LogIndex> {
-    owner.and_then(Principal::key).map(|key| key.generation)
+/// Where the secret of an access key comes from.
+enum SecretOwner {
+    Permanent(Principal),
+    Temporary(SessionCipher),
+}
+
+impl SecretOwner {
+    fn generation(&self) -> Option<LogIndex> {
+        match self {
+            Self::Permanent(principal) => principal.key().map(|key| key.generation),
+            Self::Temporary(_) => None,
+        }
+    }
 }
 
 cairn_core::opaque_debug!(AccessKeyCache);

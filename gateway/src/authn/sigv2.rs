@@ -222,6 +222,13 @@ fn strings_to_sign(
     for (number, (name, pair)) in parameters.iter().filter(|(name, _)| SIGNED.contains(name)).enumerate() {
         resources.push(if number == 0 { '?' } else { '&' });
         resources.push_str(name);
+        // The values are signed without escapes. Such a value has the signature of two parameters, so the holder of a URL could
+        // disable the second one by merging it into the first.
+        if let Some(merged) = pair.value.split('&').skip(1).find_map(signed_name) {
+            return Err(denied(&format!(
+                "With signature version 2, the value of {name} cannot contain &{merged}. Use signature version 4."
+            )));
+        }
         if !pair.value.is_empty() {
             resources.push('=');
             resources.push_str(&pair.value);
@@ -232,6 +239,11 @@ fn strings_to_sign(
         strings_to_sign.push(format!("{signed}/{resources}"));
     }
     Ok(strings_to_sign)
+}
+
+/// The name of `text`, if it has the form of a signed parameter: `NAME` or `NAME=VALUE`.
+fn signed_name(text: &str) -> Option<&str> {
+    text.split('=').next().filter(|name| SIGNED.contains(name))
 }
 
 /// Whether a parameter stands for a header that SigV2 never signs, such as `Cache-Control`. Such a parameter is harmless, because

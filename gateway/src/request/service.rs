@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::request::RequestScope;
 use cairn_core::{Clock, MonotonicTime};
 use cairn_metadata::Client;
 use cairn_objects::budget::OutOfMemory;
@@ -185,7 +186,8 @@ impl Service {
             let summary = RequestSummary::from_request(&request);
             let context = ResponseContext { request: &summary, hosts: &self.hosts, region: self.region(), id };
             let recording = self.recorder.begin(&request, &summary, &monitor, Arc::clone(&transfer), id, started);
-            let scope = recording.scope(transfer);
+            let source = request.extensions().get::<Peer>().map(|peer| peer.address.to_canonical());
+            let scope = RequestScope { source, ..recording.scope(transfer) };
             scope.run(self.respond_and_record(request, &monitor, context, recording, started)).await
         })
     }

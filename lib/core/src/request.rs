@@ -8,7 +8,10 @@
 
 use core::any::Any;
 use core::fmt;
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
+
+use minicbor::{Decode, Encode};
 
 use crate::ids::NodeId;
 use crate::spans::Traces;
@@ -22,6 +25,8 @@ tokio::task_local! {
 pub struct RequestScope {
     pub id: Option<RequestId>,
     pub authors: Authors,
+    /// The address of the client.
+    pub source: Option<IpAddr>,
     pub traces: Traces,
     /// The `Transfer` of `cairn-objects`: the client that is charged, the request's memory and its timeouts.
     pub transfer: Attachment,
@@ -32,15 +37,60 @@ pub struct RequestScope {
 /// A field of [`RequestScope`] whose type is defined in a higher crate. Only the module of that type reads it.
 pub type Attachment = Option<Arc<dyn Any + Send + Sync>>;
 
-/// The access keys that the operation log records for the proposals in a scope.
+/// The limit on each text of a [`PrincipalName`].
+pub const PRINCIPAL_NAME_BYTES_MAX: usize = 256;
+
+/// Who holds a credential, as the log, the audit trail and the change feed record it.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct PrincipalName {
+    /// The user who owns the permanent key or has logged in at an identity provider, however many temporary keys lie between:
+    /// `NAME`, `root` or `sso/PROVIDER/NAME`, after `ACCOUNT/` unless it is in the default account.
+    #[n(0)]
+    pub user: String,
+    /// The id of that user's account.
+    #[n(1)]
+    pub account: u64,
+    /// For a temporary key, the permanent key from which it was obtained.
+    #[n(2)]
+    pub origin_key: Option<String>,
+    /// If a role was assumed: `ROLE/SESSION`, after `ACCOUNT/` unless it is in the default account.
+    #[n(3)]
+    pub role: Option<String>,
+}
+
+impl PrincipalName {
+    fn texts(&self) -> impl Iterator<Item = &String> {
+        [Some(&self.user), self.origin_key.as_ref(), self.role.as_ref()].into_iter().flatten()
+    }
+
+    pub fn is_bounded(&self) -> bool {
+        self.texts().all(|text| text.len() <= PRINCIPAL_NAME_BYTES_MAX)
+    }
+
+    /// An upper bound of its encoded size.
+    pub fn weight(&self) -> usize {
+        20 + self.texts().map(String::len).sum::<usize>()
+    }
+}
+
+/// The client on whose behalf operations are proposed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Requester {
+    /// Empty for an anonymous request.
+    pub access_key: Arc<str>,
+    pub principal: Option<Arc<PrincipalName>>,
+    pub source: Option<IpAddr>,
+}
+
+/// The clients that the operation log records for the proposals in a scope.
 #[derive(Debug, Clone, Default)]
 pub enum Authors {
     #[default]
     None,
-    /// One request. The key is set once its signature is verified.
-    Request(Arc<OnceLock<Arc<str>>>),
-    /// Several requests in one proposal: a key for each client-initiated operation, in order.
-    PerOperation(Arc<[Option<Arc<str>>]>),
+    /// One request. The client is set once it is authenticated.
+    Request(Arc<OnceLock<Requester>>),
+    /// Several requests in one proposal: a client for each client-initiated operation, in order.
+    PerOperation(Arc<[Option<Requester>]>),
 }
 
 impl RequestScope {
@@ -59,6 +109,7 @@ impl RequestScope {
         let inherit = |scope: &Self| Self {
             id: scope.id,
             authors: scope.authors.clone(),
+            source: scope.source,
             traces: scope.traces.clone(),
             transfer: None,
             notes: None,

@@ -125,7 +125,7 @@ impl<'a> Signer<'a> {
 }
 
 /// Formats a time as in `20261121T120000Z`.
-fn timestamp(now: WallTime) -> String {
+pub fn timestamp(now: WallTime) -> String {
     let time = OffsetDateTime::from_unix_timestamp((now.as_millis() / 1000).cast_signed());
     let format = format_description!("[year][month][day]T[hour][minute][second]Z");
     time.unwrap_or(OffsetDateTime::UNIX_EPOCH).format(format).expect("the format uses only date and time fields")

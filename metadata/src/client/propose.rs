@@ -34,6 +34,7 @@ use crate::leader::clock::confirm::Confirmation;
 use crate::leader::{LeaderBackoff, LeaderClient, LeaderLocation};
 use crate::node::Inner as Node;
 use crate::raft::WriteError;
+use crate::trail::TrailWriter;
 use batch::{BatchBuilder, Versions};
 use encoded::EncodedOperations;
 use timestamps::Timestamper;
@@ -107,6 +108,7 @@ pub struct Proposer {
     leader: LeaderClient,
     read_only: Option<Arc<NoWriteQuorum>>,
     idle: IdleTracker,
+    trail: TrailWriter,
 }
 
 /// Releases a request number when dropped.
@@ -124,9 +126,21 @@ impl Drop for RequestNumberGuard<'_> {
 
 impl Proposer {
     /// Returns a proposer and the queue to pass to [`run_batcher`].
-    pub(crate) fn new(leader: LeaderClient, read_only: Option<Arc<NoWriteQuorum>>, idle: IdleTracker) -> (Self, Queue) {
+    pub(crate) fn new(
+        leader: LeaderClient,
+        read_only: Option<Arc<NoWriteQuorum>>,
+        idle: IdleTracker,
+        trail: TrailWriter,
+    ) -> (Self, Queue) {
         let (queue, waiting) = mpsc::channel(QUEUE_MAX);
-        (Self { queue, leader, read_only, idle }, Queue(waiting))
+        (Self { queue, leader, read_only, idle, trail }, Queue(waiting))
+    }
+
+    /// Every proposal of this node is encoded here, so none can lack its notes for the audit trail.
+    fn encode(&self, operations: &[Operation]) -> Result<Arc<EncodedOperations>, ProposeError> {
+        let mut encoded = EncodedOperations::encode(operations)?;
+        encoded.authors = self.trail.add_notes(operations, encoded.authors);
+        Ok(Arc::new(encoded))
     }
 
     fn timeout(&self) -> Duration {
@@ -136,7 +150,7 @@ impl Proposer {
 
     /// Proposes idempotent operations, which need no session.
     pub async fn without_session(&self, operations: &[Operation]) -> Result<ProposalResponse, ProposeError> {
-        let operations = Arc::new(EncodedOperations::encode(operations)?);
+        let operations = self.encode(operations)?;
         self.propose_with_timeout(None, operations).await
     }
 
@@ -161,7 +175,7 @@ impl Proposer {
         session: &Arc<Session>,
         operations: &[Operation],
     ) -> Result<ProposalResponse, ProposeError> {
-        let operations = Arc::new(EncodedOperations::encode(operations)?);
+        let operations = self.encode(operations)?;
         self.propose_with_timeout(Some(session), operations).await
     }
 
@@ -172,7 +186,7 @@ impl Proposer {
         number: u64,
         operations: &[Operation],
     ) -> Result<ProposalResponse, ProposeError> {
-        let operations = Arc::new(EncodedOperations::encode(operations)?);
+        let operations = self.encode(operations)?;
         let (reply, response) = oneshot::channel();
         let waiting = QueuedProposal { origin: Origin::Session(session.clone(), number), operations, reply };
         self.queue.send(waiting).await.expect("the node is running");

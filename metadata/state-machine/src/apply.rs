@@ -49,6 +49,7 @@ mod stripe;
 mod takeover;
 mod target;
 mod topology;
+mod trail;
 #[doc(hidden)]
 pub mod transaction;
 mod upload;
@@ -314,6 +315,8 @@ fn execute(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &Op
         Operation::SetAlerts(row) => background::set_alerts(rows, context, row),
         Operation::AddWebsiteHost(host, bucket) => website::add_host(rows, host, *bucket),
         Operation::RemoveWebsiteHost(host) => website::remove_host(rows, host),
+        Operation::ReplaceCredentialSalt(random) => cluster::replace_salt(rows, context, *random),
+        Operation::RecordRequest(..) => Ok(Outcome::Done),
         Operation::SaveJobCursor(job, cursor) => background::save_cursor(rows, context, job, cursor),
         Operation::ControlRepair(command) => repair::apply_command(rows, context, *command),
         Operation::Profile(change) => profile::change(rows, context, change),

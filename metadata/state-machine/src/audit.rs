@@ -49,6 +49,7 @@ use crate::rows::profile::{ProfileId, ProfileLedgerRow};
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
 use crate::rows::target::TargetRow;
 use crate::rows::topology::{DriveLedgerRow, DriveRow};
+use crate::rows::trail::{TrailLedgerRow, TrailRow, TrailShare};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId, UploadLedgerRow, UploadRow};
 use crate::source::{RowError, RowSource};
 
@@ -138,6 +139,7 @@ struct Ledger {
     entities: BTreeMap<EntityId, [u64; 6]>,
     inline: InlineLedgerRow,
     compression: CompressionLedgerRow,
+    trail_bytes: BTreeMap<TrailShare, u64>,
     copies: CopyCounts,
     histories: BTreeMap<BucketId, HistoryLedger>,
     users_of_targets: BTreeMap<String, u32>,
@@ -422,6 +424,13 @@ impl Audit {
             if !row.state.has_ended() {
                 self.counted.users_of_targets.entry(row.settings.target).or_default().accumulate(1);
             }
+        } else if is(Table::Trail) {
+            let record = TrailRow::decode(key, value)?;
+            self.counted.trail_bytes.entry(record.note.share()).or_default().accumulate(record.bytes());
+        } else if is(Table::TrailLedger) {
+            self.recorded
+                .trail_bytes
+                .insert(TrailLedgerRow::parse_key(key)?, TrailLedgerRow::decode(key, value)?.bytes);
         } else if is(Table::DeletedBucket) {
             let owner = DeletedBucketRow::decode(key, value)?.row.owner;
             self.counted.buckets_of_owners.entry(owner).or_default().accumulate(1);
@@ -618,6 +627,9 @@ impl Audit {
         }));
         found.extend(differences(&self.counted.history_usage, &self.recorded.history_usage, |id| {
             format!("history of account or user {id}")
+        }));
+        found.extend(differences(&self.counted.trail_bytes, &self.recorded.trail_bytes, |share| {
+            format!("audit trail of account {} ({:?})", share.account, share.topic)
         }));
         if self.counted.inline != self.recorded.inline {
             let (recorded, counted) = (format!("{:?}", self.recorded.inline), format!("{:?}", self.counted.inline));

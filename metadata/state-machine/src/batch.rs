@@ -1,11 +1,15 @@
 //! The contents and encoding of one log entry.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
+use cairn_core::request::PrincipalName;
 use cairn_core::{SessionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::operation::Operation;
 use crate::row::{read_cbor, write_cbor};
+use crate::rows::trail::Note;
 
 /// The newest state machine version that this release supports.
 pub const STATE_MACHINE_VERSION: u8 = RELEASE_0_4_VERSION;
@@ -68,23 +72,54 @@ pub struct Author {
     /// The access key that signed the request. Empty for an anonymous request, `None` for an internal operation.
     #[n(1)]
     pub key: Option<String>,
+    /// The owner of that key. This field and the following ones are written only from version 13.
+    #[n(2)]
+    pub principal: Option<PrincipalName>,
+    /// The address of the client.
+    #[n(3)]
+    pub source: Option<IpAddr>,
+    /// The record for the audit trail.
+    #[n(4)]
+    pub note: Option<Box<Note>>,
 }
 
 impl Author {
+    /// An author with only the fields that every version has.
+    pub fn new(first: u16, key: Option<String>) -> Self {
+        Self { first, key, principal: None, source: None, note: None }
+    }
+
+    pub fn is_bounded(&self) -> bool {
+        self.key.as_ref().is_none_or(|key| key.len() <= AUTHOR_BYTES_MAX)
+            && self.principal.as_ref().is_none_or(PrincipalName::is_bounded)
+            && self.note.as_ref().is_none_or(|note| note.is_bounded())
+    }
+
+    /// An upper bound of its encoded size.
+    pub fn weight(&self) -> usize {
+        8 + self.key.as_ref().map_or(0, String::len)
+            + self.principal.as_ref().map_or(1, PrincipalName::weight)
+            + self.source.map_or(1, |_| 20)
+            + self.note.as_ref().map_or(0, |note| note.weight())
+    }
+
     pub fn is_valid_list(authors: &[Self], operations: usize) -> bool {
         let ascending = authors.windows(2).all(|pair| pair[0].first < pair[1].first);
         let within = authors.iter().all(|author| usize::from(author.first) < operations);
-        let short = |author: &Self| author.key.as_ref().is_none_or(|key| key.len() <= AUTHOR_BYTES_MAX);
-        !authors.is_empty() && ascending && within && authors.iter().all(short)
+        !authors.is_empty() && ascending && within && authors.iter().all(Self::is_bounded)
     }
 }
 
 impl Proposal {
     /// The access key on whose behalf the operation at this position was proposed.
     pub fn author(&self, operation: usize) -> Option<&str> {
+        self.author_at(operation)?.key.as_deref()
+    }
+
+    pub fn author_at(&self, operation: usize) -> Option<&Author> {
         let authors = self.authors.as_deref().unwrap_or_default();
         let begun = authors.partition_point(|author| usize::from(author.first) <= operation);
-        authors[..begun].last()?.key.as_deref()
+        authors[..begun].last()
     }
 }
 

@@ -30,7 +30,7 @@ use cairn_core::{
     BucketId, BucketName, ChunkName, ClusterId, DriveId, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, SessionId,
     StripeId, StripeShape, VersionId, WriteId,
 };
-use minicbor::bytes::ByteVec;
+use minicbor::bytes::{ByteArray, ByteVec};
 use minicbor::{Decode, Encode};
 
 use crate::rows::acl::Acl;
@@ -688,4 +688,10 @@ pub enum Operation {
     /// Removes a host name. Succeeds if no website has it.
     #[n(321)]
     RemoveWebsiteHost(#[n(0)] String),
+    /// Replaces the [`CredentialSalt`](crate::rows::cluster::CredentialSalt), which ends all temporary credentials and logins.
+    #[n(322)]
+    ReplaceCredentialSalt(#[n(0)] ByteArray<32>),
+    /// Changes nothing. It puts a request whose effect is outside the metadata in the audit trail, with this name and these words.
+    #[n(323)]
+    RecordRequest(#[n(0)] String, #[n(1)] String),
 }

@@ -138,6 +138,15 @@ pub enum Table {
     AlertSettings = 0xA2,
     /// The other site of a pair.
     Peer = 0xA3,
+    /// The records of the audit trail.
+    Trail = 0xA8,
+    /// The records of each share.
+    TrailIndex = 0xA9,
+    /// The size of each share.
+    TrailLedger = 0xAA,
+    TrailStart = 0xAB,
+    /// The changes for which an alert is sent.
+    SecurityEvents = 0xAC,
 }
 
 /// The schema and encoding of one table. No two types may name the same table.

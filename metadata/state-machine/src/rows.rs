@@ -46,5 +46,6 @@ pub mod stripe;
 pub mod takeover;
 pub mod target;
 pub mod topology;
+pub mod trail;
 pub mod upload;
 pub mod website;

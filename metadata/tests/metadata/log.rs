@@ -50,7 +50,7 @@ fn log_records_authors_and_rejections() {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let signed = principal::request_scope(async {
-            principal::set("AKIAONE");
+            principal::set("AKIAONE", None);
             client.propose(vec![write("a", 1), bucket("one-name")]).await.unwrap();
             client.propose(vec![bucket("one-name"), write("a", 2)]).await.unwrap();
         });
@@ -126,7 +126,7 @@ fn authors_are_replicated_to_every_member() {
         let follower = cluster.node((leader + 1) % 3);
         let remote = follower.client(SessionKind::Gateway).await.unwrap();
         let signed = principal::request_scope(async {
-            principal::set("AKIATHERE");
+            principal::set("AKIATHERE", None);
             remote.propose(vec![write("a", 7)]).await.unwrap();
         });
         signed.await;

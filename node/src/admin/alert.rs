@@ -8,6 +8,7 @@ use cairn_admin_api::api::verdict::Protection;
 use cairn_events::{TargetError, TargetSettings};
 use cairn_state_machine::rows::alert::{ALERT_SETTINGS_BYTES_MAX, ALERTS_MAX, AlertSettingsRow};
 use cairn_state_machine::rows::target::validate_target_name;
+use cairn_state_machine::rows::trail::SecurityEventsRow;
 use cairn_state_machine::{Operation, Row as _};
 use futures::future::join_all;
 
@@ -21,6 +22,10 @@ async fn settings_to_change(monitor: &Monitor) -> Result<AlertSettingsRow> {
     refuse_in_drill(&view)?;
     require_release_0_3(&view, "alerting")?;
     Ok(AlertSettingsRow::read(&view)?)
+}
+
+fn security_events(monitor: &Monitor) -> Result<SecurityEventsRow> {
+    Ok(SecurityEventsRow::get(&monitor.status.client.read_stale(), &())?.unwrap_or_default())
 }
 
 async fn store(monitor: &Monitor, settings: AlertSettingsRow) -> Result<Empty> {
@@ -42,8 +47,10 @@ pub(super) async fn add(monitor: Arc<Monitor>, request: AddAlertRequest) -> Resu
     let format = format.or(guessed).unwrap_or(AlertFormat::Json);
     let name = name.unwrap_or_else(|| format.to_string());
     validate_target_name(&name).map_err(|rule| invalid(format_args!("an alert is named like a target: {rule}")))?;
-    let receiver = Receiver { format, webhook: TargetSettings { url, token, ca_pem, ..TargetSettings::default() } };
     let mut settings = settings_to_change(&monitor).await?;
+    let webhook = TargetSettings { url, token, ca_pem, ..TargetSettings::default() };
+    let receiver =
+        Receiver { format, webhook, earlier_events: Some(security_events(&monitor)?.count).filter(|count| *count > 0) };
     if settings.alerts.insert(name.clone(), monitor.targets.encrypt_alert(&name, &receiver).into()).is_some() {
         return Err(conflict(format_args!("the alert {name} exists; remove it, or choose another name with --name")));
     }
@@ -80,7 +87,12 @@ pub(super) async fn test(monitor: Arc<Monitor>, _: Empty) -> Result<Alerts> {
 pub(super) async fn remove(monitor: Arc<Monitor>, AlertRequest { name }: AlertRequest) -> Result<Empty> {
     let mut settings = settings_to_change(&monitor).await?;
     // The error does not quote the name, because the user may have passed the alert's URL by mistake.
-    settings.alerts.remove(&name).ok_or_else(|| not_found("there is no alert with this name: see `cairn alert ls`"))?;
+    let removed = settings.alerts.remove(&name);
+    let removed = removed.ok_or_else(|| not_found("there is no alert with this name: see `cairn alert ls`"))?;
+    // Send this first, or the caller could suppress it by closing the connection. An unreachable alert must stay removable.
+    if let Err(error) = monitor.announce_removal(&name, &removed, &security_events(&monitor)?).await {
+        tracing::warn!(alert = name, %error, "cannot tell the receiver of an alert that it is removed");
+    }
     store(&monitor, settings).await
 }
 

@@ -12,6 +12,7 @@ use crate::api_error::{AdminError, Result, conflict, invalid, unavailable};
 use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::CONFIRM_CLOCK;
 use crate::status::StatusService;
+use crate::trail::record_request;
 
 /// Enough for several probes and commits.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,6 +27,9 @@ impl From<ClockError> for AdminError {
 }
 
 pub(super) async fn confirm(service: Arc<StatusService>, request: ConfirmClockRequest) -> Result<ClockPlan> {
+    if !request.dry_run {
+        record_request(&service.client, "ConfirmClock", "that the clocks be taken as right").await;
+    }
     let raft = service.node.status();
     let remote_leader = raft.members.iter().find(|it| Some(it.member) == raft.leader && it.member != raft.voter);
     let Some((leader, cluster)) = remote_leader.zip(service.cluster_view.as_ref()) else {

@@ -15,6 +15,7 @@ use cairn_cluster::Liveness;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_jobs::error_chain;
+use cairn_metadata::trail::quote;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_repair::scan::drive_states;
 use cairn_storage_node::device;
@@ -30,6 +31,7 @@ use crate::peers::rpc::{ADD_DRIVE, CLEAR_DRIVE, DRIVE_OPERATION, FIND_UNREAD_DRI
 use crate::peers::view::ClusterView;
 use crate::status::engine;
 use crate::status::nodes::NodeDirectory;
+use crate::trail::record_request;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -57,6 +59,8 @@ pub(super) async fn add(
     if let Some(name) = &request.node {
         let (id, node) = nodes.find(name).await?;
         if let Some(cluster) = nodes.cluster.as_ref().filter(|cluster| cluster.local.node != id) {
+            let text = format!("a drive at {} on node {}", quote(&request.path.to_string_lossy()), quote(node.name()));
+            record_request(&nodes.client, "AddDrive", text).await;
             return forward::call(&cluster.pool, id, ADD_DRIVE, &request, ADD_TIMEOUT).await.map_err(
                 |error| match error {
                     RpcError::Remote(error) => error,
@@ -114,6 +118,8 @@ pub(super) async fn clear(
             "the metadata is still damaged: {error}. If you have removed the cause, restart the server"
         )));
     }
+    record_request(&client, "ClearDrive", format!("that the errors of drive {} be cleared", quote(&request.drive)))
+        .await;
     // A metadata drive has no row in which to look up its node, so it can be cleared only on that node.
     if let Ok(drive) = request.drive.parse::<DriveId>()
         && local.faults().errors().contains_key(&drive)

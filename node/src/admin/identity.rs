@@ -15,7 +15,9 @@ use cairn_admin_api::grant::Scope;
 use cairn_iam::builtin;
 use cairn_iam::entity::{self, Stored};
 use cairn_identity::sts::ROLE_SESSION_SECONDS;
-use cairn_identity::{Access, Caller, Directory, IdentityError, KeyOwner, POLICY_VERSIONS_MAX, Page, PolicyRef};
+use cairn_identity::{
+    Access, Caller, Directory, IdentityError, KeyLimits, KeyOwner, POLICY_VERSIONS_MAX, Page, PolicyRef,
+};
 use cairn_metadata::query;
 use cairn_state_machine::rows::identity::{Detail, EntityKind, ManagedPolicy, Role};
 
@@ -210,12 +212,14 @@ fn apply_all(access: &mut Access<'_>, (kind, name): (Kind, &str), arn: String, c
             Change::Detach(policy) if has_policies => access.set_attachment(holder, name, policy_ref(policy), false)?,
             Change::JoinGroup(group) if kind == Kind::User => access.set_membership(group, name, true)?,
             Change::LeaveGroup(group) if kind == Kind::User => access.set_membership(group, name, false)?,
-            Change::AddKey { expires_in_seconds } if kind == Kind::User && changed.key.is_none() => {
-                changed.key = Some(keys::add(access, name, *expires_in_seconds)?);
+            Change::AddKey { expires_in_seconds, policy } if kind == Kind::User && changed.key.is_none() => {
+                changed.key = Some(keys::add(access, name, *expires_in_seconds, policy.clone())?);
             }
             Change::ImportKey(key) if kind == Kind::User => {
                 let import = if key.disabled { Access::import_disabled_key } else { Access::import_key };
-                import(access, name, &key.access_key, &key.secret_key, key.expires_ms.map(cairn_core::WallTime))?
+                let limits =
+                    KeyLimits { expires: key.expires_ms.map(cairn_core::WallTime), policy: key.policy.clone() };
+                import(access, name, &key.access_key, &key.secret_key, &limits)?
             }
             Change::SetDocument(document) if matches!(kind, Kind::Role | Kind::Policy) => {
                 let text = documents::text(access, document)?;

@@ -2,23 +2,29 @@
 //!
 //! With `wait`, a request beyond the end of the log is a long poll: it returns when the next entry is applied, or empty on timeout.
 
+mod trail;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::log::{LogChange, LogOutcome, LogPage, LogRequest, is_bucket_filter};
 use cairn_admin_api::format::timestamp;
-use cairn_core::{BucketId, LogIndex, SessionId, WallTime};
+use cairn_core::{BucketId, LogIndex, SessionId, VersionId, WallTime};
 use cairn_iam::entity;
+use cairn_identity::{Caller, IdentityError};
 use cairn_metadata::{Client, LogContent, LogEntry, LogReadError, MetadataNode, View};
 use cairn_state_machine::operation::HistoryChange;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::bucket::{BucketRow, bucket_id_at, creation_position};
 use cairn_state_machine::rows::history::DeletedBucketRow;
+use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
-use cairn_state_machine::{Batch, Operation, Proposal, Row, RowError};
+use cairn_state_machine::rows::trail::TrailRow;
+use cairn_state_machine::{Batch, Operation, Row, RowError};
 
 use crate::api_error::{Result, invalid};
+use crate::trail::{access_key, with_principal};
 
 /// The number of entries returned if the request has no start index.
 const ENTRIES_DEFAULT: u64 = 100;
@@ -26,9 +32,21 @@ const ENTRIES_DEFAULT: u64 = 100;
 /// The most names of deleted buckets that are looked up in the log for one page.
 const LOOKUPS_MAX: usize = 64;
 
-pub(super) async fn read((node, client): (MetadataNode, Client), request: LogRequest) -> Result<LogPage> {
+pub(super) async fn read(
+    (node, client): (MetadataNode, Client),
+    caller: Caller,
+    request: LogRequest,
+) -> Result<LogPage> {
+    let account = caller.authorize_trail().map_err(IdentityError::from)?;
     if let Some(bucket) = request.bucket.as_ref().filter(|bucket| !is_bucket_filter(bucket)) {
         return Err(invalid(format_args!("{bucket:?} is not a bucket name or id")));
+    }
+    let tenant = Some(account).filter(|account| *account != EntityId::DEFAULT_ACCOUNT);
+    if request.audit || tenant.is_some() {
+        return trail::read(&client, tenant, &request).await;
+    }
+    if request.before.is_some() {
+        return Err(invalid("`before` applies only to the audit trail"));
     }
     let from = match (request.from, request.since_ms) {
         (Some(from), _) => LogIndex(from),
@@ -54,11 +72,14 @@ pub(super) async fn read((node, client): (MetadataNode, Client), request: LogReq
         builder.entry(entry, request.bucket.as_deref(), &mut changes).await?;
     }
     changes.retain(|change| is_match(change, &request));
-    Ok(LogPage { from: from.0, next: page.next.0, applied: page.applied.0, changes })
+    Ok(LogPage { from: from.0, next: page.next.0, applied: page.applied.0, changes, audit: false })
 }
 
 fn is_match(change: &LogChange, LogRequest { key, user, hide_internal, .. }: &LogRequest) -> bool {
-    let mut names = [&change.user, &change.access_key].into_iter().flatten();
+    // The name of a role is all but the last part, which names the session.
+    let role = change.assumed_role.as_deref().and_then(|role| Some(role.trim_matches('"').rsplit_once('/')?.0));
+    let user_name = change.user.as_deref().map(|name| name.trim_matches('"'));
+    let mut names = [user_name, role, change.access_key.as_deref(), change.origin_key.as_deref()].into_iter().flatten();
     user.as_ref().is_none_or(|user| names.any(|name| name.eq_ignore_ascii_case(user)))
         && key.as_ref().is_none_or(|prefix| change.object.as_ref().is_some_and(|key| key.starts_with(prefix)))
         && !(*hide_internal && is_internal(change))
@@ -76,6 +97,9 @@ fn is_internal(change: &LogChange) -> bool {
         "Atomic",
         "CheckObject",
     ];
+    if change.description.is_some() {
+        return false;
+    }
     STEPS.contains(&&*change.operation) || change.access_key.is_none() && change.object.is_none()
 }
 
@@ -142,7 +166,16 @@ impl<'a> PageBuilder<'a> {
                 let described = operation.describe();
                 let created =
                     matches!(operation, Operation::CreateBucket { .. }).then(|| bucket_id_at(entry.index, ordinal));
-                let (id, number) = (described.bucket.or(created), ordinal);
+                let author = proposal.author_at(operation_index);
+                let key = author.and_then(|author| author.key.as_deref());
+                let principal = author.and_then(|author| author.principal.as_ref());
+                // A note that covers several operations is shown with the first.
+                let note = author
+                    .filter(|author| usize::from(author.first) == operation_index)
+                    .and_then(|it| it.note.as_ref());
+                let noted = note.and_then(|note| note.bucket.as_ref());
+                let (id, number) =
+                    (described.bucket.or(created).or(noted.map(|(id, _)| *id).filter(|id| id.0 != 0)), ordinal);
                 ordinal = ordinal.saturating_add(1);
                 let bucket = match (operation, id) {
                     (Operation::CreateBucket { name, .. }, _) => Some(name.to_string()),
@@ -154,6 +187,11 @@ impl<'a> PageBuilder<'a> {
                     continue;
                 }
                 let (outcome, rejection) = match &entry.rejected {
+                    None if note.is_some()
+                        && TrailRow::get(&self.view, &VersionId { index: entry.index, ordinal: number })?.is_some() =>
+                    {
+                        (LogOutcome::Done, None)
+                    }
                     None => (LogOutcome::Unknown, None),
                     Some(rejected) => match rejected
                         .iter()
@@ -163,23 +201,29 @@ impl<'a> PageBuilder<'a> {
                         None => (LogOutcome::Done, None),
                     },
                 };
-                changes.push(LogChange {
+                let change = LogChange {
                     index: entry.index.0,
                     ordinal: u32::from(number),
                     time: Some(timestamp(batch.time)),
                     term: entry.term,
-                    access_key: access_key(proposal, operation_index),
-                    user: proposal.author(operation_index).map_or(Ok(None), |key| self.user(key, batch.time))?,
+                    access_key: key.map(access_key),
+                    user: key.filter(|_| principal.is_none()).map_or(Ok(None), |key| self.user(key, batch.time))?,
+                    origin_key: None,
+                    assumed_role: None,
+                    source: author.and_then(|author| author.source).map(|source| source.to_string()),
+                    account: note.map(|note| note.account.to_string()),
+                    description: note.map(|note| note.text.clone()),
                     session: proposal.request.map(|request| request.session.to_string()),
                     role: proposal.request.map_or(Ok(None), |request| self.role(request.session))?,
-                    operation: described.name.to_owned(),
+                    operation: note.map_or(described.name, |note| &note.operation).to_owned(),
                     bucket,
                     bucket_id: id,
                     object: described.key.map(|key| key.as_str().to_owned()),
                     detail: described.detail,
                     outcome,
                     refusal: rejection,
-                });
+                };
+                changes.push(with_principal(change, principal));
             }
         }
         Ok(())
@@ -218,6 +262,7 @@ impl<'a> PageBuilder<'a> {
         }
     }
 
+    /// The owner of a key, for an entry from before state machine version 13, which does not name the principal.
     fn user(&self, key: &str, time: WallTime) -> Result<Option<String>> {
         // Ignore a key that was created after `time`: the id of a deleted key can be reused for another user.
         let row = AccessKeyRow::get(&self.view, &key.to_owned())?.filter(|row| row.created <= time);
@@ -236,8 +281,4 @@ impl<'a> PageBuilder<'a> {
         self.sessions.insert(id, role.clone());
         Ok(role)
     }
-}
-
-fn access_key(proposal: &Proposal, operation_index: usize) -> Option<String> {
-    proposal.author(operation_index).map(|key| if key.is_empty() { "anonymous".to_owned() } else { key.to_owned() })
 }

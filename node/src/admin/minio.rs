@@ -97,6 +97,11 @@ const ROUTES: &[Route] = routes! {
     "DELETE delete-service-account", Input::Plain, NO_CONTENT, keys::remove;
 };
 
+/// The method and the path of each route of MinIO's admin API.
+pub fn minio_routes() -> impl Iterator<Item = &'static str> {
+    ROUTES.iter().map(|route| route.name)
+}
+
 fn find_route(method: &Method, path: &str) -> Option<&'static Route> {
     let wanted = Some((method.as_str(), path.strip_prefix(MINIO_ADMIN_PREFIX)?));
     ROUTES.iter().find(|route| route.name.split_once(' ') == wanted)

@@ -12,6 +12,7 @@ use crate::maintenance::voters;
 use crate::status::nodes::NodeDirectory;
 use crate::status::probe::Probes;
 use crate::status::raft::status;
+use crate::trail::record_request;
 
 /// The timeout of a leadership transfer: several elections.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,6 +32,7 @@ pub(super) async fn change(nodes: Arc<NodeDirectory>, command: RaftCommand) -> R
             voters::remove(&nodes, member, allow_fewer_voters).await?
         }
         RaftCommand::ConfirmClock => {
+            record_request(&nodes.client, "ConfirmClock", "that the clocks be taken as right").await;
             nodes.raft.confirm_clock(Confirmation { set_back: false, gap: Some(Gap::WasOff) }).await?;
         }
     }

@@ -48,6 +48,7 @@ pub(super) fn build(
 ) -> Router {
     let (status, client) = (&deps.status, &deps.status.client);
     let nodes = Arc::new(deps.node_directory());
+    let with_hosts = (client.clone(), deps.hosts.clone());
     let storage = (client.clone(), status.drives.clone());
     let owners = (client.clone(), status.local_drives.clone(), status.cluster_view.clone().map(Arc::new));
     let drainer = Arc::new(drain::Drainer { nodes: nodes.clone(), status: status.clone() });
@@ -78,7 +79,7 @@ pub(super) fn build(
     routes.add(api::SET_ZONE, &nodes, node::set_zone);
     routes.add(api::SET_LEADER_ZONE, &nodes, node::set_leader_zone);
     routes.add(api::GET_SECRET, &nodes, secret_rotation::get);
-    routes.add(api::ROTATE_SECRET, &nodes, secret_rotation::rotate);
+    routes.add(api::ROTATE_SECRET, &(nodes.clone(), deps.entropy.clone()), secret_rotation::rotate);
     routes.add(api::GET_KMS, master_keys, kms::get);
     routes.add(api::GET_KMS_USAGE, master_keys, kms::usage::get);
     routes.add(api::RELOAD_KMS, master_keys, kms::reload);
@@ -114,13 +115,13 @@ pub(super) fn build(
     routes.add(api::FINISH_RECOVERY, status, recovery::finish);
     routes.add(api::LIST_SALVAGE, &(salvager.clone(), client.clone()), recovery::list_salvage);
     routes.add(api::READ_SALVAGE, &salvager, recovery::read_salvage);
-    routes.add(api::LIST_BUCKETS, client, bucket::list);
-    routes.add(api::SET_QUOTA, client, bucket::set_quota);
-    routes.add(api::SET_COMPRESSION, client, bucket::set_compression);
+    routes.add(api::LIST_BUCKETS, &with_hosts, bucket::list);
+    routes.add(api::SET_QUOTA, &with_hosts, bucket::set_quota);
+    routes.add(api::SET_COMPRESSION, &with_hosts, bucket::set_compression);
     routes.add(api::GET_BUCKET_LIMIT, client, bucket::get_limit);
     routes.add(api::SET_BUCKET_LIMIT, client, bucket::set_limit);
     routes.add(api::LIST_WEBSITE_HOSTS, client, website::list);
-    routes.add_with_head(api::ADD_WEBSITE_HOST, &(client.clone(), deps.hosts.clone()), website::add);
+    routes.add_with_head(api::ADD_WEBSITE_HOST, &with_hosts, website::add);
     routes.add(api::REMOVE_WEBSITE_HOST, client, website::remove);
     routes.add(api::GET_DEFAULT_HISTORY, &buckets, history::get_default);
     routes.add_with_caller(api::SET_DEFAULT_HISTORY, &buckets, history::set_default);
@@ -182,7 +183,7 @@ pub(super) fn build(
     routes.add(api::APPLY_PROFILE, &storage, profile::apply);
     routes.add(api::GET_PLACEMENT, &storage, placement::get);
     routes.add(api::LIST_UNREADABLE, status, unreadable::list);
-    routes.add(api::READ_LOG, &(status.node.clone(), client.clone()), log::read);
+    routes.add_with_caller(api::READ_LOG, &(status.node.clone(), client.clone()), log::read);
     routes.add(api::GET_TRACE, tracer, trace::get);
     routes.add_with_caller(api::GET_CLIENTS, tracer, clients::get);
     routes.add_with_caller(api::GET_SPACE, &(buckets.clone(), Arc::default()), space::get);
@@ -281,13 +282,7 @@ impl Routes {
         R: Serialize,
         F: Future<Output = Result<R>> + Send + 'static,
     {
-        let (route, state) = (endpoint.route, state.clone());
-        assert!(!route.is_authorized_by_handler(), "the handler of {} must authorize its caller", route.name);
-        let erased = move |head: Parts, body: Bytes| -> BoxFuture<'static, _> {
-            let response = decode(route, &head.uri, &body).map(|request| handler(state.clone(), request));
-            Box::pin(async move { encode(&response?.await?) })
-        };
-        self.add_erased(route, Arc::new(erased));
+        self.add_with_head(endpoint, state, move |state, _, request| handler(state, request));
     }
 
     /// Like [`Self::add`], for a handler that also receives the caller.
@@ -310,8 +305,12 @@ impl Routes {
     }
 
     /// Like [`Self::add`], for a handler that also receives the head of the request.
-    fn add_with_head<S, Q, R, F>(&mut self, endpoint: Endpoint<Q, R>, state: &S, handler: fn(S, Parts, Q) -> F)
-    where
+    fn add_with_head<S, Q, R, F>(
+        &mut self,
+        endpoint: Endpoint<Q, R>,
+        state: &S,
+        handler: impl Fn(S, Parts, Q) -> F + Send + Sync + 'static,
+    ) where
         S: Clone + Send + Sync + 'static,
         Q: Serialize + DeserializeOwned + 'static,
         R: Serialize,
@@ -407,6 +406,7 @@ fn response(status: StatusCode, body: Vec<u8>) -> Response {
 #[cfg(test)]
 mod tests {
     use cairn_admin_api::api::identity::AccountRequest;
+    use cairn_admin_api::api::log::LogRequest;
 
     use super::*;
     use crate::api_error::not_found;
@@ -417,7 +417,11 @@ mod tests {
             Err(not_found(serde_json::json!(request)))
         }
         let mut routes = Routes::default();
-        routes.add(api::READ_LOG, &(), echo);
+        let log = api::READ_LOG.route;
+        let echo_log = move |head: Parts, body: Bytes| -> BoxFuture<'static, Result<Vec<u8>>> {
+            Box::pin(async move { echo((), decode::<LogRequest>(log, &head.uri, &body)?).await })
+        };
+        routes.add_erased(log, Arc::new(echo_log));
         routes.add(api::CONTROL_REPAIR, &(), echo);
         routes.add(api::CHANGE_RAFT, &(), echo);
         routes.add(api::START_AUDIT, &(), echo);
@@ -536,7 +540,7 @@ mod tests {
                 "GET",
                 "log?bucket=a-b.c&from=7&wait=20",
                 "",
-                r#"{"bucket":"a-b.c","from":7,"wait":20,"since_ms":null,"key":null,"user":null,"hide_internal":false}"#,
+                r#"{"bucket":"a-b.c","from":7,"wait":20,"since_ms":null,"key":null,"user":null,"hide_internal":false,"audit":false,"before":null}"#,
             ),
             ("POST", "audit", "", r#"{"physical":false}"#),
             (

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_admin_api::api::verdict::{Protection, SafetyLevel};
 use serde::{Deserialize, Serialize};
 
+use super::security::LastEvent;
+
 /// A problem is reported only after this many checks have seen it, so that the restart of a node causes no alert.
 const CHECKS_TO_CONFIRM: u32 = 6;
 
@@ -47,6 +49,7 @@ pub enum Event {
     Problem,
     Reminder,
     Recovery,
+    Security,
     Test,
 }
 
@@ -60,9 +63,15 @@ pub struct Sent {
     last_ms: u64,
     /// The number of messages since a whole day last passed without a message.
     recent: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_event: Option<LastEvent>,
 }
 
 impl Sent {
+    pub fn with_last_event(self, last: LastEvent) -> Self {
+        Self { sequence: self.sequence + 1, last_event: Some(last), ..self }
+    }
+
     pub fn to(self, receiver: u64) -> Self {
         if self.receiver == receiver { self } else { Self { sequence: self.sequence, receiver, ..Self::default() } }
     }

@@ -2,6 +2,7 @@
 //! the operator. The key in the log takes precedence; the file is used only when the log has none that can be
 //! decrypted.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -45,6 +46,10 @@ pub enum CredentialsError {
     #[error("{path} is not a credentials file: {reason}")]
     Malformed { path: PathBuf, reason: String },
 }
+
+/// A secret with fewer characters, or with fewer different ones, is reported as easy to guess.
+const UNPREDICTABLE_CHARACTERS_MIN: usize = 16;
+const DISTINCT_CHARACTERS_MIN: usize = 7;
 
 const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
@@ -111,6 +116,29 @@ impl Credentials {
             return Err(CredentialsError::InvalidSecretKey);
         }
         Ok(self)
+    }
+
+    /// Whether the secret key is short, repetitive, or built from the access key or a common word. This cannot find every weak one.
+    pub fn is_easy_to_guess(&self) -> bool {
+        const WORDS: [&str; 12] = [
+            "password",
+            "passw0rd",
+            "secret",
+            "minio",
+            "admin",
+            "cairn",
+            "changeme",
+            "example",
+            "qwerty",
+            "0123456789",
+            "12345678",
+            "abcdefgh",
+        ];
+        let mut rest = self.secret_key.to_lowercase().replace(&self.access_key.to_lowercase(), "");
+        for word in WORDS {
+            rest = rest.replace(word, "");
+        }
+        rest.len() < UNPREDICTABLE_CHARACTERS_MIN || BTreeSet::from_iter(rest.bytes()).len() < DISTINCT_CHARACTERS_MIN
     }
 
     /// Reads the file in a state directory, if it exists.
@@ -193,6 +221,20 @@ mod tests {
         let mode = fs::metadata(Credentials::path_in(dir.path())).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert!(!format!("{generated:?}").contains(&generated.secret_key), "Debug must not show the secret key");
+    }
+
+    #[test]
+    fn weak_secrets_are_recognized() {
+        let is_weak =
+            |secret: &str| Credentials { access_key: "operator".into(), secret_key: secret.into() }.is_easy_to_guess();
+        for secret in
+            ["minioadmin", "x7Gq2Lp9", "operator-operator-2027", "SuperSecretPassword123", "abababababababababab"]
+        {
+            assert!(is_weak(secret), "{secret}");
+        }
+        for secret in ["9f86d081884c7d659a2feaa0c55ad015a3bf4f1b", "tundra-pickle-Vowel-93"] {
+            assert!(!is_weak(secret), "{secret}");
+        }
     }
 
     #[test]

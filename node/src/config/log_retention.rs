@@ -15,6 +15,8 @@ const DRIVE_SHARE_DIVISOR: u64 = 20;
 pub struct LogRetention {
     pub days: Option<u32>,
     pub mib: Option<u32>,
+    /// How long the audit trail keeps a record. It does not depend on the other two.
+    pub audit_days: Option<u32>,
 }
 
 impl LogRetention {
@@ -38,11 +40,11 @@ mod tests {
         let terabyte = 1 << 40;
         let default = LogRetention::default().policy(terabyte);
         assert_eq!((default.age, default.bytes), (Duration::from_secs(7 * 86_400), 1 << 30));
-        let configured = LogRetention { days: Some(30), mib: Some(64) };
+        let configured = LogRetention { days: Some(30), mib: Some(64), audit_days: None };
         let policy = configured.policy(terabyte);
         assert_eq!((policy.age, policy.bytes), (Duration::from_secs(30 * 86_400), 64 << 20));
         assert_eq!(configured.policy(20 << 20).bytes, 1 << 20);
-        let none = LogRetention { days: Some(0), mib: Some(0) }.policy(terabyte);
+        let none = LogRetention { days: Some(0), mib: Some(0), audit_days: None }.policy(terabyte);
         assert_eq!((none.age, none.bytes), (Duration::ZERO, 0));
     }
 }

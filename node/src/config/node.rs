@@ -344,6 +344,11 @@ impl NodeConfig {
             (shutdown_delay_seconds > 3600, "timeouts.shutdown_delay_seconds", "must be at most 3600"),
             (self.log_retention.days > Some(36_500), "log_retention.days", "must be at most 36500"),
             (
+                self.log_retention.audit_days.is_some_and(|days| !(1..=36_500).contains(&days)),
+                "log_retention.audit_days",
+                "must be from 1 to 36500",
+            ),
+            (
                 self.backup.interval_seconds.is_some_and(|seconds| !(1..=86_400).contains(&seconds)),
                 "backup.interval_seconds",
                 "must be between 1 and 86400",

@@ -71,6 +71,8 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
             "Days of the operation log to retain for `cairn log tail` [default: 7]"),
         row("log_retention.mib", "log-retention-mib", Number, "MIB",
             "Size limit of the retained log, at most 5% of the smallest drive [default: 1024]"),
+        row("log_retention.audit_days", "log-retention-audit-days", Number, "DAYS",
+            "Days for which the audit trail keeps new records [default: 365]"),
         row("backup.interval_seconds", "backup-interval-seconds", Number, "SECONDS",
             "How often changes of the metadata are written to its backups. A recovery from a backup loses the changes since the last time [default: 10]"),
     ]),

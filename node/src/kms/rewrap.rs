@@ -17,6 +17,7 @@ use cairn_admin_api::api::kms::{PlanRewrapRequest, Rewrap, RewrapPlan, RewrapReq
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::request::RequestScope;
 use cairn_jobs::{OnDemand, catalog};
+use cairn_metadata::trail::quote;
 use cairn_objects::ObjectError;
 use cairn_objects::encryption::key_service::KeyServiceError;
 use cairn_objects::encryption::rewrap::{KeyScan, MasterKeyId};
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 
 use super::{Kms, NodeRequest, usage};
 use crate::api_error::{Result, conflict, invalid, not_found, unavailable};
+use crate::trail::record_request;
 
 /// Bounds the passes, because clients that keep writing with the old key would otherwise keep a rewrap running forever.
 const PASSES_MAX: usize = 3;
@@ -62,6 +64,12 @@ pub async fn plan(kms: Arc<Kms>, PlanRewrapRequest { from, to }: PlanRewrapReque
 pub async fn start(kms: Arc<Kms>, request: StartRewrapRequest) -> Result<Rewrap> {
     let StartRewrapRequest { from, to, keys_per_second } = request;
     let rotation = Rotation::verify(kms.clone(), from.clone(), to.clone()).await?;
+    record_request(
+        &kms.nodes.client,
+        "StartRewrap",
+        format!("a rewrap from master key {} to {}", quote(&from), quote(&to)),
+    )
+    .await;
     let mut latest = kms.rewrap.lock();
     if let Some(running) = latest.as_ref().map(OnDemand::poll).filter(|rewrap| !rewrap.is_finished()) {
         if running.from != from || running.to != to {

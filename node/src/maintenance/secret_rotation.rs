@@ -1,10 +1,12 @@
-//! Rotates the peer secret while the cluster runs.
+//! Rotates the peer secret while the cluster runs, and then the salt of temporary keys and console logins (ADR 0153).
 //!
 //! ```text
 //! all nodes respond -> one generates the secret -> all accept both -> no node has joined since -> all drop the old one
 //! ```
 //! The nodes can authenticate each other after every step, and repeating the request resumes an interrupted rotation. A node that
 //! was down must be given the new secret manually, because it cannot be distinguished from an attacker who has the old one.
+//!
+//! The salt comes last, because anyone who can still connect as a node can read it from the log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,14 +15,22 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::node::{Node, find_node};
 use cairn_admin_api::api::secret::{NodeSecrets, RotateSecretRequest, SecretStatus};
 use cairn_cluster::CallError;
-use cairn_core::NodeId;
+use cairn_core::{Entropy, NodeId};
+use cairn_metadata::View;
+use cairn_metadata::trail::quote;
+use cairn_state_machine::batch::RELEASE_0_4_VERSION;
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::standby::{Pairing, PeerRow, Site};
+use cairn_state_machine::{Operation, Row as _};
 use futures::future::join_all;
 
-use crate::api_error::{AdminError, Result, conflict};
+use crate::api_error::{AdminError, Result, commit, conflict, invalid};
 use crate::config::peer_secrets::Fingerprint;
 use crate::peers::secret_manager::{self, SecretRequest, SecretState};
 use crate::peers::view::ClusterView;
 use crate::status::nodes::NodeDirectory;
+use crate::trail::record_request;
 
 struct NodeReply<'a> {
     node: &'a Node,
@@ -32,8 +42,93 @@ pub async fn get(directory: Arc<NodeDirectory>, _: Empty) -> Result<SecretStatus
     Ok(summarize(&broadcast(cluster, &Vec::from_iter(&nodes), &SecretRequest::Get).await))
 }
 
-pub async fn rotate(directory: Arc<NodeDirectory>, request: RotateSecretRequest) -> Result<SecretStatus> {
-    let (cluster, mut nodes) = (cluster(&directory)?, directory.list().await?);
+pub async fn rotate(
+    (directory, entropy): (Arc<NodeDirectory>, Arc<dyn Entropy>),
+    request: RotateSecretRequest,
+) -> Result<SecretStatus> {
+    let client = &directory.client;
+    let has_salt = ClusterRow::version(&client.read().await?)? >= RELEASE_0_4_VERSION;
+    let mut status = match &directory.cluster {
+        Some(cluster) => {
+            record_request(client, "RotateSecret", "a new peer secret").await;
+            rotate_peer_secret(&directory, cluster, request).await?
+        }
+        None if !request.without.is_empty() => return Err(invalid("a standalone server has no node to skip")),
+        None if !has_salt => {
+            return Err(conflict(
+                "nothing was revoked: a standalone server can rotate only after `cairn upgrade finalize`",
+            ));
+        }
+        None => SecretStatus { converged: true, ..SecretStatus::default() },
+    };
+    if has_salt {
+        commit(client, vec![new_salt(&*entropy)]).await.map_err(|error| {
+            conflict(format_args!(
+                "temporary keys and console logins may not have ended: {error}. Run the command again"
+            ))
+        })?;
+    }
+    status.ended_sessions = has_salt;
+    status.not_revoked = not_revoked(&client.read().await?, has_salt, directory.cluster.is_some())?;
+    Ok(status)
+}
+
+pub fn new_salt(entropy: &dyn Entropy) -> Operation {
+    let mut random = [0; 32];
+    entropy.fill(&mut random);
+    Operation::ReplaceCredentialSalt(random.into())
+}
+
+/// What a thief may still have after a rotation.
+fn not_revoked(view: &View, has_salt: bool, is_cluster: bool) -> Result<Vec<String>> {
+    let mut remaining = Vec::new();
+    if !has_salt {
+        remaining.push(
+            "Earlier join tokens are not yet revoked. They can no longer add a node, but can be used to forge temporary keys and \
+             console logins. Run `cairn upgrade finalize`, and then rotate again."
+                .to_owned(),
+        );
+    }
+    if is_cluster {
+        remaining.push(
+            "A thief who could reach a peer port during the rotation has the new peer secret too. In that case, close those ports to \
+             other machines, and rotate again, with --without for any node that is not yours."
+                .to_owned(),
+        );
+    }
+    remaining.push(
+        "Access keys still work. A thief who has connected as a node, has moved the backup, or has a backup and its key, knows \
+         their secrets. In that case, replace the keys of every account (`cairn key ls`), and then rotate again."
+            .to_owned(),
+    );
+    if let Some(destination) = BackupRow::get(view, &BackupTarget::External)?.and_then(|row| row.destination) {
+        remaining.push(format!(
+            "The backup at {} receives every new secret. If its key has leaked, or you did not choose that location, run \
+             `cairn backup enable` with a new location and a new key before you replace access keys.",
+            quote(&destination.url)
+        ));
+    }
+    if Site::read(view)?.is_some_and(|site| site.pairing != Pairing::Removed) {
+        remaining.push(format!(
+            "The other site, at {}, has all access keys, and needs its own rotation. A thief who has read the metadata can pose \
+             as that site until you run `cairn standby rm --force`.",
+            quote(&PeerRow::require(view, &())?.address.url)
+        ));
+    }
+    remaining.push(
+        "The cluster secret in cluster.json stays the same, so a thief who has it can decrypt the access keys on a data drive that \
+         is stolen later. Replacing it needs a stop of all nodes and new access keys: see docs/how-to/keys.md."
+            .to_owned(),
+    );
+    Ok(remaining)
+}
+
+async fn rotate_peer_secret(
+    directory: &NodeDirectory,
+    cluster: &ClusterView,
+    request: RotateSecretRequest,
+) -> Result<SecretStatus> {
+    let mut nodes = directory.list().await?;
     let mut skipped = BTreeSet::new();
     for name in &request.without {
         let node = find_node(&nodes, name)?;
@@ -64,7 +159,7 @@ pub async fn rotate(directory: Arc<NodeDirectory>, request: RotateSecretRequest)
         node: node.id.clone(),
         address: node.address.clone(),
         fingerprints: Vec::new(),
-        problem: Some("skipped: when it is back, run `cairn secret renew --token TOKEN` there (TOKEN is the output of `cairn node token`)".to_owned()),
+        problem: Some("skipped: when it is back, run `cairn secret renew --token TOKEN` there (TOKEN is the output of `cairn node token`). If it is not yours, remove it instead".to_owned()),
     }));
     Ok(status)
 }
@@ -82,7 +177,7 @@ async fn next_secret(cluster: &ClusterView, nodes: &[&Node]) -> Result<(Fingerpr
     let replies = broadcast(cluster, nodes, &SecretRequest::Get).await;
     if let Some(failure) = first_failure(&replies) {
         return Err(conflict(format_args!(
-            "nothing was changed, because a node is unavailable: {failure}. Start it, or skip it with --without and run `cairn secret renew --token TOKEN` there afterwards (TOKEN is the output of `cairn node token`)"
+            "nothing was changed, because a node is unavailable: {failure}. Start it, or skip it with --without"
         )));
     }
     if let Some(rotation) = rotation_in_progress(&replies) {
@@ -142,7 +237,7 @@ fn summarize(replies: &[NodeReply<'_>]) -> SecretStatus {
         };
         NodeSecrets { node: node.id.clone(), address: node.address.clone(), fingerprints, problem }
     });
-    SecretStatus { nodes: nodes.collect(), converged }
+    SecretStatus { nodes: nodes.collect(), converged, ..SecretStatus::default() }
 }
 
 /// The new secret of a rotation that some node has begun, with the request that makes a node accept it. If there are several, the

@@ -17,6 +17,7 @@ use std::time::Duration;
 use cairn_core::Geometry;
 use cairn_iam::{DecryptSecretError, SecretCipher};
 use cairn_metadata::{Client, StartError};
+use cairn_state_machine::batch::RELEASE_0_4_VERSION;
 use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
@@ -34,6 +35,7 @@ use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::FIRST_VOTER;
 use crate::drives::topology::new_drive;
 use crate::environment::Environment;
+use crate::maintenance::secret_rotation::new_salt;
 use crate::metadata_store::MetadataStore;
 use crate::start::failure::{StartFailure, StartRefusal};
 
@@ -42,6 +44,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often the key in `credentials.json` is compared with the log.
 const SAVED_KEY_INTERVAL: Duration = Duration::from_secs(1);
+
+const GUESSABLE_SECRET: &str = "the secret of the new root key is easy to guess, and anyone who can reach the S3 port can try. \
+    Start with a new CAIRN_ROOT_ACCESS_KEY, and a CAIRN_ROOT_SECRET_KEY from `openssl rand -hex 20`";
+
+const ROOT_KEY_RESET: &str = "the configured root key has replaced all root keys. After a theft, that is only the first step: \
+    see docs/how-to/after-a-leak.md";
 
 #[derive(Debug, Clone, Default)]
 pub struct RootKeySources {
@@ -59,6 +67,8 @@ pub struct RootKeySources {
     /// The cluster secret comes from the settings, and no cluster file confirms it. It may be wrong, so the start is refused
     /// unless it decrypts a root key.
     pub is_secret_unconfirmed: bool,
+    /// Whether to warn if the key from the environment is new and easy to guess. Development servers do not.
+    pub warns_if_guessable: bool,
 }
 
 /// The root key in force.
@@ -67,6 +77,8 @@ pub struct RootKey {
     pub credentials: Credentials,
     /// Set if the key in the settings was ignored. The text is worded to follow the node's name.
     pub warning: Option<String>,
+    /// What to print once about a key that this start has set.
+    pub notices: Vec<String>,
 }
 
 /// Waits until the metadata is ready, bootstrapping the cluster in `zone` if it is new, and returns the root key in
@@ -79,6 +91,7 @@ pub async fn resolve(
     zone: String,
 ) -> Result<RootKey, StartFailure> {
     let secret_cipher = SecretCipher::new(locked.secret().expose());
+    let mut is_bootstrapped_now = false;
     match store.node.ready().await {
         Ok(()) => {}
         Err(StartError::NotBootstrapped) => {
@@ -87,10 +100,13 @@ pub async fn resolve(
             let bootstrap = bootstrap_operation(env, locked, (&secret_cipher, &key), zone)?;
             store.node.bootstrap(bootstrap).await.map_err(anyhow::Error::from)?;
             store.node.ready().await?;
+            is_bootstrapped_now = true;
         }
         Err(error) => return Err(error.into()),
     }
-    choose(env, store, secret_cipher, sources).await?.ok_or(StartFailure::Refused(StartRefusal::WrongSecret))
+    choose(env, store, secret_cipher, sources, is_bootstrapped_now)
+        .await?
+        .ok_or(StartFailure::Refused(StartRefusal::WrongSecret))
 }
 
 /// Returns `None` if the cluster secret is unconfirmed and decrypts no root key.
@@ -98,8 +114,11 @@ async fn choose(
     env: &Environment,
     store: &MetadataStore,
     secret_cipher: SecretCipher,
-    RootKeySources { mut from_env, mut saved, is_restart, is_cluster, is_joining, is_secret_unconfirmed }: RootKeySources,
+    sources: RootKeySources,
+    is_bootstrapped_now: bool,
 ) -> anyhow::Result<Option<RootKey>> {
+    let RootKeySources { mut from_env, mut saved, is_restart, is_cluster, is_joining, is_secret_unconfirmed, .. } =
+        sources;
     let client = store.node.client(SessionKind::Gateway).await?;
     let view = client.read().await?;
     let known = decryptable_root_keys(&view, &secret_cipher)?;
@@ -139,6 +158,11 @@ async fn choose(
         tracing::warn!("the site key cannot be decrypted with this cluster file: generating a new one");
         commit(&client, vec![new_site_key(&*env.entropy, &secret_cipher)?]).await?;
     }
+    let mut notices = Vec::new();
+    let new_key = from_env.as_ref().filter(|key| is_bootstrapped_now || !known.contains(key));
+    if sources.warns_if_guessable && new_key.is_some_and(Credentials::is_easy_to_guess) {
+        notices.push(GUESSABLE_SECRET.to_owned());
+    }
     let credentials = match (from_env, known.first(), saved) {
         (Some(key), ..) | (None, _, Some(key)) if known.contains(&key) => key,
         // Do not let a joining node replace the root key: a mistake in its settings would lock out all clients.
@@ -147,6 +171,7 @@ async fn choose(
              other nodes, or none"
         ),
         (Some(key), ..) if decision == Some(Decision::ReplaceAll) => {
+            notices.push(ROOT_KEY_RESET.to_owned());
             replace(env, &client, &secret_cipher, key, enabled).await?
         }
         (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, Vec::new()).await?,
@@ -154,7 +179,7 @@ async fn choose(
         (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
     };
     client.close().await;
-    Ok(Some(RootKey { credentials, warning }))
+    Ok(Some(RootKey { credentials, warning, notices }))
 }
 
 /// What the log knows about the id of a root key.
@@ -222,8 +247,14 @@ async fn replace(
     }
     let encrypted_secret = ByteVec::from(secret_cipher.encrypt(&id, &key.secret_key, &*env.entropy)?);
     let mut operations = vec![Operation::PutRootKey { id, encrypted_secret }];
+    // The thief of a root key can have obtained the cluster secret, with which temporary keys can be forged.
+    let ends_sessions = !replaced.is_empty() && client.machine_version() >= RELEASE_0_4_VERSION;
     for other in replaced.into_iter().filter(|other| *other != key.access_key) {
         operations.push(IdentityChange::RetireKey(other).into());
+    }
+    if ends_sessions {
+        tracing::warn!("the reset of the root key ends all temporary keys and console logins");
+        operations.push(new_salt(&*env.entropy));
     }
     for outcome in client.propose(operations).await? {
         // An unknown key was just removed by another node that starts with the same settings.

@@ -174,6 +174,7 @@ impl<'a> Shared<'a> {
         notices.extend(undecryptable_keys_advice(undecryptable));
         let warnings = self.memory.warning().into_iter().chain(self.core.root_key.warning.clone());
         notices.extend(warnings.map(|warning| format!("this node {warning}")));
+        notices.extend(self.core.root_key.notices.iter().cloned());
         notices.extend(self.env.imports.keys_advice());
         Ok(notices)
     }

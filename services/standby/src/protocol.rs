@@ -230,6 +230,9 @@ pub struct SentKey {
     pub expires: Option<WallTime>,
     #[n(4)]
     pub active: bool,
+    /// The policy of a restricted key. A standby that does not know this field refuses a primary that can have such keys.
+    #[n(5)]
+    pub policy: Option<String>,
 }
 
 cairn_core::opaque_debug!(SentKey);

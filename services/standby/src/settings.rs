@@ -82,10 +82,8 @@ impl Standby {
         let copied = AccessKeyRow::all(view)?.into_iter().filter(|(_, row)| !row.retired && row.is_site_key.is_none());
         let decrypt = |(id, row): (String, AccessKeyRow)| {
             let secret = cipher.decrypt(&id, &row.encrypted_secret).ok()?.to_string();
-            Some((
-                id,
-                SentKey { owner: row.owner, secret, created: row.created, expires: row.expires, active: row.active },
-            ))
+            let AccessKeyRow { owner, created, expires, active, policy, .. } = row;
+            Some((id, SentKey { owner, secret, created, expires, active, policy }))
         };
         Ok(copied.filter_map(decrypt).collect())
     }
@@ -127,7 +125,9 @@ impl Standby {
     /// Plans the changes that make this site's identities equal to `wanted`. Access keys are removed first and added last, so
     /// that no key works while its permissions are only half copied.
     pub(crate) fn plan_identities(&self, view: &View, own: &Catalog, wanted: &Catalog) -> Result<Vec<Received>> {
-        let is_same = |a: &SentKey, b: &SentKey| (a.owner, &a.secret, a.expires) == (b.owner, &b.secret, b.expires);
+        let is_same = |a: &SentKey, b: &SentKey| {
+            (a.owner, &a.secret, a.expires, &a.policy) == (b.owner, &b.secret, b.expires, &b.policy)
+        };
         let mut changes = Vec::new();
         for (id, key) in &own.keys {
             match wanted.keys.get(id) {
@@ -149,7 +149,14 @@ impl Standby {
                 let (id, encrypted_secret) = (id.clone(), self.encrypt_secret(id, &key.secret)?);
                 changes.push(match owner {
                     EntityId::DEFAULT_ACCOUNT => setting(Operation::PutRootKey { id, encrypted_secret }),
-                    _ => setting(IdentityChange::AddKey { id, owner, encrypted_secret, expires, created }),
+                    _ => setting(IdentityChange::AddKey {
+                        id,
+                        owner,
+                        encrypted_secret,
+                        expires,
+                        created,
+                        policy: key.policy.clone(),
+                    }),
                 });
             }
             if kept.is_none_or(|own| own.active) != active {

@@ -1,17 +1,20 @@
 //! `cairn key`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cairn_admin_api::api::identity::{AddRootKeyRequest, ChangeKeyRequest, Key, KeyAction, Kind, ListKeysRequest};
-use cairn_admin_api::endpoints;
+use cairn_admin_api::api::identity::{
+    AddRootKeyRequest, BucketAccess, ChangeKeyRequest, Key, KeyAction, Kind, ListKeysRequest,
+};
+use cairn_admin_api::{endpoints, grant};
 use cairn_loadgen::quantity::parse_duration;
 use cairn_node::config::credentials::Credentials;
 use cairn_node::config::state_dir;
 use cairn_state_machine::rows::owner::DEFAULT_OWNER;
 use clap::{Args, Subcommand};
 
-use super::{Named, Scope, add_key, render};
+use super::{ACCESS_LEVELS, Named, Scope, access_parser, add_key, read_policy, render};
 use crate::connection::ConnectionArgs;
 use crate::output;
 
@@ -21,19 +24,24 @@ pub enum KeyCommand {
     ///
     /// To rotate a key without downtime, add a key, switch the clients to it, and remove the old one. A new root key of the cluster
     /// is also written to the credentials.json that the command used.
+    ///
+    /// With --bucket or --policy, the key is restricted: it can do only what both its user and that restriction allow. It cannot
+    /// manage identities or assume a role.
     #[command(
-        after_help = "Examples:\n  cairn key add app\n  cairn key add app --expires 30d --json\n  cairn key add --root\n  cairn key add --root --account research"
+        after_help = "Examples:\n  cairn key add app\n  cairn key add app --expires 30d --json\n  cairn key add app --bucket photos --access read-only\n  cairn key add app --policy uploads.json\n  cairn key add --root\n  cairn key add --root --account research"
     )]
     Add {
         /// Name of the user
         #[arg(required_unless_present = "root")]
         user: Option<String>,
         /// Create a root key of the account
-        #[arg(long, conflicts_with_all = ["user", "expires"])]
+        #[arg(long, conflicts_with_all = ["user", "expires", "bucket", "policy"])]
         root: bool,
         /// Lifetime of the key, such as 12h or 90d [default: unlimited]
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         expires: Option<Duration>,
+        #[command(flatten)]
+        restriction: Restriction,
         #[command(flatten)]
         scope: Scope,
     },
@@ -79,6 +87,28 @@ pub enum KeyCommand {
 }
 
 #[derive(Debug, Args)]
+pub struct Restriction {
+    /// Restrict the key to the objects of a bucket, or to those below PREFIX/
+    #[arg(long, value_name = "BUCKET[/PREFIX]", requires = "access")]
+    bucket: Option<String>,
+    /// What the key may do with those objects, if its user may
+    #[arg(long, requires = "bucket", value_parser = access_parser(ACCESS_LEVELS.into_iter().filter(|level| *level != "none")))]
+    access: Option<BucketAccess>,
+    /// Restrict the key with the policy in this JSON file; - reads standard input
+    #[arg(long, value_name = "FILE", conflicts_with = "bucket")]
+    policy: Option<PathBuf>,
+}
+
+impl Restriction {
+    fn policy(&self) -> anyhow::Result<Option<String>> {
+        if let (Some(bucket), Some(access)) = (&self.bucket, self.access) {
+            return Ok(Some(grant::Scope::parse(bucket)?.policy(access)));
+        }
+        self.policy.as_deref().map(read_policy).transpose()
+    }
+}
+
+#[derive(Debug, Args)]
 pub struct KeyArgs {
     /// The access key, which may belong to any account
     access_key: String,
@@ -88,8 +118,10 @@ pub struct KeyArgs {
 
 pub async fn run(command: KeyCommand) -> anyhow::Result<()> {
     match command {
-        KeyCommand::Add { user: Some(name), expires, scope, .. } => {
-            Named { name, scope }.change(Kind::User, vec![add_key(expires)], "Created a key for").await
+        KeyCommand::Add { user: Some(name), expires, restriction, scope, .. } => {
+            let policy = restriction.policy()?;
+            let done = if policy.is_some() { "Created a restricted key for" } else { "Created a key for" };
+            Named { name, scope }.change(Kind::User, vec![add_key(expires, policy)], done).await
         }
         KeyCommand::Add { user: None, scope, .. } => add_root(scope).await,
         KeyCommand::Ls { user, root, scope } => list(user, root, scope).await,

@@ -22,11 +22,14 @@ pub fn list(kind: &str, identities: &[Summary]) -> String {
 }
 
 pub fn keys(keys: &[Key]) -> String {
-    let mut table = Table::new(&["ACCESS KEY", "USER", "STATUS", "CREATED", "EXPIRES", "LAST USED"]);
+    let headings = ["ACCESS KEY", "USER", "STATUS", "CREATED", "EXPIRES", "LAST USED", "RESTRICTED TO"];
+    let columns = if keys.iter().any(|key| key.policy.is_some()) { headings.len() } else { headings.len() - 1 };
+    let mut table = Table::new(&headings[..columns]);
     for key in keys {
         let [created, expires, used] = [Some(key.created_ms), key.expires_ms, key.last_used_ms].map(time);
         let user = key.user.as_deref().unwrap_or(if key.site_key { "(site key)" } else { "(root)" });
-        table.row(&[&key.access_key, user, key.status(), &created, &expires, &used]);
+        let restriction = or_dash(key.restriction().as_deref().map(output::escape));
+        table.row(&[&key.access_key, user, key.status(), &created, &expires, &used, &restriction][..columns]);
     }
     table.render_or("there are no access keys")
 }
@@ -60,7 +63,13 @@ pub fn identity(identity: &Identity) -> String {
     }
     let own = if identity.version.is_some() { "Document" } else { "Trust policy" };
     let inline = identity.inline_policies.iter().map(|it| (format!("Inline policy {}", it.name), &it.document));
-    for (heading, document) in identity.document.iter().map(|document| (own.to_owned(), document)).chain(inline) {
+    let of_keys = identity
+        .keys
+        .iter()
+        .filter_map(|key| Some((format!("Policy of key {}", key.access_key), key.policy.as_ref()?)));
+    for (heading, document) in
+        identity.document.iter().map(|document| (own.to_owned(), document)).chain(inline).chain(of_keys)
+    {
         text.line(format!("\n{heading}:"));
         let pretty = serde_json::from_str::<serde_json::Value>(document).map(|value| format!("{value:#}"));
         pretty.as_ref().unwrap_or(document).lines().for_each(|line| text.line(output::escape(line)));

@@ -60,7 +60,7 @@ pub async fn run(command: UserCommand) -> anyhow::Result<()> {
         UserCommand::Add { named, permissions, group, expires, no_key } => {
             let mut changes = permissions.changes();
             changes.extend(group.into_iter().map(Change::JoinGroup));
-            changes.extend((!no_key).then(|| add_key(expires)));
+            changes.extend((!no_key).then(|| add_key(expires, None)));
             named.create(CreateRequest { changes, ..CreateRequest::new(named.request(Kind::User)) }).await
         }
         UserCommand::Ls(scope) => scope.list(Kind::User).await,

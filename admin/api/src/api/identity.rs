@@ -193,6 +193,9 @@ pub enum Change {
     AddKey {
         /// Its lifetime; by default, it does not expire.
         expires_in_seconds: Option<u64>,
+        /// The JSON text of a policy that restricts the key. The key may then do only what both this policy and its user allow.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        policy: Option<String>,
     },
     /// Gives a user a key with a chosen id and secret, or replaces the secret of that user's key. A disabled key stays disabled.
     ImportKey(ImportedKey),
@@ -291,6 +294,9 @@ pub struct ImportedKey {
     /// Whether the import disables it.
     #[serde(default)]
     pub disabled: bool,
+    /// The JSON text of a policy that restricts it. By default, an existing key keeps its policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<String>,
 }
 
 cairn_core::opaque_debug!(ImportedKey, access_key);
@@ -353,9 +359,18 @@ pub struct Key {
     pub expires_ms: Option<u64>,
     /// When it was last used. This is recorded at most once an hour.
     pub last_used_ms: Option<u64>,
+    /// The JSON text of the policy that restricts it; null if it has all permissions of its user.
+    #[serde(default)]
+    pub policy: Option<String>,
 }
 
 impl Key {
+    /// What restricts the key, such as `read-only photos`. `None` if it has all permissions of its user.
+    pub fn restriction(&self) -> Option<String> {
+        let grant = crate::grant::Scope::of_document(self.policy.as_ref()?);
+        Some(grant.map_or_else(|| "a custom policy".to_owned(), |(scope, access)| format!("{access} {scope}")))
+    }
+
     /// `active`, or in one word why the key is refused.
     pub fn status(&self) -> &'static str {
         match self {

@@ -13,7 +13,7 @@ pub struct LogRequest {
     pub since_ms: Option<u64>,
     /// Only changes to objects whose key has this prefix.
     pub key: Option<String>,
-    /// Only changes by this user or access key id.
+    /// Only changes by this user, role or access key id, including those with temporary keys that were obtained from it.
     pub user: Option<String>,
     /// Only changes that a client has requested or that affect an object.
     #[serde(default)]
@@ -23,6 +23,11 @@ pub struct LogRequest {
     /// How many seconds to wait if there is no entry at `from` yet; at most 20.
     #[serde(default)]
     pub wait: u64,
+    /// Read the audit trail instead of the log. It has the changes of identities, settings and hardware, and is kept much longer.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub audit: bool,
+    /// For the audit trail: end before this index. Without `from` and `since_ms`, this selects the last page before it.
+    pub before: Option<u64>,
 }
 
 /// The changes of up to 1 MiB of log entries, or of a single larger entry.
@@ -36,6 +41,9 @@ pub struct LogPage {
     pub applied: u64,
     /// The changes, in log order.
     pub changes: Vec<LogChange>,
+    /// Whether this is a page of the audit trail. A caller outside the default account can read only the trail of its own account.
+    #[serde(default)]
+    pub audit: bool,
 }
 
 /// One operation in the log.
@@ -47,12 +55,23 @@ pub struct LogChange {
     pub ordinal: u32,
     /// The leader's wall clock time, such as `2026-11-21T12:00:00.000Z`; null for Raft's own entries.
     pub time: Option<String>,
-    /// The Raft term.
+    /// The Raft term; 0 in the audit trail.
     pub term: u64,
     /// The access key of the request, or `anonymous`; null for internal operations.
     pub access_key: Option<String>,
-    /// The user who owns that key, or `root`; null if the key is temporary or has been deleted.
+    /// The user behind that key, even if it is temporary: a name, `root` or `sso/PROVIDER/NAME`, after `ACCOUNT/` for a user of
+    /// another account than the default one. Before the upgrade to release 0.4, it is null for a temporary or deleted key.
     pub user: Option<String>,
+    /// If the key is temporary, the permanent key from which it was obtained.
+    pub origin_key: Option<String>,
+    /// The role that the user had assumed, as `ROLE/SESSION`.
+    pub assumed_role: Option<String>,
+    /// The IP address of the client.
+    pub source: Option<String>,
+    /// For a change in the audit trail, the id of the account that it concerns.
+    pub account: Option<String>,
+    /// For a change in the audit trail, what was changed, in words.
+    pub description: Option<String>,
     /// The gateway or repair session that proposed it.
     pub session: Option<String>,
     /// The kind and node of that session, while the session exists.
@@ -81,6 +100,23 @@ impl LogChange {
             .find_map(Option::as_deref)
             .unwrap_or("cairn")
     }
+
+    /// Whether the change was made with a temporary key that was obtained from a permanent key or for a role.
+    pub fn is_temporary(&self) -> bool {
+        self.origin_key.is_some() || self.assumed_role.is_some()
+    }
+
+    /// How the client has reached the server, such as `key AKIA..., from 10.0.0.7`. `None` if the log does not say.
+    pub fn credentials(&self) -> Option<String> {
+        let mut parts = Vec::from_iter(self.assumed_role.as_ref().map(|role| format!("as role {role}")));
+        match (&self.access_key, &self.origin_key) {
+            (Some(key), Some(origin)) => parts.push(format!("temporary key {key} of {origin}")),
+            (Some(key), None) if self.user.is_some() => parts.push(format!("key {key}")),
+            _ => {}
+        }
+        parts.extend(self.source.as_ref().map(|source| format!("from {source}")));
+        (!parts.is_empty()).then(|| parts.join(", "))
+    }
 }
 
 /// The outcome of an operation.
@@ -97,6 +133,9 @@ pub enum LogOutcome {
 }
 
 display_as_json!(LogOutcome);
+
+/// The `operation` of a record that says that earlier records of the audit trail were dropped.
+pub const TRAIL_GAP: &str = "AuditTrailGap";
 
 /// Whether a string could be the name or id of a bucket.
 pub fn is_bucket_filter(text: &str) -> bool {

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Rotates the peer secret.
+/// Rotates the peer secret, and ends all temporary keys and console logins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RotateSecretRequest {
@@ -19,6 +19,13 @@ pub struct SecretStatus {
     pub nodes: Vec<NodeSecrets>,
     /// Whether all responding nodes accept the same single secret.
     pub converged: bool,
+    /// After a rotation, whether it has ended all temporary keys and console logins. Until it has, an earlier join token can still be
+    /// used to forge them.
+    #[serde(default)]
+    pub ended_sessions: bool,
+    /// After a rotation, what it has not revoked, and what to do about that.
+    #[serde(default)]
+    pub not_revoked: Vec<String>,
 }
 
 /// The peer secrets that one node accepts.

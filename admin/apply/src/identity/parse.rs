@@ -152,6 +152,7 @@ fn parse_key(node: &Node<'_>, defined: &mut Names, directory: &Path) -> Parsed<I
         }
         _ => return Err(node.problem("a key needs either secret_env or secret_file")),
     };
-    let key = ImportedKey { access_key: node.key.to_owned(), secret_key, expires_ms: None, disabled: false };
+    let key =
+        ImportedKey { access_key: node.key.to_owned(), secret_key, expires_ms: None, disabled: false, policy: None };
     node.check(names::secret_key(&key.secret_key)).map(|()| key)
 }

@@ -45,6 +45,15 @@ pub async fn show(cx: &Context<'_>) -> Result<Reply> {
 }
 
 async fn own_keys(cx: &Context<'_>, user: Option<&str>) -> Markup {
+    if cx.login.principal.has_restricted_key() {
+        return ui::card(
+            "This login is restricted",
+            html! {},
+            html! {
+                p.muted { "You have logged in with a restricted key. To manage your keys, log in with an unrestricted one." }
+            },
+        );
+    }
     let request = ListKeysRequest { user: user.map(str::to_owned), root: user.is_none(), ..ListKeysRequest::default() };
     let listed = cx.admin(endpoints::LIST_ACCESS_KEYS, &request).await.map(|page| page.keys);
     let is_denied = listed.as_ref().is_err_and(Error::is_denied);

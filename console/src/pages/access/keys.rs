@@ -2,8 +2,10 @@
 
 use cairn_admin_api::api::identity::{AddRootKeyRequest, Change, ChangeKeyRequest, Key, KeyAction, Kind, NewKey};
 use cairn_admin_api::endpoints;
+use cairn_admin_api::grant::Scope;
 use maud::{Markup, html};
 
+use super::fields;
 use super::snippets::snippets;
 use super::target::Target;
 use crate::context::Context;
@@ -16,6 +18,9 @@ const DAY_SECONDS: u64 = 24 * 3600;
 
 const LIFETIMES: [(&str, &str); 5] =
     [("", "Never"), ("1", "After a day"), ("30", "After 30 days"), ("90", "After 90 days"), ("365", "After a year")];
+
+const RESTRICTIONS: [(&str, &str); 3] =
+    [("", "Everything that the user may do"), ("bucket", "One bucket or prefix"), ("policy", "A policy")];
 
 /// Whether the current login was made with this access key, and would therefore end with it.
 fn is_of_login(cx: &Context<'_>, access_key: &str) -> bool {
@@ -54,6 +59,7 @@ fn row(cx: &Context<'_>, key: &Key) -> Markup {
             td {
                 span.mono { (text(&key.access_key)) }
                 @if is_of_login(cx, &key.access_key) { " " (ui::badge(Tone::Info, "This login")) }
+                @if let Some(restriction) = key.restriction() { div { small { "Restricted to " (text(&restriction)) } } }
                 @if key.site_key { " " (ui::badge(Tone::Info, "Site key")) }
             }
             td { (ui::badge(if key.status() == "active" { Tone::Good } else { Tone::Warning }, key.status())) }
@@ -74,9 +80,18 @@ fn row(cx: &Context<'_>, key: &Key) -> Markup {
 pub async fn create_dialog(cx: &Context<'_>) -> Result<Reply> {
     let (command, fields) = match cx.optional("user") {
         Some(name) => (
-            Command::new("cairn key add").arg(name).template("--expires", "{days}d"),
+            Command::new("cairn key add")
+                .arg(name)
+                .template("--expires", "{days}d")
+                .when("restriction", "bucket", |command| {
+                    command.field("--bucket", "bucket").field("--access", "access")
+                })
+                .when("restriction", "policy", |command| command.words("--policy policy.json")),
             html! {
-                p { "The key has all permissions of " (Target { kind: Kind::User, name }) "." }
+                p { "The key can never do more than " (Target { kind: Kind::User, name }) "." }
+                (Field::select("restriction", "Restrict it to", RESTRICTIONS))
+                (ui::fields_when("restriction", "bucket", fields::grant(false)))
+                (ui::fields_when("restriction", "policy", Field::code("policy", "Policy", 10)))
                 (Field::select("days", "Expires", LIFETIMES))
             },
         ),
@@ -96,7 +111,15 @@ pub async fn create(cx: &Context<'_>) -> Result<Reply> {
     };
     let expires_in_seconds = cx.parse::<u64>("days")?.map(|days| days.saturating_mul(DAY_SECONDS));
     let target = Target { kind: Kind::User, name };
-    let changed = target.change(cx, Change::AddKey { expires_in_seconds }).await?;
+    let policy = match cx.optional("restriction") {
+        None => None,
+        Some("bucket") => {
+            Some(Scope::parse(cx.required("bucket")?.trim()).map_err(Error::invalid)?.policy(fields::access(cx)?))
+        }
+        Some("policy") => Some(cx.required("policy")?.to_owned()),
+        Some(_) => return Err(Error::invalid("the restriction must be bucket or policy")),
+    };
+    let changed = target.change(cx, Change::AddKey { expires_in_seconds, policy }).await?;
     let key = changed.key.as_ref().ok_or_else(|| Error::internal("the response has no key"))?;
     Ok(reveal(cx, &format!("Created a key for {target}."), key))
 }

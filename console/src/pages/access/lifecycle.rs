@@ -86,7 +86,7 @@ pub async fn create(cx: &Context<'_>) -> Result<Reply> {
         field("bucket").map(|_| fields::grant_change(cx)).transpose()?,
         field("policy").map(Change::Attach),
         field("group").map(Change::JoinGroup),
-        cx.flag("key").then_some(Change::AddKey { expires_in_seconds: None }),
+        cx.flag("key").then_some(Change::AddKey { expires_in_seconds: None, policy: None }),
     ];
     request.changes.extend(changes.into_iter().flatten());
     let created = cx.admin(endpoints::CREATE_IDENTITY, &request).await?;

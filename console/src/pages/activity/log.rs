@@ -1,5 +1,5 @@
 //! The operation log, newest first. The API reads only forwards, so a page is built by reading a window of entries, then the
-//! window before it, and so on.
+//! window before it, and so on. Where the log begins, the pages continue with the audit trail, which can be read backwards.
 
 use cairn_admin_api::api::log::{LogChange, LogOutcome, LogRequest};
 use cairn_admin_api::endpoints;
@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 use super::{filter_form, frame};
 use crate::context::Context;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::reply::Reply;
 use crate::ui::{self, Command, Field, Tone, text};
 use crate::url::url;
@@ -36,6 +36,53 @@ struct Listing {
     next: Option<Position>,
 }
 
+impl Listing {
+    /// The first page of more than [`ROWS_MAX`] changes.
+    fn full(mut changes: Vec<LogChange>) -> Self {
+        changes.truncate(ROWS_MAX);
+        let last = &changes[ROWS_MAX - 1];
+        Self { from: last.index, next: Some((last.index, last.ordinal)), changes }
+    }
+}
+
+/// Other accounts than the default one can read only their audit trail.
+fn is_tenant(cx: &Context<'_>) -> bool {
+    cx.login.principal.account().is_some_and(|account| account.0 != 0)
+}
+
+fn is_audit(cx: &Context<'_>) -> bool {
+    cx.flag("audit") || is_tenant(cx)
+}
+
+/// Adds the records of the audit trail before the index `end` to `changes`.
+async fn read_trail(
+    cx: &Context<'_>,
+    filters: &LogRequest,
+    before: Option<Position>,
+    (mut end, mut changes): (u64, Vec<LogChange>),
+) -> Result<Listing> {
+    for _ in 0..READS_MAX {
+        let request = LogRequest { audit: true, before: Some(end), ..filters.clone() };
+        let page = match cx.admin(endpoints::READ_LOG, &request).await {
+            // There is no audit trail until the upgrade is finalized.
+            Err(error) if !filters.audit && error.status.is_client_error() => {
+                return Ok(Listing { changes, from: end, next: None });
+            }
+            page => page?,
+        };
+        let is_wanted = |it: &LogChange| before.is_none_or(|before| (it.index, it.ordinal) < before);
+        changes.extend(page.changes.into_iter().rev().filter(is_wanted));
+        end = page.from;
+        if changes.len() > ROWS_MAX {
+            return Ok(Listing::full(changes));
+        }
+        if end == 0 {
+            break;
+        }
+    }
+    Ok(Listing { changes, from: end, next: end.checked_sub(1).map(|index| (index, u32::MAX)) })
+}
+
 async fn read(cx: &Context<'_>, bucket: Option<&str>, before: Option<Position>) -> Result<Listing> {
     let [key, user] = ["key", "user"].map(|name| cx.optional(name).map(str::to_owned));
     let filters = LogRequest {
@@ -43,8 +90,16 @@ async fn read(cx: &Context<'_>, bucket: Option<&str>, before: Option<Position>) 
         key,
         user,
         hide_internal: !cx.flag("internal"),
+        audit: is_audit(cx),
         ..LogRequest::default()
     };
+    if filters.audit && filters.key.is_some() {
+        return Err(Error::invalid("The audit trail has no changes of objects, so leave the key prefix empty."));
+    }
+    if filters.audit {
+        let end = before.map_or(u64::MAX, |(index, _)| index.saturating_add(1));
+        return read_trail(cx, &filters, before, (end, Vec::new())).await;
+    }
     let (mut changes, mut window) = (Vec::new(), WINDOW_FIRST);
     // All entries from this index on have been read.
     let mut end = before.map(|(index, _)| index.saturating_add(1));
@@ -66,12 +121,13 @@ async fn read(cx: &Context<'_>, bucket: Option<&str>, before: Option<Position>) 
             |it: &LogChange| it.index < until && before.is_none_or(|before| (it.index, it.ordinal) < before);
         changes.extend(page.changes.into_iter().rev().filter(is_wanted));
         if changes.len() > ROWS_MAX {
-            changes.truncate(ROWS_MAX);
-            let last = &changes[ROWS_MAX - 1];
-            return Ok(Listing { from: last.index, next: Some((last.index, last.ordinal)), changes });
+            return Ok(Listing::full(changes));
         }
         if page.from == 0 || from.is_some_and(|from| page.from > from) {
-            return Ok(Listing { changes, from: page.from, next: None });
+            if filters.key.is_some() {
+                return Ok(Listing { changes, from: page.from, next: None });
+            }
+            return read_trail(cx, &filters, before, (page.from.min(until), changes)).await;
         }
         (end, window) = (Some(page.from), window * 2);
     }
@@ -88,15 +144,18 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     };
     let fields = html! {
         (Field::text("bucket", "Bucket").value(bucket.unwrap_or_default()))
-        (Field::text("key", "Key prefix").value(cx.optional("key").unwrap_or_default()))
+        @if !is_tenant(cx) { (Field::text("key", "Key prefix").value(cx.optional("key").unwrap_or_default())) }
         (Field::text("user", "User").value(cx.optional("user").unwrap_or_default()))
         (Field::number("until", "Up to log index").value(cx.optional("until").unwrap_or_default()))
     };
     let switches = html! {
-        (Field::checkbox("internal", "Include internal operations", cx.flag("internal")))
+        @if !is_tenant(cx) {
+            (Field::checkbox("audit", "Only the audit trail", cx.flag("audit")))
+            (Field::checkbox("internal", "Include internal operations", cx.flag("internal")))
+        }
         (Field::checkbox("follow", "Follow new operations", follow))
     };
-    let first = ["bucket", "key", "user", "internal"]
+    let first = ["bucket", "key", "user", "internal", "audit"]
         .into_iter()
         .fold(url!("log"), |url, name| url.with(name, cx.optional(name).unwrap_or_default()));
     let body = html! {
@@ -121,6 +180,9 @@ fn command(cx: &Context<'_>, from: u64, bucket: Option<&str>, follow: bool) -> C
         command = value.into_iter().fold(command, |command, value| command.option(flag, value));
     }
     let command = if follow { command.words("--follow") } else { command };
+    if is_audit(cx) {
+        return command.words("--audit");
+    }
     if cx.flag("internal") { command.words("--all") } else { command }
 }
 
@@ -128,6 +190,7 @@ fn table(Listing { changes, from, next }: &Listing) -> Markup {
     if changes.is_empty() {
         let help = match next {
             Some(_) => format!("The log was searched back to index {from}. The next page continues there."),
+            None if *from == 0 => "No operation in the log or the audit trail matches the filters.".to_owned(),
             None => format!("No operation matches the filters. The log begins at index {from}."),
         };
         return ui::empty("scroll-text", "No operations", help);
@@ -155,10 +218,16 @@ fn row(change: &LogChange) -> Markup {
                 @if let Some(bucket) = change.bucket.as_ref().or(change.bucket_id.as_ref()) {
                     (text(bucket)) @if let Some(object) = &change.object { "/" (text(object)) }
                 }
-                @if !change.detail.is_empty() { small { (text(&change.detail)) } }
+                @match &change.description {
+                    Some(description) => div { (text(description)) },
+                    None => @if !change.detail.is_empty() { small { (text(&change.detail)) } },
+                }
                 @if let Some(refusal) = &change.refusal { small { (text(refusal)) } }
             }
-            td.wide.principal { (text(change.principal())) }
+            td.wide.principal {
+                (text(change.principal()))
+                @if let Some(credentials) = change.credentials() { div.credentials { (text(&credentials)) } }
+            }
         }
     }
 }

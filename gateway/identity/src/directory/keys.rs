@@ -6,10 +6,14 @@ use cairn_core::WallTime;
 use cairn_iam::PrincipalKind;
 use cairn_iam::condition_keys::KeyValues;
 use cairn_iam::entity::{self, Stored};
+use cairn_iam::policy::PolicyKind;
 use cairn_state_machine::Row;
+use cairn_state_machine::batch::RELEASE_0_4_VERSION;
 use cairn_state_machine::operation::IdentityChange;
-use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::access_key::{AccessKeyRow, KEY_POLICY_BYTES_MAX};
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::identity::{EntityId, EntityKind, LinkRow, LinkSource};
+use minicbor::bytes::ByteVec;
 use zeroize::Zeroizing;
 
 use super::Access;
@@ -27,6 +31,14 @@ pub enum KeyOwner<'a> {
     Account,
     /// The user or the account root that signed the request.
     Caller,
+}
+
+/// What limits a key. For an existing key, `None` keeps the present value.
+#[derive(Debug, Clone, Default)]
+pub struct KeyLimits {
+    pub expires: Option<WallTime>,
+    /// The key may do only what both this policy and its user's permissions allow.
+    pub policy: Option<String>,
 }
 
 pub struct NewKey {
@@ -63,78 +75,108 @@ impl Access<'_> {
         }
     }
 
-    pub fn create_key(&mut self, owner: KeyOwner<'_>, expires: Option<WallTime>) -> Result<NewKey> {
+    pub fn create_key(&mut self, owner: KeyOwner<'_>, limits: &KeyLimits) -> Result<NewKey> {
         let owner = self.open_owner(owner, "iam:CreateAccessKey")?;
-        self.add_key(owner, expires)
+        self.add_key(owner, limits)
     }
 
     /// Creates an account with a first root key.
     pub fn create_account(&mut self, name: &str) -> Result<NewKey> {
         let account = self.create(name, "/", Vec::new(), cairn_state_machine::rows::identity::Detail::Account)?;
-        self.add_key(account, None)
+        self.add_key(account, &KeyLimits::default())
     }
 
-    fn add_key(&mut self, owner: Stored, expires: Option<WallTime>) -> Result<NewKey> {
-        self.check_expiry(expires)?;
+    fn add_key(&mut self, owner: Stored, limits: &KeyLimits) -> Result<NewKey> {
+        self.check_limits(limits)?;
         let (entropy, mut id, mut secret) = (&*self.directory.entropy, [0; 8], Zeroizing::new([0; 30]));
         entropy.fill(&mut id);
         entropy.fill(&mut *secret);
         let (access_key, secret_key) =
             (format!("AKIA{}", hex::encode_upper(id)), Zeroizing::new(BASE64.encode(&secret[..])));
-        self.push_key(&owner, &access_key, &secret_key, expires);
+        self.push_key(&owner, &access_key, &secret_key, limits.clone());
         Ok(NewKey { owner, access_key, secret_key })
     }
 
-    fn check_expiry(&self, expires: Option<WallTime>) -> Result<()> {
+    fn check_limits(&self, KeyLimits { expires, policy }: &KeyLimits) -> Result<()> {
+        if let Some(policy) = policy {
+            self.check_key_policy(policy)?;
+        }
         if expires.is_some_and(|expires| expires <= self.now || expires > WallTime::LATEST) {
             return Err(invalid("the expiry time must be in the future, and before the year 10000"));
         }
         Ok(())
     }
 
-    fn push_key(&mut self, owner: &Stored, id: &str, secret: &str, expires: Option<WallTime>) {
+    pub fn check_key_policy(&self, policy: &str) -> Result<()> {
+        // An earlier release would ignore the policy, and give the key all permissions of its user.
+        if ClusterRow::version(&self.view)? < RELEASE_0_4_VERSION {
+            return Err(invalid("a key can be restricted only after `cairn upgrade finalize`"));
+        }
+        if policy.len() > KEY_POLICY_BYTES_MAX {
+            return Err(IdentityError::LimitExceeded(format!(
+                "the policy of a key has at most {KEY_POLICY_BYTES_MAX} bytes"
+            )));
+        }
+        self.parse_policy(policy, PolicyKind::Identity).map(drop)
+    }
+
+    fn push_key(&mut self, owner: &Stored, id: &str, secret: &str, limits: KeyLimits) {
         let encrypted = self.directory.secrets.encrypt(id, secret, &*self.directory.entropy);
-        let (id, encrypted_secret) = (id.to_owned(), encrypted.expect("the secret was generated or validated").into());
-        self.changes.push(IdentityChange::AddKey { id, owner: owner.id, encrypted_secret, created: self.now, expires });
+        self.push_encrypted_key(owner, id, encrypted.expect("the secret was generated or validated").into(), limits);
+    }
+
+    fn push_encrypted_key(&mut self, owner: &Stored, id: &str, encrypted_secret: ByteVec, limits: KeyLimits) {
+        let KeyLimits { expires, policy } = limits;
+        let (id, owner, created) = (id.to_owned(), owner.id, self.now);
+        self.changes.push(IdentityChange::AddKey { id, owner, encrypted_secret, created, expires, policy });
     }
 
     /// Gives a user a key with a chosen id and secret. If the user has that key with another secret, the secret is replaced, which
-    /// ends the key's sessions. An existing key keeps its status and, unless `expires` is given, its expiry time.
-    pub fn import_key(&mut self, user: &str, id: &str, secret: &str, expires: Option<WallTime>) -> Result<()> {
+    /// ends the key's sessions. An existing key keeps its status.
+    pub fn import_key(&mut self, user: &str, id: &str, secret: &str, limits: &KeyLimits) -> Result<()> {
         let owner = self.open_owner(KeyOwner::User(user), "iam:CreateAccessKey")?;
-        names::access_key(id).and(names::secret_key(secret)).and(self.check_expiry(expires))?;
+        names::access_key(id).and(names::secret_key(secret)).and(self.check_limits(limits))?;
         let existing = AccessKeyRow::get(&self.view, &id.to_owned())?;
         if existing.as_ref().is_none_or(|key| key.owner != owner.id) {
             self.check_chosen_id(user, id)?;
         }
         let Some(key) = existing else {
-            self.push_key(&owner, id, secret, expires);
+            self.push_key(&owner, id, secret, limits.clone());
             return Ok(());
         };
         if key.owner != owner.id {
             return Err(IdentityError::AlreadyExists(format!("access key {id}")));
         }
-        let expires = expires.or(key.expires);
+        let limits =
+            KeyLimits { expires: limits.expires.or(key.expires), policy: limits.policy.clone().or(key.policy.clone()) };
         let is_same_secret = self.has_secret(id, &key, secret);
-        if is_same_secret && expires == key.expires {
+        if is_same_secret && limits.expires == key.expires && limits.policy == key.policy {
             return Ok(());
         }
         self.delete_key(Some(KeyOwner::User(user)), id)?;
         if is_same_secret {
             // Keep the old ciphertext. A new one would look like a changed secret, and fail requests that are already verified.
-            let (id, encrypted_secret) = (id.to_owned(), key.encrypted_secret);
-            self.changes.push(IdentityChange::AddKey {
-                id,
-                owner: owner.id,
-                encrypted_secret,
-                created: self.now,
-                expires,
-            });
+            self.push_encrypted_key(&owner, id, key.encrypted_secret, limits);
         } else {
-            self.push_key(&owner, id, secret, expires);
+            self.push_key(&owner, id, secret, limits);
         }
         self.changes.extend((!key.active).then(|| IdentityChange::SetKeyActive(id.to_owned(), false)));
         Ok(())
+    }
+
+    /// Replaces the secret or the policy of a user's key, or both. That ends the key's sessions.
+    pub fn replace_key(&mut self, id: &str, secret: Option<&str>, policy: Option<String>) -> Result<()> {
+        let (owner, key) = self.open_key(None, id, "iam:CreateAccessKey")?;
+        if owner.kind() != EntityKind::User {
+            return Err(invalid("a root key cannot be restricted or get another secret; see `cairn key add --help`"));
+        }
+        let secret = match secret {
+            Some(secret) => Zeroizing::new(secret.to_owned()),
+            None => {
+                self.directory.secrets.decrypt(id, &key.encrypted_secret).map_err(|error| invalid(error.to_string()))?
+            }
+        };
+        self.import_key(&owner.name, id, &secret, &KeyLimits { expires: None, policy })
     }
 
     /// The required suffix of the key ids that the caller chooses; empty in the default account. Ids are unique in the cluster,
@@ -158,9 +200,9 @@ impl Access<'_> {
     }
 
     /// Like [`Self::import_key`], and disables the key in the same change.
-    pub fn import_disabled_key(&mut self, user: &str, id: &str, secret: &str, expires: Option<WallTime>) -> Result<()> {
+    pub fn import_disabled_key(&mut self, user: &str, id: &str, secret: &str, limits: &KeyLimits) -> Result<()> {
         self.open_owner(KeyOwner::User(user), "iam:UpdateAccessKey")?;
-        self.import_key(user, id, secret, expires)?;
+        self.import_key(user, id, secret, limits)?;
         self.changes.push(IdentityChange::SetKeyActive(id.to_owned(), false));
         Ok(())
     }

@@ -85,6 +85,11 @@ pub(super) fn noun(kind: EntityKind) -> &'static str {
     ["Account", "User", "Group", "Role", "Policy", "OpenIDConnectProvider"][kind as usize]
 }
 
+/// The names of all IAM actions.
+pub fn iam_actions() -> impl Iterator<Item = String> {
+    IAM.iter().flat_map(|(pattern, kinds, _)| kinds.iter().map(|kind| pattern.replace('*', noun(*kind))))
+}
+
 pub(super) fn find(name: &str) -> Option<(Service, EntityKind, Handler)> {
     let handler = match name {
         "GetCallerIdentity" => Handler::Signed(sessions::caller_identity),

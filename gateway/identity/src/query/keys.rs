@@ -8,7 +8,7 @@ use super::Call;
 use super::paging::Paging;
 use super::xml::Xml;
 use crate::error::{Result, invalid};
-use crate::{Access, KeyOwner};
+use crate::{Access, KeyLimits, KeyOwner};
 
 fn owner(call: &Call) -> KeyOwner<'_> {
     call.parameters.get("UserName").map_or(KeyOwner::Caller, KeyOwner::User)
@@ -28,7 +28,7 @@ fn write(xml: &mut Xml, owner: &Stored, id: &str, active: bool, created: WallTim
 }
 
 pub(super) fn create(access: &mut Access<'_>, call: &Call, xml: &mut Xml) -> Result<()> {
-    let key = access.create_key(owner(call), None)?;
+    let key = access.create_key(owner(call), &KeyLimits::default())?;
     xml.element("AccessKey", |xml| {
         write(xml, &key.owner, &key.access_key, true, access.now());
         xml.text("SecretAccessKey", &key.secret_key);

@@ -248,6 +248,8 @@ fn change_to_json(bucket: BucketId, position: VersionId, change: &ChangeRow) -> 
         "version": version(&change.subject),
         "current": change.current().map(version),
         "access_key": change.author,
+        "user": change.principal.as_ref().map(|principal| &principal.user),
+        "role": change.principal.as_ref().and_then(|principal| principal.role.as_ref()),
         "rewind": change.by_rewind,
         "commit": change.group_at(position).map(|group| group.to_string()),
     }))

@@ -228,7 +228,7 @@ impl Run {
                 _ => continue,
             };
             let encrypted_secret = SecretCipher::new(&CLUSTER_SECRET).encrypt(&id, secret, &*random.0).unwrap().into();
-            changes.push(IdentityChange::AddKey { id, owner, encrypted_secret, expires: None, created });
+            changes.push(IdentityChange::AddKey { id, owner, encrypted_secret, expires: None, created, policy: None });
         }
         for change in changes {
             assert_eq!(self.server.metadata.propose(vec![Operation::from(change)]).await.unwrap(), [Outcome::Done]);

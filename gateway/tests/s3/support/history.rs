@@ -50,7 +50,14 @@ impl Server {
         let (encrypted_secret, created) = (secret.into(), WallTime(0));
         let changes = vec![
             IdentityChange::Create(id, Box::new(user), created),
-            IdentityChange::AddKey { id: key.clone(), owner: id, encrypted_secret, expires: None, created },
+            IdentityChange::AddKey {
+                id: key.clone(),
+                owner: id,
+                encrypted_secret,
+                expires: None,
+                created,
+                policy: None,
+            },
         ];
         assert_eq!(self.metadata.propose(vec![Operation::Identity(changes)]).await.unwrap(), [Outcome::Done]);
         HttpClient { signer: Signer::new(&key, "secret"), ..self.http.clone() }

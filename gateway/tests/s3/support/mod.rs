@@ -47,7 +47,14 @@ pub fn md5(body: &str) -> String {
 
 pub fn add_other_key(encrypted_secret: Vec<u8>) -> IdentityChange {
     let (id, encrypted_secret) = (OTHER_KEY.into(), encrypted_secret.into());
-    IdentityChange::AddKey { id, owner: OTHER_ACCOUNT, encrypted_secret, expires: None, created: WallTime(0) }
+    IdentityChange::AddKey {
+        id,
+        owner: OTHER_ACCOUNT,
+        encrypted_secret,
+        expires: None,
+        created: WallTime(0),
+        policy: None,
+    }
 }
 
 pub struct Server {

@@ -15,12 +15,13 @@ async fn spawned_work_inherits_the_scope_without_keeping_the_request_alive() {
     let share = Share::new(3, 4);
     let request = Arc::new(Transfer::default());
     let handler = async {
-        principal::set("key");
+        principal::set("key", None);
         transfer::set_share(share);
         let references = Arc::strong_count(&request);
         // The runtime has one thread, so the task does not run before it is awaited.
-        let task =
-            transfer::spawn_for_request(async { (request_id::current(), principal::current(), transfer::share()) });
+        let task = transfer::spawn_for_request(async {
+            (request_id::current(), principal::current().map(|it| it.access_key), transfer::share())
+        });
         assert_eq!(Arc::strong_count(&request), references);
         assert_eq!(task.await.unwrap(), (id, Some("key".into()), share));
     };

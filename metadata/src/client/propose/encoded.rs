@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use cairn_state_machine::Operation;
-use cairn_state_machine::batch::PROPOSAL_OPERATIONS_MAX;
+use cairn_state_machine::batch::{PROPOSAL_OPERATIONS_MAX, RELEASE_0_4_VERSION};
 use cairn_state_machine::{Author, RequestId};
 use minicbor::encode::Write as _;
 use minicbor::{Encode, Encoder};
@@ -17,9 +17,6 @@ pub const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
 
 /// Upper bound on the per-proposal overhead in an entry.
 const PROPOSAL_FRAME_BYTES: usize = 40;
-
-/// Upper bound on the per-author overhead, excluding the key id.
-const AUTHOR_FRAME_BYTES: usize = 8;
 
 /// A proposal's CBOR-encoded operations and their authors.
 #[derive(Debug)]
@@ -73,8 +70,7 @@ impl EncodedOperations {
 
     /// Upper bound on the bytes that this proposal adds to an entry.
     pub(super) fn bytes(&self) -> usize {
-        let of = |author: &Author| author.key.as_ref().map_or(0, String::len) + AUTHOR_FRAME_BYTES;
-        let authors: usize = self.authors.iter().flatten().map(of).sum();
+        let authors: usize = self.authors.iter().flatten().map(Author::weight).sum();
         self.bytes.len() + authors + PROPOSAL_FRAME_BYTES
     }
 }
@@ -108,7 +104,13 @@ pub fn batch_entry<'a>(
             request.encode(&mut encoder, &mut ())?;
             encoder.writer_mut().write_all(&operations.bytes).map_err(minicbor::encode::Error::write)?;
             if let Some(authors) = &operations.authors {
-                authors.encode(&mut encoder, &mut ())?;
+                if version >= RELEASE_0_4_VERSION {
+                    authors.encode(&mut encoder, &mut ())?;
+                } else {
+                    // Only the leader knows the version of the entry, so it is the one that leaves the newer fields out.
+                    let authors = authors.iter().map(|author| Author::new(author.first, author.key.clone()));
+                    Vec::from_iter(authors).encode(&mut encoder, &mut ())?;
+                }
             }
         }
         if let Some(confirmed) = confirmed {

@@ -1,4 +1,6 @@
-//! Cluster bootstrap and state machine upgrades.
+//! Cluster bootstrap, state machine upgrades, and the salt of temporary credentials.
+
+use minicbor::bytes::ByteArray;
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
@@ -6,7 +8,7 @@ use crate::apply::{identity, topology};
 use crate::batch::RELEASE_0_4_VERSION;
 use crate::operation::Operation;
 use crate::outcome::{Outcome, Rejection};
-use crate::rows::cluster::ClusterRow;
+use crate::rows::cluster::{ClusterRow, CredentialSalt};
 use crate::rows::profile::{ProfileId, ProfileRow};
 use crate::rows::topology::NodeRow;
 
@@ -38,6 +40,7 @@ pub(crate) fn bootstrap(
         leader_zone: None,
         site: None,
         upgraded_to_13: None,
+        credential_salt: None,
     };
     rows.put(&(), row)?;
     rows.put(
@@ -74,4 +77,14 @@ pub(crate) fn upgrade(rows: &mut Transaction<'_>, context: &Context<'_>, to: u8)
         rows.put(&(), ClusterRow { machine_version: to, upgraded_to_13, ..row })?;
     }
     Ok(Outcome::Done)
+}
+
+pub(crate) fn replace_salt(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    random: ByteArray<32>,
+) -> Result<Outcome, Stop> {
+    let row = (*rows.require::<ClusterRow>(&())?).clone();
+    let credential_salt = Some(CredentialSalt { random, since: context.index });
+    rows.put(&(), ClusterRow { credential_salt, ..row }).map(|()| Outcome::Done)
 }

@@ -44,6 +44,8 @@ pub(crate) struct Context<'a> {
     pub(crate) group: Option<u16>,
     /// Set while an import is applied.
     pub(crate) import: Option<Import>,
+    /// The `first` of the last author whose note has been added to the audit trail.
+    pub(crate) recorded: Option<u16>,
     stripes: BTreeMap<StripeId, StripeState>,
     rejected_manifests: BTreeSet<ManifestId>,
     /// Whether all stripes of the proposal are valid; `None` until they have been checked.
@@ -64,6 +66,7 @@ impl<'a> Context<'a> {
             writer: None,
             group: None,
             import: None,
+            recorded: None,
             stripes: BTreeMap::new(),
             rejected_manifests: BTreeSet::new(),
             stripes_valid: None,

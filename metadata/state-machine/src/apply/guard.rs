@@ -3,10 +3,12 @@
 use crate::apply::context::Context;
 use crate::apply::object;
 use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::batch::RELEASE_0_4_VERSION;
 use crate::operation::{Guard, Operation};
 use crate::outcome::Rejection;
 use crate::rows::access_key::AccessKeyRow;
 use crate::rows::bucket::BucketRow;
+use crate::rows::cluster::ClusterRow;
 use crate::rows::identity::EntityRow;
 
 /// Checks the operation's guard, if it has one, records its writer in `context`, and returns the operation to apply.
@@ -26,6 +28,13 @@ fn holds(rows: &mut Transaction<'_>, context: &mut Context<'_>, guard: &Guard) -
             return Ok(false);
         };
         context.writer = Some(key.owner).filter(|owner| !owner.is_account());
+    }
+    // A new salt ends all temporary credentials. Their guards name an account, like those of users, whose requests are retried.
+    if context.machine_version >= RELEASE_0_4_VERSION && !guard.entities.is_empty() {
+        let salt = rows.get::<ClusterRow>(&())?.and_then(|cluster| cluster.credential_salt);
+        if salt.is_some_and(|salt| salt.since > guard.decided_at) {
+            return Ok(false);
+        }
     }
     for id in &guard.entities {
         if rows.get::<EntityRow>(id)?.is_none_or(|entity| entity.changed > guard.decided_at) {

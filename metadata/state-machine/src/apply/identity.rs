@@ -15,7 +15,9 @@ use crate::arithmetic::{OutOfRange, total};
 use crate::operation::IdentityChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
-use crate::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow, ENCRYPTED_SECRET_BYTES_MAX};
+use crate::rows::access_key::{
+    ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow, ENCRYPTED_SECRET_BYTES_MAX, KEY_POLICY_BYTES_MAX,
+};
 use crate::rows::identity::{
     ACCOUNT_BYTES_MAX, ACCOUNT_ENTITIES_MAX, ATTACHED_POLICIES_MAX, DEFAULT_ACCOUNT_ENTITIES_MAX, Detail,
     ENTITY_BYTES_MAX, Entity, EntityId, EntityKind, EntityNameRow, EntityRow, GROUPS_PER_USER_MAX, KEYS_PER_USER_MAX,
@@ -41,11 +43,10 @@ pub(crate) fn apply(
             IdentityChange::Update(id, entity) => update(rows, context, *id, entity),
             IdentityChange::Delete(id) => delete(rows, context, *id),
             IdentityChange::RevokeSessions(id) => revoke_sessions(rows, context, *id, context.time),
-            IdentityChange::AddKey { id, owner, encrypted_secret, expires, created } => add_key(
-                rows,
-                id,
-                AccessKeyRow { expires: *expires, created: *created, ..new_key(context, *owner, encrypted_secret) },
-            ),
+            IdentityChange::AddKey { id, owner, encrypted_secret, expires, created, policy } => {
+                let key = new_key(context, *owner, encrypted_secret);
+                add_key(rows, id, AccessKeyRow { expires: *expires, created: *created, policy: policy.clone(), ..key })
+            }
             IdentityChange::SetKeyActive(id, active) => set_key_active(rows, context, id, *active),
             IdentityChange::RemoveKey(id) => dispensable_key(rows, id).and_then(|_| remove_key(rows, id)).map(drop),
             IdentityChange::RetireKey(id) => dispensable_key(rows, id).and_then(|_| retire_key(rows, context, id)),
@@ -167,8 +168,19 @@ fn count(rows: &mut Transaction<'_>, entity: &Entity, delta: i64) -> Result<(), 
 /// Adds the size of an entity to its account, or subtracts it.
 fn charge(rows: &mut Transaction<'_>, entity: &Entity, sign: i64) -> Result<(), Stop> {
     let Some(id) = entity.charged_account() else { return Ok(()) };
+    charge_bytes(rows, id, sign.saturating_mul(entity.encoded_len() as i64))
+}
+
+/// Like [`charge`], for the policy of a restricted key.
+fn charge_key(rows: &mut Transaction<'_>, key: &AccessKeyRow, sign: i64) -> Result<(), Stop> {
+    let Some(policy) = &key.policy else { return Ok(()) };
+    let Some(id) = existing(rows, key.owner)?.entity.charged_account() else { return Ok(()) };
+    charge_bytes(rows, id, sign.saturating_mul(policy.len() as i64))
+}
+
+fn charge_bytes(rows: &mut Transaction<'_>, id: EntityId, change: i64) -> Result<(), Stop> {
     let account = rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("account"))?;
-    let bytes = account.bytes.checked_add_signed(sign.saturating_mul(entity.encoded_len() as i64));
+    let bytes = account.bytes.checked_add_signed(change);
     let bytes = bytes.ok_or(OutOfRange::Underflow)?;
     if bytes > ACCOUNT_BYTES_MAX as u64 {
         return Err(limit("bytes of users, groups, roles and policies per account", ACCOUNT_BYTES_MAX));
@@ -310,6 +322,7 @@ fn new_key(context: &Context<'_>, owner: EntityId, encrypted_secret: &ByteVec) -
         last_used: None,
         retired: false,
         is_site_key: None,
+        policy: None,
     }
 }
 
@@ -337,6 +350,12 @@ fn add_key(rows: &mut Transaction<'_>, id: &String, key: AccessKeyRow) -> Result
     if key.is_root() && key.expires.is_some() {
         return Err(malformed("a root key cannot expire"));
     }
+    if key.policy.is_some() && owner.entity.kind() != EntityKind::User {
+        return Err(malformed("a root key cannot be restricted"));
+    }
+    if key.policy.as_ref().is_some_and(|policy| policy.len() > KEY_POLICY_BYTES_MAX) {
+        return Err(limit("bytes in the policy of an access key", KEY_POLICY_BYTES_MAX));
+    }
     // When the primary removes a root key, a standby keeps it as retired. The primary may then reuse the id, so on a standby a
     // retired key does not count as taken.
     let is_received = standby::site(rows)?.is_some_and(|site| site.state.role.receives());
@@ -348,6 +367,7 @@ fn add_key(rows: &mut Transaction<'_>, id: &String, key: AccessKeyRow) -> Result
     {
         return Err(limit("access keys", KEYS_PER_USER_MAX));
     }
+    charge_key(rows, &key, 1)?;
     put_key(rows, id, key)
 }
 
@@ -424,6 +444,7 @@ fn set_key_active(rows: &mut Transaction<'_>, context: &Context<'_>, id: &String
 fn remove_key(rows: &mut Transaction<'_>, id: &String) -> Result<Rc<AccessKeyRow>, Stop> {
     let key = existing_key(rows, id)?;
     let link = key_link(rows, id, key.owner)?;
+    charge_key(rows, &key, -1)?;
     rows.remove::<LinkRow>(&link)?;
     rows.remove::<AccessKeyRow>(id).map(|()| key)
 }

@@ -15,7 +15,7 @@ use minicbor::bytes::ByteVec;
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{apply_operation, atomic};
+use crate::apply::{apply_operation, atomic, trail};
 use crate::batch::{PROPOSAL_OPERATIONS_MAX, Proposal, RequestId};
 use crate::operation::{OPERATION_BYTES_MAX, Operation};
 use crate::outcome::{Outcome, Rejection};
@@ -75,7 +75,11 @@ fn apply_all(
         } else if let Operation::Atomic(group) = operation.unguarded() {
             atomic::apply(rows, context, group, &mut outcomes)?;
         } else {
-            outcomes.push(apply_operation(rows, context, operation)?);
+            let outcome = apply_operation(rows, context, operation)?;
+            if !matches!(outcome, Outcome::Rejected(_)) {
+                trail::record(rows, context)?;
+            }
+            outcomes.push(outcome);
         }
     }
     Ok(outcomes)

@@ -5,6 +5,7 @@ use cairn_core::{BucketId, ObjectKey};
 use super::history::describe_settings;
 use super::{DriveMove, Location, NewContent, Operation, ProfileChange, VersionChoice};
 use crate::row::hex;
+use crate::rows::acl::{Acl, Grant};
 use crate::rows::manifest::ManifestId;
 use crate::rows::upload::UploadId;
 
@@ -54,6 +55,8 @@ impl Operation {
             Self::SetAlerts(row) => plain("SetAlerts", format!("alerts={}", row.alerts.len())),
             Self::AddWebsiteHost(host, bucket) => plain("AddWebsiteHost", format!("{host:?} bucket={bucket}")),
             Self::RemoveWebsiteHost(host) => plain("RemoveWebsiteHost", format!("{host:?}")),
+            Self::ReplaceCredentialSalt(_) => plain("ReplaceCredentialSalt", String::new()),
+            Self::RecordRequest(name, _) => plain("RecordRequest", format!("name={name}")),
             Self::SaveJobCursor(job, cursor) => plain("SaveJobCursor", format!("{job:?} bytes={}", cursor.len())),
             Self::ControlRepair(command) => plain("ControlRepair", command.to_string()),
             Self::PutRootKey { id, .. } => plain("PutRootKey", format!("id={id}")),
@@ -146,6 +149,7 @@ impl Operation {
                 if *conditions != super::Conditions::default() {
                     detail.push_str(" conditional");
                 }
+                detail.push_str(&format_acl(attributes.acl.as_ref()));
                 object("PutObject", *bucket, key, detail)
             }
             Self::DeleteObject { bucket, key, version, bypass, .. } => {
@@ -171,8 +175,8 @@ impl Operation {
                 let master = to.master.as_deref().unwrap_or_default();
                 object("RewrapKey", *bucket, key, format!("{target} master={master}"))
             }
-            Self::SetObjectAcl { bucket, key, version, .. } => {
-                object("SetObjectAcl", *bucket, key, format_version(*version))
+            Self::SetObjectAcl { bucket, key, version, acl } => {
+                object("SetObjectAcl", *bucket, key, format_version(*version) + &format_acl(acl.as_ref()))
             }
             Self::AddManifestPage { manifest: ManifestId(manifest), page, extents, .. } => {
                 plain("AddManifestPage", format!("manifest={manifest} page={page} extents={}", extents.len()))
@@ -183,7 +187,9 @@ impl Operation {
             Self::RetirePage { manifest: ManifestId(manifest), page } => {
                 plain("RetirePage", format!("manifest={manifest} page={page}"))
             }
-            Self::CreateUpload { bucket, key, .. } => object("CreateUpload", *bucket, key, String::new()),
+            Self::CreateUpload { bucket, key, acl, .. } => {
+                object("CreateUpload", *bucket, key, format_acl(acl.as_ref()).trim_start().to_owned())
+            }
             Self::PutPart { bucket, key, upload: UploadId(upload), number, size, .. } => {
                 object("PutPart", *bucket, key, format!("upload={upload} part={number} bytes={size}"))
             }
@@ -289,6 +295,15 @@ impl Operation {
             Self::PurgeQuarantine(last) => plain("PurgeQuarantine", format!("last_write={last}")),
             Self::GarbageCollected { garbage } => plain("GarbageCollected", format!("chunks={}", garbage.len())),
         }
+    }
+}
+
+/// Empty if only the bucket's owner has access.
+fn format_acl(acl: Option<&Acl>) -> String {
+    match acl {
+        None => String::new(),
+        Some(acl) if acl.grants.iter().any(Grant::is_public) => " acl=public".to_owned(),
+        Some(acl) => format!(" acl={}-grants", acl.grants.len()),
     }
 }
 

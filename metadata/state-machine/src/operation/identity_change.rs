@@ -38,6 +38,9 @@ pub enum IdentityChange {
         expires: Option<WallTime>,
         #[n(4)]
         created: WallTime,
+        /// Restricts the key of a user, from version 13.
+        #[n(5)]
+        policy: Option<String>,
     },
     /// Enables or disables a key. The last enabled root key cannot be disabled.
     #[n(5)]
@@ -54,6 +57,12 @@ pub enum IdentityChange {
     /// Logs out a console login or marks a login link as used. Rejected with `Conflict` if it may already be revoked.
     #[n(9)]
     RevokeLogin(#[n(0)] LoginId),
+}
+
+impl IdentityChange {
+    pub(super) fn restricts_key(&self) -> bool {
+        matches!(self, Self::AddKey { policy: Some(_), .. })
+    }
 }
 
 impl From<IdentityChange> for Operation {

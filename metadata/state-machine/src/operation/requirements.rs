@@ -1,6 +1,6 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
-use super::{BackupChange, MigrationChange, Operation, PackChange, ProfileChange};
+use super::{BackupChange, IdentityChange, MigrationChange, Operation, PackChange, ProfileChange, Received};
 use crate::batch::{RELEASE_0_2_VERSION, RELEASE_0_3_VERSION, RELEASE_0_4_VERSION};
 use crate::rows::migration::Finding;
 
@@ -13,7 +13,12 @@ impl Operation {
     pub fn min_version(&self) -> u8 {
         match self.unguarded() {
             Self::UpgradeStateMachine { to } => *to,
-            Self::AddWebsiteHost(..) | Self::RemoveWebsiteHost(..) => RELEASE_0_4_VERSION,
+            Self::AddWebsiteHost(..)
+            | Self::RemoveWebsiteHost(..)
+            | Self::ReplaceCredentialSalt(_)
+            | Self::RecordRequest(..) => RELEASE_0_4_VERSION,
+            Self::Identity(changes) if changes.iter().any(IdentityChange::restricts_key) => RELEASE_0_4_VERSION,
+            Self::Receive(_, Received::Setting(operation)) => operation.min_version().max(RELEASE_0_3_VERSION),
             Self::Backup(BackupChange::Report { progress, .. })
                 if progress.failure.as_ref().is_some_and(|failure| failure.kind.is_some()) =>
             {

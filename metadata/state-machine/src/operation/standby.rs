@@ -338,6 +338,8 @@ impl Operation {
             | Self::SetAlerts(..)
             | Self::AddWebsiteHost(..)
             | Self::RemoveWebsiteHost(..)
+            | Self::ReplaceCredentialSalt(..)
+            | Self::RecordRequest(..)
             | Self::Standby(..)
             | Self::Receive(..) => Scope::Site,
         }

@@ -11,6 +11,8 @@ pub const ACCESS_KEY_ID_BYTES_MAX: usize = 128;
 
 pub const ENCRYPTED_SECRET_BYTES_MAX: usize = 512;
 
+pub const KEY_POLICY_BYTES_MAX: usize = 8 * 1024;
+
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct AccessKeyRow {
@@ -43,6 +45,9 @@ pub struct AccessKeyRow {
     /// Set for the one root key that is never copied to another site. Only that key administers a standby.
     #[n(11)]
     pub is_site_key: Option<bool>,
+    /// The policy of a restricted key, which may do only what both this policy and its user's permissions allow.
+    #[n(12)]
+    pub policy: Option<String>,
 }
 
 impl AccessKeyRow {
@@ -57,7 +62,7 @@ impl Row for AccessKeyRow {
     type Key = String;
 
     fn weight(&self) -> usize {
-        96 + self.encrypted_secret.len()
+        96 + self.encrypted_secret.len() + self.policy.as_ref().map_or(0, String::len)
     }
 
     cbor_row!();

@@ -2,6 +2,7 @@
 //!
 //! History also uses the change rows as its time index and its expiry queue. They hold no reference to content.
 
+use cairn_core::request::PrincipalName;
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
@@ -121,6 +122,9 @@ pub struct ChangeRow {
     /// If the change came from another site, the index at which its round began.
     #[n(13)]
     pub round: Option<LogIndex>,
+    /// The owner of the key in `author`, from version 13.
+    #[n(14)]
+    pub principal: Option<PrincipalName>,
 }
 
 impl ChangeRow {
@@ -170,6 +174,7 @@ impl Row for ChangeRow {
     fn weight(&self) -> usize {
         let optional =
             self.author.as_ref().map_or(0, String::len) + self.replica.map_or(0, |_| 24) + self.round.map_or(0, |_| 16);
+        let optional = optional + self.principal.as_ref().map_or(0, PrincipalName::weight);
         let other = if let Current::Other(other) = &self.current { other.foreign_id.as_ref() } else { None };
         let ids = ForeignId::weight(self.subject.foreign_id.as_ref()) + ForeignId::weight(other);
         128 + 28 * self.past.len() + self.key.as_str().len() + optional + ids + HistoryPayers::weight(self.payers)

@@ -1,6 +1,7 @@
 //! The single row of cluster-wide state.
 
-use cairn_core::{ClusterId, NodeId, VersionId, WallTime};
+use cairn_core::{ClusterId, LogIndex, NodeId, VersionId, WallTime};
+use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
@@ -37,6 +38,26 @@ pub struct ClusterRow {
     /// their ids.
     #[n(8)]
     pub upgraded_to_13: Option<VersionId>,
+    /// Absent until the first rotation, so that an upgrade ends no session.
+    #[n(9)]
+    pub credential_salt: Option<CredentialSalt>,
+}
+
+/// A random value from which, together with the cluster secret, temporary credentials and console logins are derived. Replacing it
+/// ends all of them, and keeps the holder of a leaked cluster secret from forging new ones (ADR 0153).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct CredentialSalt {
+    #[n(0)]
+    pub random: ByteArray<32>,
+    /// The index at which it was set.
+    #[n(1)]
+    pub since: LogIndex,
+}
+
+impl CredentialSalt {
+    pub fn read(rows: &(impl RowSource + ?Sized)) -> Result<Option<Self>, RowError> {
+        Ok(ClusterRow::get(rows, &())?.and_then(|cluster| cluster.credential_salt))
+    }
 }
 
 impl ClusterRow {
@@ -57,6 +78,7 @@ impl Row for ClusterRow {
 
     fn weight(&self) -> usize {
         128 + self.site.map_or(0, |_| 96)
+            + self.credential_salt.map_or(0, |_| 48)
             + 9 * self.full_nodes().len()
             + self.leader_zone.as_ref().map_or(0, String::len)
     }

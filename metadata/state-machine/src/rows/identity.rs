@@ -7,6 +7,7 @@
 //! ```
 //! The state machine keeps these three tables consistent. It stores policy documents without interpreting them.
 
+pub mod builtin;
 pub mod provider;
 
 use core::fmt;
@@ -262,7 +263,7 @@ pub struct EntityRow {
     /// For an account, how many entities of each [`EntityKind`] it has. The default account counts the other accounts.
     #[n(4)]
     pub counts: Option<[u64; 6]>,
-    /// For an account other than the default one, the encoded size of the entities in it.
+    /// For an account other than the default one, the encoded size of the entities in it and of the policies of their keys.
     #[n(5)]
     pub bytes: u64,
 }

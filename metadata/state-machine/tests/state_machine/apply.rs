@@ -27,6 +27,7 @@ mod requests;
 mod rewrap;
 mod safety;
 mod topology;
+mod trail;
 mod upload_limits;
 mod uploads;
 mod website_hosts;

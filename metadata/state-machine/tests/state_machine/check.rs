@@ -33,6 +33,7 @@ use cairn_state_machine::rows::upload::{BucketUploadsRow, PartRow, UploadId};
 
 use crate::formats::consumers::{consumer, target};
 use crate::formats::history::{change, job};
+use crate::formats::version_13::record;
 
 pub(crate) const BUCKET: BucketId = BucketId(1 << 16);
 
@@ -317,6 +318,7 @@ fn every_checker_can_fail() {
             "identity_indexes_match",
             Box::new(|rows| put(rows, &orphan().entity.name_key(), EntityNameRow { id: EntityId(5) })),
         ),
+        ("trail_ledgers_match", Box::new(|rows| put(rows, &version(3), record()))),
         ("identity_references_exist", Box::new(|rows| put(rows, &EntityId(1 << 63), orphan()))),
         (
             "rows_are_bounded",

@@ -22,7 +22,7 @@ mod profiles;
 mod repair;
 mod round_trip;
 mod version_12;
-mod version_13;
+pub(crate) mod version_13;
 mod website;
 
 use core::fmt::{Debug, Write};
@@ -41,7 +41,7 @@ use cairn_state_machine::outcome::Outcome;
 use cairn_state_machine::row::{Row, read_cbor, write_cbor};
 use cairn_state_machine::rows::acl::{Acl, Grant, Grantee, Permission};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Versioning};
-use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::cluster::{ClusterRow, CredentialSalt};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind, Ownership, PublicAccessBlock};
 use cairn_state_machine::rows::cors::CorsRule;
 use cairn_state_machine::rows::extent::{CompressionLedgerRow, ExtentPlace, ExtentRow};
@@ -226,8 +226,11 @@ fn every_row(on: &mut impl Examples) {
         default_history: None,
         leader_zone: None,
         upgraded_to_13: None,
+        credential_salt: None,
     };
     on.row("cluster", &(), cluster.clone());
+    let credential_salt = Some(CredentialSalt { random: [7; 32].into(), since: LogIndex(9) });
+    on.row("cluster_with_salt", &(), ClusterRow { credential_salt, ..cluster.clone() });
     let upgraded_to_13 = Some(VersionId { index: LogIndex(9), ordinal: 0 });
     on.row("cluster_upgraded_to_13", &(), ClusterRow { upgraded_to_13, ..cluster.clone() });
     on.row("cluster_with_leader_zone", &(), ClusterRow { leader_zone: Some("east".into()), ..cluster.clone() });
@@ -691,6 +694,7 @@ fn golden_operations() {
     writeln!(lines, "batch {}", hex(&batch.encode())).unwrap();
     let lagging = Batch { confirmed_time: Some(WallTime(1_600_000_000_000)), ..batch };
     writeln!(lines, "batch_with_confirmed_time {}", hex(&lagging.encode())).unwrap();
+    writeln!(lines, "batch_with_note {}", hex(&version_13::batch().encode())).unwrap();
     compare_with_golden("operations.txt", &lines);
 }
 

@@ -1,8 +1,6 @@
 //! Tests of `principal`.
 
-use std::sync::Arc;
-
-use cairn_core::request::RequestScope;
+use cairn_core::request::{RequestScope, Requester};
 use cairn_core::{SessionId, StripeId, WriteId};
 use cairn_metadata::principal::{authors_of, batch_scope, current, request_scope, set};
 use cairn_state_machine::operation::{IdentityChange, ProfileChange};
@@ -18,17 +16,21 @@ fn remove(id: &str) -> Operation {
 }
 
 fn from(first: u16, key: Option<&str>) -> Author {
-    Author { first, key: key.map(str::to_owned) }
+    Author::new(first, key.map(str::to_owned))
+}
+
+fn requester(key: &str) -> Requester {
+    Requester { access_key: key.into(), principal: None, source: None }
 }
 
 #[tokio::test]
 async fn principal_is_set_once_and_propagates_to_spawned_tasks() {
     assert_eq!(authors_of(&[remove("x")]), None, "a daemon's own");
-    set("outside any request");
+    set("outside any request", None);
     let found = request_scope(async {
         let before = authors_of(&[remove("x")]);
-        set("key");
-        set("another");
+        set("key", None);
+        set("another", None);
         let spawned = tokio::spawn(RequestScope::detached().run(async { authors_of(&[remove("x")]) })).await.unwrap();
         let unpropagated = tokio::spawn(async { current() }).await.unwrap();
         (before, spawned, unpropagated, current())
@@ -36,13 +38,13 @@ async fn principal_is_set_once_and_propagates_to_spawned_tasks() {
     let (before, spawned, unpropagated, known) = found.await;
     assert_eq!((before, unpropagated), (None, None));
     assert_eq!(spawned, Some(vec![from(0, Some("key"))]));
-    assert_eq!(known.as_deref(), Some("key"));
+    assert_eq!(known, Some(requester("key")));
 }
 
 #[tokio::test]
 async fn batch_scope_assigns_principals_per_operation() {
     let of = |authors: &[Option<&str>], operations: Vec<Operation>| {
-        let authors = authors.iter().map(|key| key.map(Arc::from)).collect();
+        let authors = authors.iter().map(|key| key.map(requester)).collect();
         batch_scope(authors, async move { authors_of(&operations) })
     };
     let three = || vec![settle(), remove("1"), remove("2"), remove("3"), settle()];

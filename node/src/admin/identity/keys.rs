@@ -8,7 +8,7 @@ use cairn_admin_api::api::identity::{
 };
 use cairn_core::WallTime;
 use cairn_iam::entity::{self, Stored};
-use cairn_identity::{Access, Caller, Directory, IdentityError, KeyOwner};
+use cairn_identity::{Access, Caller, Directory, IdentityError, KeyLimits, KeyOwner};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::identity::EntityKind;
@@ -30,6 +30,7 @@ fn describe(access: &Access<'_>, owner: &Stored, id: &str, row: &AccessKeyRow) -
         created_ms: row.created.as_millis(),
         expires_ms: row.expires.map(WallTime::as_millis),
         last_used_ms: row.last_used.map(WallTime::as_millis),
+        policy: row.policy.clone(),
     }
 }
 
@@ -46,16 +47,22 @@ pub(super) fn root_key(key: &cairn_identity::NewKey) -> RootKey {
     RootKey { name: key.owner.name.clone(), id: key.owner.unique_id(), key: new_key(key, None) }
 }
 
-pub(super) fn add(access: &mut Access<'_>, user: &str, expires_in_seconds: Option<u64>) -> Attempt<NewKey> {
+pub(super) fn add(
+    access: &mut Access<'_>,
+    user: &str,
+    expires_in_seconds: Option<u64>,
+    policy: Option<String>,
+) -> Attempt<NewKey> {
     let now = access.now().as_millis();
     let expires_ms = expires_in_seconds.map(|seconds| now.saturating_add(seconds.saturating_mul(1000)));
-    Ok(new_key(&access.create_key(KeyOwner::User(user), expires_ms.map(WallTime))?, expires_ms))
+    let limits = KeyLimits { expires: expires_ms.map(WallTime), policy };
+    Ok(new_key(&access.create_key(KeyOwner::User(user), &limits)?, expires_ms))
 }
 
 pub async fn add_root(directory: Arc<Directory>, caller: Caller, request: AddRootKeyRequest) -> Result<RootKey> {
     let created = directory.run(&caller, |access| {
         select_account(access, request.account.as_deref())?;
-        access.create_key(KeyOwner::Account, None)
+        access.create_key(KeyOwner::Account, &KeyLimits::default())
     });
     Ok(root_key(&created.await?))
 }
@@ -88,6 +95,10 @@ fn list_all(access: &mut Access<'_>, after: Option<&str>) -> Attempt<KeyPage> {
 pub async fn compare(directory: Arc<Directory>, caller: Caller, request: ImportedKey) -> Result<KeyComparison> {
     let compared = directory.run(&caller, |access| {
         let id = &request.access_key;
+        // A plan compares each key before it changes anything, so this is where it learns that an import would be refused.
+        if let Some(policy) = &request.policy {
+            access.check_key_policy(policy)?;
+        }
         let (owner, row) = access.open_key(None, id, "iam:CreateAccessKey")?;
         let same_secret = access.has_secret(id, &row, &request.secret_key);
         Ok(KeyComparison { key: describe(access, &owner, id, &row), same_secret })

@@ -84,5 +84,5 @@ pub(super) async fn set_quota(call: Call) -> Result<Value> {
     }
     let bytes = Some([size, quota].into_iter().find(|bytes| *bytes != 0));
     let request = SetQuotaRequest { bucket: call.required("bucket")?.to_owned(), bytes, objects: None };
-    bucket::set_quota(call.status.client.clone(), request).await.map(|_| Value::Null)
+    bucket::change_quota(&call.status.client, &request).await.map(|()| Value::Null)
 }

@@ -5,7 +5,7 @@ use cairn_admin_api::format::timestamp;
 use cairn_core::WallTime;
 use cairn_iam::PrincipalKind;
 use cairn_iam::entity::Stored;
-use cairn_identity::{Access, IdentityError, KeyOwner};
+use cairn_identity::{Access, IdentityError, KeyLimits, KeyOwner};
 use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::identity::EntityKind;
@@ -17,10 +17,6 @@ use time::format_description::well_known::Rfc3339;
 use super::call::Call;
 use crate::admin::identity::{self, Attempt};
 use crate::api_error::{Result, invalid};
-
-/// The error for a key with its own policy. Ignoring that policy would give the key more permissions than were requested.
-const NO_KEY_POLICIES: &str = "a policy for one access key is not supported: a key has all permissions of its user. Add a \
-                               separate user with this policy instead";
 
 /// MinIO writes "never" as the Unix epoch.
 const NEVER: WallTime = WallTime(0);
@@ -49,12 +45,15 @@ fn is_generated_by_mc(id: &str) -> bool {
     id.len() == 20 && id.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit())
 }
 
+/// The text of a key's own policy, if the request has one.
+fn key_policy(policy: &Value) -> Option<String> {
+    (!policy.is_null()).then(|| policy.to_string())
+}
+
 pub(super) async fn add(call: Call) -> Result<Value> {
     let NewKey { target_user, access_key, secret_key, policy, expiration } = call.json()?;
-    if !policy.is_null() {
-        return Err(invalid(NO_KEY_POLICIES));
-    }
     let expires = expiration.as_deref().map(parse_expiry).transpose()?.filter(|expires| *expires != NEVER);
+    let limits = KeyLimits { expires, policy: key_policy(&policy) };
     let principal = &call.caller.principal;
     let is_own = target_user.is_empty() || principal.access_key() == Some(&target_user);
     let user = match principal.entity().filter(|_| principal.kind() == PrincipalKind::User) {
@@ -68,14 +67,14 @@ pub(super) async fn add(call: Call) -> Result<Value> {
     };
     call.run(|access| {
         let (id, secret) = if access_key.is_empty() && secret_key.is_empty() {
-            let key = access.create_key(KeyOwner::User(user), expires)?;
+            let key = access.create_key(KeyOwner::User(user), &limits)?;
             (key.access_key, key.secret_key.to_string())
         } else {
             let mut access_key = access_key.clone();
             if is_generated_by_mc(&access_key) {
                 access_key.push_str(&access.key_id_suffix());
             }
-            access.import_key(user, &access_key, &secret_key, expires)?;
+            access.import_key(user, &access_key, &secret_key, &limits)?;
             // `import_key` would replace the secret of an existing key, so fail in that case. Nothing has been committed yet.
             if AccessKeyRow::get(access.view(), &access_key)?.is_some() {
                 return Err(IdentityError::AlreadyExists(format!("access key {access_key}")));
@@ -101,28 +100,22 @@ struct Update {
 
 pub(super) async fn update(call: Call) -> Result<Value> {
     let (id, update): (_, Update) = (call.required("accessKey")?, call.json()?);
-    if !update.new_policy.is_null() {
-        return Err(invalid(NO_KEY_POLICIES));
-    }
+    let policy = key_policy(&update.new_policy);
     let action = match &*update.new_status {
         "" => None,
         "on" | "enabled" => Some(KeyAction::Enable),
         "off" | "disabled" => Some(KeyAction::Disable),
         _ => return Err(invalid("the status must be on or off")),
     };
-    let secret = Some(&update.new_secret_key).filter(|secret| !secret.is_empty());
+    let secret = Some(update.new_secret_key.as_str()).filter(|secret| !secret.is_empty());
     let has_others =
         !(update.new_name.is_empty() && update.new_description.is_empty() && update.new_expiration.is_null());
-    if has_others || (action.is_none() && secret.is_none()) {
-        return Err(invalid("only the secret and the status of an access key can be changed"));
+    if has_others || (action.is_none() && secret.is_none() && policy.is_none()) {
+        return Err(invalid("only the secret, the policy and the status of an access key can be changed"));
     }
     call.run(|access| {
-        if let Some(secret) = secret {
-            let (owner, _) = access.open_key(None, id, "iam:CreateAccessKey")?;
-            if owner.kind() != EntityKind::User {
-                return identity::refuse("the secret of a root key cannot be changed; use `cairn key add --root`");
-            }
-            access.import_key(&owner.name, id, secret, None)?;
+        if secret.is_some() || policy.is_some() {
+            access.replace_key(id, secret, policy.clone())?;
         }
         action.map_or(Ok(()), |action| change_key(access, id, action)).map(|()| Value::Null)
     })
@@ -145,8 +138,9 @@ fn describe(owner: &Stored, id: &str, key: &AccessKeyRow) -> Value {
         "accessKey": id,
         "parentUser": owner.name,
         "accountStatus": if key.active { "on" } else { "off" },
-        "impliedPolicy": true,
-        "expiration": timestamp(key.expires.unwrap_or(NEVER)),
+        "impliedPolicy": key.policy.is_none(),
+        "policy": key.policy.as_deref().unwrap_or_default(),
+        "expiration": key.expires.map(timestamp),
         "userType": "Service Account",
         "userProvider": "builtin",
     })

@@ -1,7 +1,7 @@
 //! `mc admin user`. A user of MinIO is a user with an access key whose id is the user's name.
 
 use cairn_admin_api::api::identity::{KeyAction, Kind};
-use cairn_identity::{Access, IdentityError, KeyOwner, PolicyRef};
+use cairn_identity::{Access, IdentityError, KeyLimits, KeyOwner, PolicyRef};
 use cairn_state_machine::rows::identity::{Detail, EntityKind};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -38,7 +38,7 @@ pub(super) async fn add(call: Call) -> Result<Value> {
         if user.name != name {
             return Err(IdentityError::AlreadyExists(format!("user {}", user.name)));
         }
-        access.import_key(name, name, &secret_key, None)?;
+        access.import_key(name, name, &secret_key, &KeyLimits::default())?;
         for policy in &policies {
             access.set_attachment(EntityKind::User, name, PolicyRef::Name(policy), true)?;
         }

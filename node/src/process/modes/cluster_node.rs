@@ -226,6 +226,7 @@ impl Member {
             startup: process.startup.clone(),
             root_key: RootKeySources {
                 is_secret_unconfirmed: !is_saved && !self.options.accept_new_secret,
+                warns_if_guessable: true,
                 ..process.root_key_sources()
             },
             ..options

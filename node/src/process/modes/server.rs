@@ -130,8 +130,11 @@ impl Mode for Server {
             state_machine_version: self.state_machine_version,
             previous_run: self.previous_run.clone(),
         };
-        let root_key =
-            RootKeySources { is_secret_unconfirmed: self.is_secret_unconfirmed, ..process.root_key_sources() };
+        let root_key = RootKeySources {
+            is_secret_unconfirmed: self.is_secret_unconfirmed,
+            warns_if_guessable: !process.config.is_temporary,
+            ..process.root_key_sources()
+        };
         let Process { config, env, gateway, .. } = &*process;
         let mut repair = config.repair();
         // Double the timeout, because a disk may have to spin up first.

@@ -7,6 +7,7 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::apply::{clock, content};
 use crate::arithmetic::Arithmetic;
+use crate::batch::RELEASE_0_4_VERSION;
 use crate::outcome::Rejection;
 use crate::rows::bucket::USAGE_BYTES_MAX;
 use crate::rows::change::{ChangeRow, Current, Event, VersionSummary};
@@ -138,6 +139,8 @@ impl<'k> Recorder<'k> {
             Some(newest) if newest == subject => Current::Subject,
             Some(other) => Current::Other(other),
         };
+        let author = context.proposal.author_at(context.position);
+        let principal = author.and_then(|author| author.principal.clone());
         let change = ChangeRow {
             time: context.time.into(),
             event,
@@ -146,7 +149,8 @@ impl<'k> Recorder<'k> {
             current,
             past: self.past,
             by_rewind,
-            author: context.proposal.author(context.position).map(str::to_owned),
+            author: author.and_then(|author| author.key.clone()),
+            principal: principal.filter(|_| context.machine_version >= RELEASE_0_4_VERSION),
             group: context.group,
             replica: self.replica.filter(|_| context.has_stamps()),
             stamp_time: stamp_time.filter(|time| *time > context.time && self.replica.is_none()),

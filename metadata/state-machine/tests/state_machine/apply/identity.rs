@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_state_machine::operation::{Guard, IdentityChange};
-use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::access_key::{AccessKeyRow, KEY_POLICY_BYTES_MAX};
 use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityRow, KEYS_PER_USER_MAX};
 use cairn_state_machine::rows::login::{LoginId, REVOKED_LOGIN_RETENTION_MS, RevokedLoginRow};
 use proptest::prelude::*;
@@ -30,6 +30,7 @@ fn add_key(id: &str, owner: EntityId) -> IdentityChange {
         encrypted_secret: vec![1].into(),
         expires: None,
         created: WallTime(1),
+        policy: None,
     }
 }
 
@@ -58,6 +59,25 @@ fn last_enabled_root_key_cannot_be_disabled_or_removed() {
         "a user's key cannot become root's"
     );
     assert!(is_malformed(&harness.without_session(put(&"x".repeat(200)))));
+}
+
+#[test]
+fn policy_of_a_key_is_bounded_and_charged_to_its_account() {
+    let (mut harness, _) = Harness::bootstrapped();
+    let restricted = |owner, bytes: usize| {
+        let (id, encrypted_secret, policy) = ("key".into(), vec![1].into(), Some("x".repeat(bytes)));
+        [IdentityChange::AddKey { id, owner, encrypted_secret, expires: None, created: WallTime(1), policy }]
+    };
+    let bytes = |harness: &Harness| harness.get::<EntityRow>(&TENANT).unwrap().bytes;
+    let (account, user) = (Entity::new(TENANT, "tenant", Detail::Account), Entity::new(TENANT, "app", Detail::User));
+    change(&mut harness, [create(TENANT, account), create(USER, user)]).unwrap();
+    let before = bytes(&harness);
+    assert!(change(&mut harness, restricted(TENANT, 1)).is_err(), "a root key cannot be restricted");
+    assert!(change(&mut harness, restricted(USER, KEY_POLICY_BYTES_MAX + 1)).is_err());
+    change(&mut harness, restricted(USER, KEY_POLICY_BYTES_MAX)).unwrap();
+    assert_eq!(bytes(&harness), before + KEY_POLICY_BYTES_MAX as u64);
+    change(&mut harness, [IdentityChange::RemoveKey("key".into()), IdentityChange::Delete(USER)]).unwrap();
+    assert_eq!(bytes(&harness), 0);
 }
 
 #[test]

@@ -22,7 +22,14 @@ pub(super) fn create(harness: &mut Harness, id: EntityId) {
         false => Entity::new(EntityId::DEFAULT_ACCOUNT, id.to_string(), Detail::User),
     };
     let (created, encrypted_secret) = (WallTime(1), vec![1].into());
-    let key = IdentityChange::AddKey { id: id.to_string(), owner: id, encrypted_secret, expires: None, created };
+    let key = IdentityChange::AddKey {
+        id: id.to_string(),
+        owner: id,
+        encrypted_secret,
+        expires: None,
+        created,
+        policy: None,
+    };
     let changes = vec![IdentityChange::Create(id, Box::new(entity), created), key];
     assert_eq!(harness.one(GATEWAY, Operation::Identity(changes)), Outcome::Done);
 }

@@ -352,7 +352,7 @@ impl Model {
                 assert!(!quarantine::is_quarantined(harness, session, 1));
             }
             Background::Backup => backup::exercise(&self.harness, &self.active()[..3]),
-            Background::Jobs => website_hosts::exercise(&background::exercise(&self.harness)),
+            Background::Jobs => trail::exercise(&website_hosts::exercise(&background::exercise(&self.harness))),
             Background::Limits => self.try_limits(),
             Background::Repeat => self.repeat_last_proposal(),
         }

@@ -11,7 +11,7 @@ fn add(host: &str, bucket: BucketId) -> Operation {
 }
 
 /// Follows a host name through the deletion of its bucket, in a copy of `harness`, which may be in any state.
-pub(super) fn exercise(harness: &Harness) {
+pub(super) fn exercise(harness: &Harness) -> Harness {
     let mut harness = harness.clone();
     let assigned = |harness: &Harness| harness.get::<WebsiteHostRow>(&HOST.into()).map(|row| row.bucket);
     let (first, second) = (harness.bucket("first-site"), harness.bucket("second-site"));
@@ -31,6 +31,7 @@ pub(super) fn exercise(harness: &Harness) {
         assert_eq!(harness.one(GATEWAY, Operation::RemoveWebsiteHost(HOST.into())), Outcome::Done);
         assert_eq!(assigned(&harness), None);
     }
+    harness
 }
 
 #[test]

@@ -54,6 +54,7 @@ pub(crate) fn change() -> ChangeRow {
         imported: None,
         stamp_time: None,
         payers: None,
+        principal: None,
     }
 }
 

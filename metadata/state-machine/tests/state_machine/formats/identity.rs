@@ -38,6 +38,7 @@ pub(super) fn rows(on: &mut impl Examples) {
         expires: Some(WallTime(6)),
         last_used: Some(WallTime(5)),
         retired: false,
+        policy: None,
     };
     on.row("access_key", &"AKIA".to_owned(), key);
     let role = Role { trust_policy: "{}".into(), description: "d".into(), session_seconds_max: 3600 };
@@ -106,6 +107,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
             encrypted_secret: vec![9].into(),
             expires: Some(WallTime(6)),
             created,
+            policy: None,
         },
         IdentityChange::SetKeyActive(id(), false),
         IdentityChange::RemoveKey(id()),

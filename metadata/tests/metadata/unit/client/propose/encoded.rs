@@ -18,7 +18,13 @@ fn renewals(count: u64) -> Vec<Operation> {
 #[test]
 fn entry_matches_encoded_batch() {
     let requests = [None, Some(RequestId { session: SessionId(7), number: 70_000, lowest_pending: 3 })];
-    let author = |n: usize| Author { first: 0, key: [None, Some("key".to_owned())][n % 2].clone() };
+    let author = |n: usize| Author {
+        first: 0,
+        key: [None, Some("key".to_owned())][n % 2].clone(),
+        note: None,
+        principal: None,
+        source: None,
+    };
     for count in [0, 1, 2, 30] {
         let proposals: Vec<_> = (0..count)
             .map(|n| Proposal {
@@ -56,7 +62,8 @@ fn forwarded_operations_are_validated() {
     assert!(read(more.into()).is_err());
     assert!(read(Bytes::from_static(&[0x80])).is_err(), "no operations");
     assert!(read(vec![0; PROPOSAL_BYTES_MAX + 1].into()).is_err());
-    let author = |first, length| Author { first, key: Some("k".repeat(length)) };
+    let author =
+        |first, length| Author { first, key: Some("k".repeat(length)), note: None, principal: None, source: None };
     for (authors, valid) in [
         (vec![author(0, 20)], true),
         (vec![author(0, AUTHOR_BYTES_MAX), author(2, 0)], true),
