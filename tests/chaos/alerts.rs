@@ -49,7 +49,7 @@ impl Receiver {
         wait_for("two heartbeats arrive", || count() >= before + 2);
     }
 
-    fn count(&self, part: &str) -> usize {
+    pub(crate) fn count(&self, part: &str) -> usize {
         self.messages().iter().filter(|message| message.contains(part)).count()
     }
 }

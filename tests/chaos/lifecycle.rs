@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use cairn_harness::s3::unsigned;
+use cairn_harness::trail::{self, assert_recorded};
 use cairn_harness::{Response, S3, Testbed, page};
 use cairn_node::config::credentials::Credentials;
 
@@ -37,6 +38,7 @@ fn cluster_page_matches_real_output() {
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(20);
     install(&mut testbed);
     page::run(&mut testbed, &pages.concat());
+    assert_recorded(&testbed.run_ok("one", trail::COMMAND_LINE), "POST nodes/remove", "removed node 10.0.0.6:7000");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -27,6 +27,7 @@ mod jobs_command;
 mod key_files;
 mod kill;
 mod large_rebuild;
+mod leak;
 mod lifecycle;
 mod linearizability;
 mod load_balancer;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_harness::server::Launch;
+use cairn_harness::trail::{self, assert_recorded};
 use cairn_harness::{S3, Testbed};
 use cairn_node::config::credentials::Credentials;
 use cairn_node::config::state_dir::read_nodes;
@@ -107,6 +108,7 @@ async fn lost_majority_is_recovered_from_the_best_survivor_and_an_old_voter_is_f
     testbed.run_ok("six", &format!("cairn join /srv/disk --peer-listen 10.0.0.6:7000 --token {token}"));
     testbed.start("six");
     testbed.run_until_ok("five", "cairn recover finish --yes");
+    assert_recorded(&testbed.run_ok("five", trail::COMMAND_LINE), "POST recovery/finish", "finished the recovery");
     wait_for("the old log is deleted", || old_log() == 0);
 }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_harness::s3::unsigned;
 use cairn_harness::server::{Launch, Server};
+use cairn_harness::trail::{self, assert_recorded};
 use serde_json::Value;
 
 use crate::CAIRN;
@@ -181,6 +182,7 @@ async fn quarantine_is_reported_everywhere_and_purged_only_on_confirmation() {
     assert_ne!(purge(&["--yes", "--token", "0000000000000001-1"]), 0, "the token is not that of the listing");
     assert_quarantined(&server, 2).await;
     assert_eq!(purge(&["--yes", "--token", quarantine["token"].as_str().unwrap()]), 0);
+    assert_recorded(&server.cli(&trail::COMMAND).0, "POST quarantine/purge", "released the quarantined chunks");
     let status = status_when(&server, |status| status["repair"]["orphans_marked"] == 2 * DRIVES).await;
     assert_eq!(status["quarantine"]["chunks"], 0);
     assert_eq!(server.s3().get(BUCKET, "old").await.ok(), body("old"));

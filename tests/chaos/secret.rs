@@ -42,7 +42,7 @@ async fn secret_rotates_under_load_and_skipped_node_can_renew() {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
     let cli_output = testbed.run_ok("two", "cairn secret rotate");
-    assert!(cli_output.contains("the old secret is revoked"), "{cli_output}");
+    assert!(cli_output.contains("earlier join tokens cannot add a node"), "{cli_output}");
     let before = done.load(Ordering::Relaxed);
     while done.load(Ordering::Relaxed) < before + 5 && !load.is_finished() {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;

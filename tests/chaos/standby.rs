@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use cairn_harness::clients::Clients;
+use cairn_harness::trail::{self, assert_recorded};
 use cairn_harness::{Testbed, page};
 
 use crate::CAIRN;
@@ -23,6 +24,16 @@ fn standby_page_matches_real_output() {
     testbed.run_ok("two", "mkdir /srv/d && cairn drive add /srv/d");
     let (printed, code) = testbed.run("two", "cairn drive abandon /srv/d --yes");
     assert!(code == 1 && printed.contains("only a primary"), "{printed}");
+
+    testbed.run_ok("two", "cairn standby set --keep 3d");
+    testbed.run_ok("one", "cairn standby rm --force --yes");
+    let [first, second] = ["one", "two"].map(|machine| testbed.run_ok(machine, trail::COMMAND_LINE));
+    assert_recorded(&first, "POST standby/allow", "invited a standby at http://10.0.0.2:9000");
+    assert_recorded(&second, "POST standby/follow", "made this site the standby of http://10.0.0.1:9000");
+    assert_recorded(&first, "POST standby/promote", "made this site the primary by force");
+    assert_recorded(&second, "POST standby/settings", "set the history that a standby keeps to 3d");
+    assert_recorded(&first, "POST standby/remove", "ended the pairing");
+    assert!(first.contains("which has presented the token"), "{first}");
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use cairn_harness::trail::{self, assert_recorded};
 use cairn_harness::{S3, Seed, Testbed, seed};
 use cairn_node::config::credentials::Credentials;
 use cairn_node::config::node::Role;
@@ -290,6 +291,7 @@ async fn disk_that_is_attached_again_cannot_be_abandoned() {
     assert!(code == 1 && output.contains("is attached"), "{output}");
     fs::rename(&disk, &away).unwrap();
     testbed.run_ok("one", &abandon);
+    assert_recorded(&testbed.run_ok("one", trail::COMMAND_LINE), "POST drives/abandon", "abandoned drive");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

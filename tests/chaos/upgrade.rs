@@ -4,6 +4,7 @@ use bytes::Bytes;
 use cairn_admin_api::api::identity::BucketAccess;
 use cairn_admin_api::grant::Scope;
 use cairn_harness::server::Launch;
+use cairn_harness::trail::{self, assert_recorded};
 use cairn_harness::{Response, S3, Testbed};
 use cairn_node::config::credentials::Credentials;
 use cairn_state_machine::STATE_MACHINE_VERSION;
@@ -176,4 +177,29 @@ async fn every_node_must_run_the_new_release_before_and_after_finalizing() {
         testbed.start(machine);
     }
     assert_readable(&s3, &["mixed"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finalizing_version_13_ends_no_session_and_allows_restricted_keys() {
+    let home = tempfile::tempdir().unwrap();
+    let new = Launch::server(CAIRN, &home.path().join("state"), &[home.path().join("disk")]);
+    new.clone().args(&["--state-machine-version", "12"]).start().stop();
+    let server = new.start();
+    server.s3().make_bucket("photos").await.ok();
+    server.s3().put("photos", "k", body("k")).await.ok();
+    assert_eq!(server.cli_async(&["user", "add", "app"]).await.1, 0);
+    let session = server.s3().session().await;
+    let restrict = ["key", "add", "app", "--bucket", "photos", "--access", "read-only"];
+    for command in [&restrict[..], &["secret", "rotate"], &["log", "tail", "--audit"]] {
+        let text = server.cli_refused(command);
+        assert!(text.contains("cairn upgrade finalize"), "{text}");
+    }
+
+    assert!(server.cli_async(&["log", "tail", "--since", "1h"]).await.0.contains("CreateBucket"));
+    assert_eq!(server.cli_async(&["upgrade", "finalize", "--yes"]).await.1, 0);
+    assert_recorded(&server.cli_async(&trail::COMMAND).await.0, "POST upgrade", "finalized the upgrade");
+    assert_readable(&session, &["k"]).await;
+    assert_eq!(server.cli_async(&restrict).await.1, 0);
+    assert_eq!(server.cli_async(&["secret", "rotate"]).await.1, 0);
+    assert!(!session.get("photos", "k").await.is_success());
 }

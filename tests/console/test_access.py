@@ -112,6 +112,23 @@ def test_keys_are_created_disabled_enabled_and_deleted(server, tab):
     expect(tab.row(key[0])).to_have_count(0)
 
 
+def test_key_can_be_restricted_to_a_bucket(server, tab):
+    server.new_user("narrowed", "s3:*")
+    server.s3.create_bucket(Bucket="narrow")
+    tab.open("identity", kind="user", name="narrowed")
+    tab.open_dialog("Create key")
+    tab.enter({"Restrict it to": "bucket"})
+    tab.enter({"Bucket": "narrow", "Access": "read-only"})
+    assert tab.command() == "cairn key add narrowed --bucket narrow --access read-only"
+    tab.audit("restricted-key")
+    tab.button("Create").click()
+    key = take_key(tab)
+    expect(tab.row(key[0])).to_contain_text("Restricted to read-only narrow")
+    s3 = server.client("s3", key)
+    s3.list_objects_v2(Bucket="narrow")
+    assert error_of(lambda: s3.put_object(Bucket="narrow", Key="a")) is not None
+
+
 def test_group_gives_its_policies_to_its_members(server, tab):
     s3 = server.client("s3", server.new_user("ada"))
     create(tab, "group", "readers", {"Policy": "AmazonS3ReadOnlyAccess"})
@@ -297,7 +314,7 @@ def test_root_of_a_tenant_manages_only_its_account(server, new_tab):
     account = server.cairn("account", "add", "research")
     key = account["access_key"], account["secret_key"]
     tab = new_tab().log_in(key)
-    expect(tab.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(["Buckets", "Access", "My keys"])
+    expect(tab.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(["Buckets", "Access", "Activity", "My keys"])
     create(tab, "user", "ingest", {"Create an access key": False})
     assert [user["UserName"] for user in server.client("iam", key).list_users()["Users"]] == ["ingest"]
     tab.open("access")

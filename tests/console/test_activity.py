@@ -117,7 +117,7 @@ def test_log_is_paged_newest_first(server, tab):
     put(server, "other", "unrelated")
     tab.open("log")
     expect(tab.row("other/unrelated")).to_be_visible()
-    expect(tab.locator("td.principal").filter(has_not_text=re.compile("^root$"))).to_have_count(0)
+    expect(tab.locator("td.principal").filter(has_not_text=re.compile("^root(key .*)?$"))).to_have_count(0)
     apply_filters(tab, {"Bucket": "logged", "Include internal operations": True})
     expect(tab.row(HOSTILE)).to_contain_text(HOSTILE + r"\u{1b}")
     assert "logged/key-119" in server.shell(tab.command())
@@ -134,6 +134,31 @@ def test_log_is_paged_newest_first(server, tab):
     expect(tab.row(HOSTILE)).to_be_visible()
     tab.open("log", bucket="no such bucket")
     tab.expect_text("is not a bucket name")
+
+
+def test_audit_trail_is_shown_to_root_and_to_its_tenant(server, tab, new_tab):
+    account = server.cairn("account", "add", "audited")
+    key = account["access_key"], account["secret_key"]
+    s3 = server.client("s3", key)
+    s3.create_bucket(Bucket="audited")
+    s3.put_bucket_lifecycle_configuration(
+        Bucket="audited",
+        LifecycleConfiguration={"Rules": [{"ID": HOSTILE, "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}]},
+    )
+    s3.put_object(Bucket="audited", Key="object")
+    put(server, "of-root")
+    tab.open("log")
+    apply_filters(tab, {"Only the audit trail": True})
+    expect(tab.row("of-root")).to_contain_text("created the bucket")
+    expect(tab.row("audited/object")).to_have_count(0)
+    assert "deletes objects after 1d" in server.shell(tab.command())
+
+    tenant = new_tab().log_in(key)
+    tenant.link("Activity").click()
+    expect(tenant.row("deletes objects after 1d")).to_contain_text(f"key {key[0]}, from 127.0.0.1")
+    expect(tenant.row("of-root")).to_have_count(0)
+    expect(tenant.locator("main img")).to_have_count(0)
+    tenant.audit("audit-trail")
 
 
 def test_log_follows_new_operations(server, tab):

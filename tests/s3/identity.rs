@@ -6,10 +6,12 @@ mod limits;
 mod query_api;
 mod sso;
 mod tracing;
+mod trail;
 
 use std::path::Path;
 
-use cairn_harness::server::Launch;
+use cairn_harness::clients::Clients;
+use cairn_harness::server::{Launch, Server};
 
 use crate::{CAIRN, clients, fresh, run};
 
@@ -26,13 +28,17 @@ fn script_with(name: &str, args: &[&str]) {
 
 fn script_on(name: &str, launch: &Launch) {
     let Some(clients) = clients() else { return };
-    let server = launch.start();
+    output_of_script(clients, name, &launch.start());
+}
+
+fn output_of_script(clients: &Clients, name: &str, server: &Server) -> String {
     let key = server.credentials();
     let printed = run(clients
         .python()
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/s3/identity").join(name))
         .arg(server.endpoint())
         .env("CAIRN", CAIRN)
+        .env("CAIRN_SERVER_DIR", server.dir())
         .env("CAIRN_PID", server.pid().to_string())
         .env("AWS_ACCESS_KEY_ID", key.access_key)
         .env("AWS_SECRET_ACCESS_KEY", key.secret_key)
@@ -41,4 +47,5 @@ fn script_on(name: &str, launch: &Launch) {
         .env("PYTHONDONTWRITEBYTECODE", "1"));
     // A script that ended early without an error would otherwise pass.
     assert!(printed.trim_end().ends_with("all checks passed"), "{printed}");
+    printed
 }

@@ -238,8 +238,10 @@ fn mc_cannot_exceed_the_permissions_of_its_key() {
     app.ok("admin accesskey create s --access-key mine --secret-key mine-secret");
     fixture.key("mine").fails("admin user ls s", DENIED);
     app.fails("admin accesskey create s --access-key admin --secret-key new-secret", "already exists");
-    app.fails("admin accesskey create s --policy s3.json", "not supported");
-    app.fails("admin accesskey edit s mine --policy s3.json", "not supported");
+    app.ok("admin accesskey create s --access-key narrow --secret-key narrow-secret --policy own.json");
+    for line in ["admin accesskey create s", "admin accesskey edit s narrow --policy s3.json"] {
+        fixture.key("narrow").fails(line, DENIED);
+    }
     fixture.key("boss").fails("admin user add s admin new-secret", "already exists");
     fixture.key("boss").fails("admin accesskey edit s admin --secret-key new-secret", DENIED);
     root.fails("admin user info s admin", "does not exist");
@@ -262,4 +264,28 @@ fn denial_of_a_cluster_action_to_a_tenant_has_a_reason() {
     let Some(fixture) = Fixture::start() else { return };
     let boss = fixture.key_with_secret(&format!("boss@{}", fixture.add_tenant()), "boss-secret");
     boss.fails("quota info s/photos", "only the default account can administer the cluster");
+}
+
+#[test]
+fn service_account_is_restricted_by_its_policy_and_its_user() {
+    let Some(fixture) = Fixture::start() else { return };
+    let (root, job) = (fixture.key("admin"), fixture.key("job"));
+    root.ok("mb s/photos");
+    root.ok("admin user add s app app-secret");
+    root.ok("admin policy attach s readwrite --user app");
+    for prefix in ["a", "b"] {
+        let actions = ["s3:PutObject", "s3:GetBucketLocation"];
+        fixture.write_policy(&format!("{prefix}.json"), &actions, &format!("arn:aws:s3:::photos/{prefix}*"));
+    }
+    root.ok("admin user svcacct add s app --access-key job --secret-key job-secret --policy a.json");
+    job.ok("cp file s/photos/a");
+    job.fails("cp file s/photos/b", S3_DENIED);
+    assert!(root.ok("admin user svcacct info s job --policy").contains("photos/a*"));
+
+    root.ok("admin user svcacct edit s job --policy b.json");
+    root.ok("admin user svcacct edit s job --secret-key job-secret");
+    job.ok("cp file s/photos/b");
+    job.fails("cp file s/photos/a", S3_DENIED);
+    root.ok("admin policy detach s readwrite --user app");
+    job.fails("cp file s/photos/b", S3_DENIED);
 }

@@ -118,6 +118,23 @@ async fn sigv2_presigned_url_is_verified() {
 }
 
 #[tokio::test]
+async fn sigv2_parameter_cannot_be_removed_by_merging_it_into_another() {
+    let server = bucket().await;
+    let soon = seconds(now()) + 60;
+    let get = async |signed: &str, sent: &str| {
+        send_presigned_v2(&server, "GET", "/bucket/k", soon, &format!("/bucket/k?{signed}"), &format!("&{sent}")).await
+    };
+    for (signed, merged) in [
+        ("response-content-disposition=a&versionId=null", "response-content-disposition=a%26versionId%3Dnull"),
+        ("response-cache-control=a&response-content-type=b", "response-cache-control=a%26response-content-type%3Db"),
+    ] {
+        get(signed, signed).await.ok();
+        get(signed, merged).await.assert_error(403, "AccessDenied");
+    }
+    get("response-content-disposition=R&D=1", "response-content-disposition=R%26D%3D1").await.ok();
+}
+
+#[tokio::test]
 async fn sigv2_can_be_disabled() {
     let config = GatewayConfig { signature_v2: false, memory_bytes_max: 64 << 20, ..GatewayConfig::default() };
     let server = Server::with_config(6, config).await;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use cairn_harness::server::Launch;
+use cairn_harness::trail::{self, assert_recorded};
 use cairn_harness::{Server, Testbed};
 use serde_json::Value;
 
@@ -171,6 +172,7 @@ async fn production_reports_a_clone_and_takes_the_location_back() {
     expect(run(&copy, "disable --yes"), 0, "is disabled");
     copy.kill();
     expect(run(&real, "take-over --yes"), 0, "owns the location");
+    assert_recorded(&real.cli(&trail::COMMAND).0, "POST backup/take-over", "took over the location");
     expect(run(&real, "status --wait"), 0, "contains the metadata");
     expect(run(&real, "verify"), 0, "INTACT: external backup");
     real.kill();

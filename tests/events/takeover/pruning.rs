@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use cairn_harness::disks::{in_mount_namespace, leave_free, mount};
 use cairn_harness::long_or_selected;
 use cairn_harness::server::Launch;
+use cairn_harness::trail::{self, assert_recorded};
 use cairn_journal::FileSystem as _;
 use cairn_journal::files::real::RealFs;
 
@@ -119,6 +120,7 @@ async fn pruning_waits_for_full_redundancy() {
     fs::rename(&site.drives[3], &unmounted).unwrap();
     let server = site.cairn(COPYING).start();
     assert_eq!(cli(&server, "migrate prune data --yes").await.1, 0);
+    assert_recorded(&server.cli_async(&trail::COMMAND).await.0, "POST migrations/prune", "deleting the source files");
     migrations(&server, |it| it["pruning"]["last_error"].to_string().contains("not fully redundant")).await;
     stop(server);
     fs::rename(&unmounted, &site.drives[3]).unwrap();

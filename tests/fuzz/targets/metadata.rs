@@ -207,7 +207,7 @@ pub fn rows(input: &[u8]) -> bool {
         object: ObjectRow OlderVersionRow,
         owner: OwnerRow, profile: ProfileRow ProfileLedgerRow,
         clock: ClockRow, background: PausedJobsRow JobCursorRow, alert: AlertSettingsRow, standby: PeerRow,
-        website: WebsiteHostRow,
+        website: WebsiteHostRow, trail: TrailRow TrailIndexRow TrailLedgerRow TrailStartRow SecurityEventsRow,
         quarantine: EndedSessionRow EndedSessionSlotRow QuarantineRow, recovery: RecoveryRow,
         repair: RepairSettingsRow, session: SessionRow SlotRow LeaseRow, spent: SpentWriteRow,
         stripe: StripeRow StripeLiveRow, target: TargetRow,

@@ -6,6 +6,7 @@
 //! - [`s3`]: an S3 client that never retries and distinguishes failures from unknown outcomes
 //! - [`clients`]: aws-cli and boto3
 //! - [`minio`]: a MinIO server
+//! - [`trail`]: assertions on the audit trail
 //! - [`webhook`]: a receiver of notifications
 //! - [`disks`]: small real filesystems for out-of-space tests
 //! - [`object_mix`]: objects of every kind, for disaster recovery tests
@@ -27,6 +28,7 @@ pub mod seed;
 pub mod server;
 mod skip;
 mod testbed;
+pub mod trail;
 pub mod webhook;
 
 pub use cluster::Cluster;

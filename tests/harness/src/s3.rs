@@ -8,7 +8,7 @@ use cairn_core::clock::SystemClock;
 use cairn_http_client::{HttpClient, Reach, Trust};
 use cairn_node::config::credentials::Credentials;
 use cairn_s3_client::encode_path;
-use cairn_s3_client::signature::{Request, Signer};
+use cairn_s3_client::signature::{REGION, Request, Signer};
 use hyper::StatusCode;
 
 use crate::object_mix::{MixClient, MixRequest};
@@ -52,6 +52,7 @@ impl Response {
 pub struct S3 {
     endpoint: String,
     credentials: Credentials,
+    session_token: Option<String>,
     clock_offset_seconds: i64,
     http: HttpClient,
 }
@@ -62,6 +63,7 @@ impl S3 {
         Self {
             endpoint: endpoint.trim_end_matches('/').to_owned(),
             credentials,
+            session_token: None,
             clock_offset_seconds: 0,
             http: http_client(),
         }
@@ -74,6 +76,42 @@ impl S3 {
     /// Signs requests with a time that is this many seconds ahead of the real one.
     pub fn with_clock_offset(self, clock_offset_seconds: i64) -> Self {
         Self { clock_offset_seconds, ..self }
+    }
+
+    /// Makes the credentials temporary ones.
+    pub fn with_token(self, session_token: &str) -> Self {
+        Self { session_token: Some(session_token.to_owned()), ..self }
+    }
+
+    /// A client with a temporary key from GetSessionToken.
+    pub async fn session(&self) -> Self {
+        const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+        const QUERY: [(&str, &str); 2] = [("Action", "GetSessionToken"), ("Version", "2011-06-15")];
+        let (key, host) = (&self.credentials, self.endpoint.trim_start_matches("http://"));
+        let now = cairn_s3_client::signature::timestamp(SystemClock::start().wall());
+        let date = s3s_sigv4::AmzDate::parse(&now).expect("the timestamp has the SigV4 format");
+        let headers = [("host", host), ("x-amz-date", &now)];
+        let payload = s3s_sigv4::Payload::SingleChunk(EMPTY_SHA256);
+        let canonical = s3s_sigv4::create_canonical_request_with_raw_uri_path("GET", "/", &QUERY, headers, payload);
+        let to_sign = s3s_sigv4::create_string_to_sign(&canonical, &date, REGION, "sts");
+        let signature = s3s_sigv4::calculate_signature(&to_sign, &key.secret_key, &date, REGION, "sts");
+        let scope = format!("{}/{}/{REGION}/sts/aws4_request", key.access_key, date.fmt_date());
+        let request = hyper::Request::get(format!("{}/?Action=GetSessionToken&Version=2011-06-15", self.endpoint))
+            .header("host", host)
+            .header("x-amz-date", &now)
+            .header(
+                "authorization",
+                format!("AWS4-HMAC-SHA256 Credential={scope}, SignedHeaders=host;x-amz-date, Signature={signature}"),
+            );
+        let response =
+            Response::from(send(&self.http, request.body(Bytes::new()).expect("a well-formed request")).await).ok();
+        let response = String::from_utf8_lossy(&response);
+        let element = |name: &str| {
+            let (_, rest) = response.split_once(&format!("<{name}>")).expect("the response has the element");
+            rest.split('<').next().unwrap_or_default().to_owned()
+        };
+        let credentials = Credentials { access_key: element("AccessKeyId"), secret_key: element("SecretAccessKey") };
+        Self { credentials, ..self.clone() }.with_token(&element("SessionToken"))
     }
 
     /// Sends a JSON body to the admin API, and returns the response. Panics unless it succeeds.
@@ -120,7 +158,7 @@ impl S3 {
             .iter()
             .map(|(name, value)| (*name, (*value).to_owned()))
             .partition(|(name, _)| name.starts_with("x-amz-"));
-        let signer = Signer::new(&key.access_key, &key.secret_key);
+        let signer = Signer::new(&key.access_key, &key.secret_key).with_token(self.session_token.as_deref());
         let mut request = signer.build(&self.endpoint, to_sign, &extra, now);
         for (name, value) in unsigned {
             request = request.header(name, value);
@@ -164,6 +202,11 @@ impl MixClient for S3 {
 pub async fn unsigned(method: &str, url: &str, body: Bytes) -> Response {
     let request = hyper::Request::builder().method(method).uri(url).body(body);
     send(&http_client(), request.expect("a well-formed request")).await.into()
+}
+
+/// Sends a request as it is, and returns the response with its headers.
+pub async fn send_raw(request: hyper::Request<Bytes>) -> hyper::Response<Bytes> {
+    send(&http_client(), request).await.expect("a response arrives")
 }
 
 fn http_client() -> HttpClient {

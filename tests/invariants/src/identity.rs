@@ -33,6 +33,12 @@ pub(crate) fn identity_indexes_match(rows: &Loaded, violations: &mut Vec<String>
             .into_iter()
             .for_each(|id| *bytes.entry(id).or_default() += entity.encoded_len() as u64);
     }
+    for key in rows.access_keys.values() {
+        let account = rows.entities.get(&key.owner).and_then(|owner| owner.entity.charged_account());
+        if let (Some(account), Some(policy)) = (account, &key.policy) {
+            *bytes.entry(account).or_default() += policy.len() as u64;
+        }
+    }
     let recorded = rows.entities.iter().filter(|(_, row)| row.bytes > 0).map(|(id, row)| (*id, row.bytes));
     compare(&bytes, &recorded.collect(), violations);
     compare(&names, &rows.entity_names, violations);

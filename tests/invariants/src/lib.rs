@@ -14,6 +14,7 @@ mod migration;
 mod packs;
 mod sessions;
 mod stripes;
+mod trail;
 mod uploads;
 mod versions;
 
@@ -91,6 +92,7 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "version_ids_are_unique", invariant: 33, run: versions::version_ids_are_unique },
     Checker { name: "foreign_ids_are_indexed", invariant: 33, run: versions::foreign_ids_are_indexed },
     Checker { name: "rounds_keep_their_index", invariant: 38, run: history::rounds_keep_their_index },
+    Checker { name: "trail_ledgers_match", invariant: 39, run: trail::trail_ledgers_match },
 ];
 
 pub fn check(rows: &dyn RowSource) -> Result<Vec<Violation>, RowError> {

@@ -38,6 +38,7 @@ use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::rows::takeover::PruneRow;
 use cairn_state_machine::rows::target::TargetRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, NodeDriveRow};
+use cairn_state_machine::rows::trail::{TrailIndexRow, TrailLedgerRow, TrailRow, TrailShare, TrailStartRow};
 use cairn_state_machine::rows::upload::{
     BucketUploadsRow, PartRow, UploadId, UploadLedgerRow, UploadRetirementRow, UploadRow,
 };
@@ -55,6 +56,10 @@ pub struct Loaded {
     pub(crate) entities: BTreeMap<EntityId, EntityRow>,
     pub(crate) entity_names: BTreeMap<EntityName, EntityNameRow>,
     pub(crate) links: BTreeMap<Link, LinkRow>,
+    pub(crate) trail: BTreeMap<VersionId, TrailRow>,
+    pub(crate) trail_index: BTreeMap<(TrailShare, VersionId), TrailIndexRow>,
+    pub(crate) trail_ledgers: BTreeMap<TrailShare, TrailLedgerRow>,
+    pub(crate) trail_start: Option<TrailStartRow>,
     pub(crate) limits: BTreeMap<EntityId, LimitRow>,
     pub(crate) usage: BTreeMap<EntityId, Usage>,
     pub(crate) history_usage: BTreeMap<EntityId, HistoryUsageRow>,
@@ -125,6 +130,10 @@ impl Loaded {
             entities: table(rows)?,
             entity_names: table(rows)?,
             links: table(rows)?,
+            trail: table(rows)?,
+            trail_index: table(rows)?,
+            trail_ledgers: table(rows)?,
+            trail_start: TrailStartRow::get(rows, &())?,
             limits: table(rows)?,
             usage: table(rows)?,
             history_usage: table(rows)?,

@@ -18,6 +18,11 @@ fn temporary_credentials() {
 }
 
 #[test]
+fn restricted_keys() {
+    script("restricted_keys.py");
+}
+
+#[test]
 fn escalations_are_refused() {
     script("escalations.py");
 }

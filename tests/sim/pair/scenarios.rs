@@ -498,6 +498,23 @@ fn settings_change_no_root_key_after_the_pairing_has_ended() {
 }
 
 #[test]
+fn restricted_key_stays_restricted_at_the_standby() {
+    story(async |pair| {
+        let (a, b) = (pair.client(A), pair.client(B));
+        ok(&a, "PUT /first/b", &[], "other").await;
+        let only_a =
+            json!({"Statement": {"Effect": "Allow", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::first/a"}});
+        let changes = json!([{"attach": "AmazonS3FullAccess"}, {"add_key": {"policy": only_a.to_string()}}]);
+        let user =
+            admin(&a, "identities", json!({"kind": "user", "name": "narrow", "changes": changes})).await.unwrap();
+        wait_for_sync(&b).await;
+        let narrow = Client { credentials: serde_json::from_value(user["key"].clone()).unwrap(), ..b };
+        assert!(get(&narrow, "/first/a").await.is_ok());
+        assert_eq!(get(&narrow, "/first/b").await, Err(403));
+    });
+}
+
+#[test]
 fn thief_loses_its_site_key_and_its_pairing_token() {
     story(async |pair| {
         pair.run(A, "remove", json!({})).await.unwrap();

@@ -67,6 +67,9 @@ impl ModelClient<'_> {
             let call = self.setting(kind, &bucket);
             let response = self.call(&call).await;
             coverage::operation(&format!("Set{kind:?}"), describe(response.as_ref()));
+        } else if self.setup.is_empty() && self.generator.one_in(8) {
+            let response = self.call(&admin("POST", "secret", &json!({}))).await;
+            coverage::operation("RotateSecret", describe(response.as_ref()));
         } else if self.setup.is_empty() {
             self.move_host_name(&bucket).await;
         } else {
