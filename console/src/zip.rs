@@ -6,6 +6,9 @@
 //! ```
 //! The writer keeps about 14 bytes for each entry, and no path. The directory derives the paths again from the same sequence of
 //! keys, which comes from a [`KeyLog`] or from a second listing. It writes no end record unless it got exactly those keys.
+//!
+//! General ZIP crates, such as `async_zip`, keep the path and the header of every entry until the end. For a folder of a million objects,
+//! that would exceed the memory that a request may reserve.
 
 mod format;
 mod log;

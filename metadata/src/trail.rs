@@ -38,7 +38,8 @@ const QUOTED_BYTES_MAX: usize = 1280;
 
 #[derive(Debug, Clone, Copy)]
 pub struct TrailConfig {
-    /// How many days the audit trail keeps the records of this node's proposals.
+    /// How many days the audit trail keeps the records of this node's proposals. With 0, which no setting allows, it
+    /// gets none.
     pub keep_days: u32,
     /// Recognizes a policy that the admin API has generated, and returns a few words for it, such as `read-only photos`.
     pub name_policy: fn(&str) -> Option<String>,
@@ -90,6 +91,9 @@ pub fn add_notes(
     operations: &[Operation],
     authors: Option<Vec<Author>>,
 ) -> Option<Vec<Author>> {
+    if keep_days == 0 {
+        return authors;
+    }
     let text_bytes_max = NOTE_TEXT_BYTES_MAX.min(TEXTS_BYTES_MAX / operations.len().max(1));
     let original = authors.as_deref().unwrap_or_default();
     let author_at = |position: u16| original[..original.partition_point(|author| author.first <= position)].last();
@@ -181,7 +185,7 @@ struct Describer<'r> {
     name_policy: fn(&str) -> Option<String>,
     /// Whether a client has requested the operation, and not the server itself.
     is_requested: bool,
-    /// Whether to leave out the contents of policies.
+    /// Whether to leave out the contents of policies and other long settings.
     is_brief: bool,
 }
 

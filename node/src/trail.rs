@@ -51,6 +51,7 @@ pub fn to_change(position: VersionId, record: &TrailRow) -> LogChange {
                 Topic::Administration => "administration",
                 Topic::Buckets => "buckets",
                 Topic::UserKeys => "the keys of users",
+                Topic::WhileFull => "the times of a full disk",
             };
             let text =
                 format!("dropped the oldest {dropped} about {topic} in account {}, for lack of space", note.account);

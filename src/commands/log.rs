@@ -91,7 +91,7 @@ async fn last_changes(client: &Client, request: &LogRequest) -> anyhow::Result<L
 
 /// `None` if the server has no audit trail yet, and therefore refuses the request.
 async fn read_trail(client: &Client, request: LogRequest) -> anyhow::Result<Option<LogPage>> {
-    match client.call(endpoints::READ_LOG, &LogRequest { audit: true, ..request }).await {
+    match client.call(endpoints::READ_LOG, &LogRequest { audit: Some(true), ..request }).await {
         Err(ClientError::Api(error)) if error.code == ErrorCode::InvalidRequest => Ok(None),
         page => Ok(Some(page?)),
     }
@@ -151,8 +151,17 @@ async fn tail(
 ) -> anyhow::Result<()> {
     let client = connection.client()?;
     anyhow::ensure!(bucket.as_deref().is_none_or(is_bucket_filter), "--bucket is not a valid bucket name or id");
-    let mut request =
-        LogRequest { from, since_ms: since, key, user, hide_internal: !all, bucket, wait: 0, audit, before: None };
+    let mut request = LogRequest {
+        from,
+        since_ms: since,
+        key,
+        user,
+        hide_internal: !all,
+        bucket,
+        wait: 0,
+        audit: audit.then_some(true),
+        before: None,
+    };
     let mut has_printed = false;
     loop {
         let page = match request.from.or(since) {

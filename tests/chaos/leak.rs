@@ -1,5 +1,5 @@
 //! A thief uses a root key, and an administrator follows `docs/how-to/after-a-leak.md`. Each secret in the table of `SECURITY.md` is
-//! tried before and after its revocation. The exceptions are the pairing token (`thief_loses_its_site_key_and_its_pairing_token` in
+//! tried before and after its revocation. The exceptions are the site key and the pairing token (`thief_loses_its_site_key_and_its_pairing_token` in
 //! `tests/sim`) and the master key (`old_master_key_can_be_removed_after_a_rewrap` in `tests/s3`).
 
 use base64::Engine as _;

@@ -62,6 +62,9 @@ CASES = [
 
 def expect_message(event, text):
     message = MESSAGES.get(timeout=TIMEOUT_SECONDS)
+    # Changes of the backup are reported too, at any time between the other messages.
+    while message["event"] == "security" and "external backup" in message["text"] and "is removing" not in message["text"]:
+        message = MESSAGES.get(timeout=TIMEOUT_SECONDS)
     assert message["event"] == event and text in message["text"], message
     assert not re.search("confidential|secret-topic", message["text"]), message
 
@@ -122,6 +125,7 @@ def test_each_lapse_is_reported_until_its_remedy_is_followed(server, tab):
         expect_verdict(server, tab, None)
         # The short threshold must not affect the next case. A new alert does not take the next problem for a flapping one.
         server.shell(f"cairn alert threshold {case.protection} 14d && cairn alert rm json && cairn alert add {URL}")
+        expect_message("security", "is removing this alert (json)")
         expect_message("test", "This is a test")
 
 

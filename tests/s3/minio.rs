@@ -238,7 +238,7 @@ fn mc_cannot_exceed_the_permissions_of_its_key() {
     app.ok("admin accesskey create s --access-key mine --secret-key mine-secret");
     fixture.key("mine").fails("admin user ls s", DENIED);
     app.fails("admin accesskey create s --access-key admin --secret-key new-secret", "already exists");
-    app.ok("admin accesskey create s --access-key narrow --secret-key narrow-secret --policy own.json");
+    app.ok("admin accesskey create s --access-key narrow --secret-key narrow-secret --policy s3.json");
     for line in ["admin accesskey create s", "admin accesskey edit s narrow --policy s3.json"] {
         fixture.key("narrow").fails(line, DENIED);
     }

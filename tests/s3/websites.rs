@@ -60,7 +60,7 @@ async fn website_is_published_listed_and_withdrawn() {
         assert_eq!(visit(&server, HOST, path), (404, "404.html".into()));
     }
     assert_eq!(visit(&server, "localhost", "/site").0, 403, "publishing grants no listing");
-    let listed = json!([{"bucket": "site", "website": true, "public": true, "hosts": [HOST]}]);
+    let listed = json!([{"bucket": "site", "website": true, "public": true, "hosts": [HOST], "unserved_hosts": []}]);
     assert_eq!(json(&server, "website ls"), listed);
     assert!(
         run(&server, "bucket ls").0.contains("PUBLIC, website") && run(&server, "bucket show site").0.contains(HOST)
@@ -135,7 +135,18 @@ async fn refused_host_name_changes_nothing() {
     json(&server, "bucket rm other --yes");
     assert_eq!(
         json(&server, "website ls"),
-        json!([{"bucket": null, "website": false, "public": false, "hosts": [HOST]}])
+        json!([{"bucket": null, "website": false, "public": false, "hosts": [HOST], "unserved_hosts": []}])
     );
     assert_eq!(json(&server, "bucket show site")["public"], false);
+}
+
+#[test]
+fn host_name_that_the_settings_have_taken_is_marked() {
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).start();
+    json(&server, "bucket add site");
+    json(&server, &format!("website add-host site {HOST}"));
+    let server = server.kill().args(&["--domains", HOST]).start();
+    assert_eq!(json(&server, "website ls")[0]["unserved_hosts"], json!([HOST]));
+    assert!(server.cli(&["website", "ls"]).0.contains("not served"));
 }

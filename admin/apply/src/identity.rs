@@ -350,7 +350,7 @@ pub async fn export(
         // A file cannot state a restriction, so it would create the key with all permissions of its user.
         lines.push(match key.policy {
             None => format!(r#"# keys.{id} = {{ secret_env = "..." }}"#),
-            Some(_) => format!("# The key {id} is restricted. Create such keys with `cairn key add`."),
+            Some(_) => format!("# The key {id} is restricted. For such keys, see `cairn key add`."),
         });
     }
     Ok(Some(lines))

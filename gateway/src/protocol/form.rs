@@ -6,6 +6,10 @@
 //! ```
 //! This module does no I/O. The caller parses again from the start when more data has arrived, which is cheap because
 //! the fields are limited in size.
+//!
+//! `s3s-multipart` would not replace this. It limits the headers of each part, but not the sum of the fields that an unauthenticated
+//! client sends before the file. It also refuses boundaries that RFC 2046 forbids, overlooks a `Content-Disposition` after three other
+//! headers, and leaves the escapes in file names, so forms that work today would fail.
 
 use http::{HeaderMap, header};
 use memchr::memmem;

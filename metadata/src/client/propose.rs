@@ -140,6 +140,10 @@ impl Proposer {
     fn encode(&self, operations: &[Operation]) -> Result<Arc<EncodedOperations>, ProposeError> {
         let mut encoded = EncodedOperations::encode(operations)?;
         encoded.authors = self.trail.add_notes(operations, encoded.authors);
+        // The authors are not covered by the limit on the operations. The whole entry must still fit in one message.
+        if encoded.bytes() > crate::wire::PAYLOAD_BYTES_MAX - encoded::PROPOSAL_BYTES_MAX / 4 {
+            return Err(ProposeError::TooLarge { operations: operations.len(), bytes: encoded.bytes() });
+        }
         Ok(Arc::new(encoded))
     }
 

@@ -179,6 +179,7 @@ impl Describer<'_> {
         let name = config_name(config.kind());
         let value = match config {
             BucketConfig::Policy(document) => return format!("set {name} {}", self.policy(document)),
+            _ if self.is_brief => return format!("set {name} (too long to record)"),
             BucketConfig::Tags(pairs) => tags(pairs),
             BucketConfig::Acl(grants) => acl(grants),
             BucketConfig::Cors(rules) => list(

@@ -236,7 +236,9 @@ impl Entities<'_> {
                     sentences.push(format!("changed the versions of {name} that are not in effect"));
                 }
             }
-            Detail::Provider(provider) => sentences.push(format!("configured {name} {}", provider_settings(provider))),
+            Detail::Provider(provider) => {
+                sentences.push(format!("configured {name} {}", provider_settings(provider, self.describer.is_brief)))
+            }
         }
         sentences
     }
@@ -247,7 +249,8 @@ fn missing<'t, T: PartialEq>(these: &'t [T], others: &'t [T]) -> impl Iterator<I
     these.iter().filter(move |element| !others.contains(element))
 }
 
-fn provider_settings(provider: &Provider) -> String {
+fn provider_settings(provider: &Provider, is_brief: bool) -> String {
+    let grants = |rules| if is_brief { "(too long to record)".to_owned() } else { grants(rules) };
     match provider {
         Provider::Oidc(oidc) => format!(
             "with the issuer {}{}, the client ids {}, the claim {} and the grants {}",

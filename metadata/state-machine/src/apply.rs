@@ -190,7 +190,7 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
 #[expect(clippy::too_many_lines, reason = "one short match arm per operation")]
 fn execute(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &Operation) -> Result<Outcome, Stop> {
     if rows.require::<ClusterRow>(&())?.full.is_some() {
-        capacity::admit(operation)?;
+        capacity::admit(operation, context.machine_version)?;
     }
     match operation {
         Operation::Bootstrap { .. } => unreachable!("`dispatch` handles it"),

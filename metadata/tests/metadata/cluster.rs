@@ -280,6 +280,8 @@ impl Cluster {
         fixture.log.segment_bytes = 8 << 20;
         fixture.rows.sizes = self.sizes;
         let config = &mut fixture.config;
+        // As in `World`, each write of a register is one small row.
+        config.trail.keep_days = 0;
         config.blocking = BlockingMode::Inline;
         config.start_mode = machine.start_mode;
         config.peers = Arc::new(Endpoint { from: node, net: self.net.clone() });

@@ -67,6 +67,8 @@ impl World {
         }
         let directories = (0..DRIVES).map(|drive| dir(drive).join("runs")).collect();
         let mut config = MetadataConfig::new(NODE, VOTER, directories, 3);
+        // These tests use root keys as registers, and rely on each write being one small row.
+        config.trail.keep_days = 0;
         config.blocking = BlockingMode::Inline;
         // Small enough that a few dozen proposals cause a flush, and a few flushes cause a log purge.
         config.flush =

@@ -42,7 +42,7 @@ pub(super) async fn read(
         return Err(invalid(format_args!("{bucket:?} is not a bucket name or id")));
     }
     let tenant = Some(account).filter(|account| *account != EntityId::DEFAULT_ACCOUNT);
-    if request.audit || tenant.is_some() {
+    if request.audit == Some(true) || tenant.is_some() {
         return trail::read(&client, tenant, &request).await;
     }
     if request.before.is_some() {

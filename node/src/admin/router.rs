@@ -540,7 +540,7 @@ mod tests {
                 "GET",
                 "log?bucket=a-b.c&from=7&wait=20",
                 "",
-                r#"{"bucket":"a-b.c","from":7,"wait":20,"since_ms":null,"key":null,"user":null,"hide_internal":false,"audit":false,"before":null}"#,
+                r#"{"bucket":"a-b.c","from":7,"wait":20,"since_ms":null,"key":null,"user":null,"hide_internal":false,"audit":null,"before":null}"#,
             ),
             ("POST", "audit", "", r#"{"physical":false}"#),
             (

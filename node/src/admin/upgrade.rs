@@ -62,7 +62,7 @@ async fn update_grants(client: &Client, warnings: &mut Vec<String>) -> Result<()
     let mut skip = |entity: &Entity, reason: &dyn Display| {
         let (kind, name, account) = (entity.kind(), &entity.name, entity.account);
         let warning = format!("the grants of {kind} {name} in account {account} were not updated: {reason}");
-        tracing::warn!("{warning}");
+        tracing::warn!(%kind, name, %account, %reason, "the grants of an identity were not updated");
         match warnings.len().cmp(&WARNINGS_MAX) {
             Ordering::Less => warnings.push(warning),
             Ordering::Equal => warnings.push("the server's log names further such identities".to_owned()),

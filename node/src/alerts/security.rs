@@ -14,6 +14,9 @@ use crate::trail;
 /// A thief could otherwise make it undeliverable with long names.
 const LINE_BYTES_MAX: usize = 250;
 
+/// Enough for a generated access key.
+const NAME_BYTES_MAX: usize = 24;
+
 /// The last event that a receiver has been sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LastEvent {
@@ -58,12 +61,18 @@ pub fn removal(name: &str, requester: Option<Requester>, now: WallTime) -> Strin
 
 fn line(change: &LogChange) -> String {
     let bucket = change.bucket.as_ref().map(|bucket| format!(" in bucket {bucket}")).unwrap_or_default();
-    let credentials = change.credentials().map(|credentials| format!(" ({credentials})")).unwrap_or_default();
+    // Shorten each name separately, so that none can displace the address or the description.
+    let mut author = change.clone();
+    for name in [&mut author.user, &mut author.assumed_role, &mut author.access_key, &mut author.origin_key]
+        .into_iter()
+        .flatten()
+    {
+        shorten(name, NAME_BYTES_MAX);
+    }
+    let credentials = author.credentials().map(|credentials| format!(" ({credentials})")).unwrap_or_default();
     let (time, description) =
         (change.time.as_deref().unwrap_or_default(), change.description.as_deref().unwrap_or_default());
-    let mut author = format!("{}{credentials}", change.principal());
-    shorten(&mut author, LINE_BYTES_MAX / 2);
-    let mut line = format!("\n- {time} {author}{bucket}: {description}");
+    let mut line = format!("\n- {time} {}{credentials}{bucket}: {description}", author.principal());
     shorten(&mut line, LINE_BYTES_MAX);
     line
 }
@@ -121,9 +130,10 @@ mod tests {
         let mut events = queue(32, 0..32);
         for record in &mut events.latest {
             (record.access_key, record.note.text) = (Some("k".repeat(128)), "é".repeat(200));
+            record.source = Some([10, 0, 0, 7].into());
         }
         let (text, _) = pending(&events, 0, None).unwrap();
-        assert!(text.len() + LINE_BYTES_MAX < 1800 && text.contains('é'), "{text}");
+        assert!(text.len() + LINE_BYTES_MAX < 1800 && text.contains("from 10.0.0.7): é"), "{text}");
     }
 
     #[test]

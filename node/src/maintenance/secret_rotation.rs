@@ -97,18 +97,27 @@ fn not_revoked(view: &View, has_salt: bool, is_cluster: bool) -> Result<Vec<Stri
         );
     }
     remaining.push(
-        "Access keys still work. A thief who has connected as a node, has moved the backup, or has a backup and its key, knows \
-         their secrets. In that case, replace the keys of every account (`cairn key ls`), and then rotate again."
+        "Access keys still work. A thief knows their secrets after connecting as a node, pairing a standby, enabling or moving the \
+         backup, or reading a backup with its key. In that case, replace the keys of every account (`cairn key ls`), and then rotate \
+         again."
             .to_owned(),
     );
     if let Some(destination) = BackupRow::get(view, &BackupTarget::External)?.and_then(|row| row.destination) {
         remaining.push(format!(
-            "The backup at {} receives every new secret. If its key has leaked, or you did not choose that location, run \
-             `cairn backup enable` with a new location and a new key before you replace access keys.",
+            "The backup at {} receives every new secret. If its key has leaked, or you did not choose that location, give it a \
+             new location and a new key before you replace access keys: see `cairn backup enable`.",
             quote(&destination.url)
         ));
     }
-    if Site::read(view)?.is_some_and(|site| site.pairing != Pairing::Removed) {
+    let site = Site::read(view)?;
+    if site.is_some() {
+        remaining.push(
+            "The site key is a root key, and was shown to the caller who began the first pairing. If that may have been a thief, \
+             run `cairn standby set --new-site-key` on the server, and then rotate again."
+                .to_owned(),
+        );
+    }
+    if site.is_some_and(|site| site.pairing != Pairing::Removed) {
         remaining.push(format!(
             "The other site, at {}, has all access keys, and needs its own rotation. A thief who has read the metadata can pose \
              as that site until you run `cairn standby rm --force`.",

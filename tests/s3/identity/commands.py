@@ -239,8 +239,9 @@ def test_other_account_cannot_reach_the_cluster_or_the_default_account():
     assert [user["name"] for user in cairn("user list --account tenant")] == [powerful.name]
     for caller in tenant, powerful:
         for method, path, action in [*endpoints(), ("GET", "/.cairn/v1/nothing", ""), ("HEAD", "/.cairn/v1/status", "")]:
-            # Every account may ask for its own usage. usage.py checks that it sees no more.
-            assert action == "identity" or "/usage/" in path or admin(caller, method, path)[0] == 403, (method, path)
+            # Every account may ask for its own usage and trail. usage.py and trail_readers.py check that it sees no more.
+            is_filtered = "/usage/" in path or path.endswith("/log")
+            assert action == "identity" or is_filtered or admin(caller, method, path)[0] == 403, (method, path)
         for line in [
             "user list", "key list", "key add --root", "user add x", f"key add {victim.name}", f"user show {victim.name}",
             f"policy check {victim.name} GetObject {bucket}/a",

@@ -24,8 +24,8 @@ pub struct LogRequest {
     #[serde(default)]
     pub wait: u64,
     /// Read the audit trail instead of the log. It has the changes of identities, settings and hardware, and is kept much longer.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub audit: bool,
+    /// A server of release 0.3.0 refuses this parameter, even if it is false.
+    pub audit: Option<bool>,
     /// For the audit trail: end before this index. Without `from` and `since_ms`, this selects the last page before it.
     pub before: Option<u64>,
 }

@@ -62,10 +62,10 @@ async fn read_trail(
     (mut end, mut changes): (u64, Vec<LogChange>),
 ) -> Result<Listing> {
     for _ in 0..READS_MAX {
-        let request = LogRequest { audit: true, before: Some(end), ..filters.clone() };
+        let request = LogRequest { audit: Some(true), before: Some(end), ..filters.clone() };
         let page = match cx.admin(endpoints::READ_LOG, &request).await {
             // There is no audit trail until the upgrade is finalized.
-            Err(error) if !filters.audit && error.status.is_client_error() => {
+            Err(error) if !is_audit(cx) && error.status.is_client_error() => {
                 return Ok(Listing { changes, from: end, next: None });
             }
             page => page?,
@@ -90,13 +90,12 @@ async fn read(cx: &Context<'_>, bucket: Option<&str>, before: Option<Position>) 
         key,
         user,
         hide_internal: !cx.flag("internal"),
-        audit: is_audit(cx),
         ..LogRequest::default()
     };
-    if filters.audit && filters.key.is_some() {
+    if is_audit(cx) && filters.key.is_some() {
         return Err(Error::invalid("The audit trail has no changes of objects, so leave the key prefix empty."));
     }
-    if filters.audit {
+    if is_audit(cx) {
         let end = before.map_or(u64::MAX, |(index, _)| index.saturating_add(1));
         return read_trail(cx, &filters, before, (end, Vec::new())).await;
     }

@@ -5,9 +5,11 @@
 use cairn_core::NodeId;
 
 use crate::apply::transaction::{Stop, Transaction, unknown};
+use crate::batch::RELEASE_0_4_VERSION;
 use crate::operation::{BackupChange, IdentityChange, Operation, TargetChange};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::cluster::ClusterRow;
+use crate::rows::config::BucketConfig;
 use crate::rows::topology::NodeRow;
 
 /// Records a node's own report.
@@ -35,9 +37,15 @@ pub(crate) fn set_full(rows: &mut Transaction<'_>, node: NodeId, full: bool) -> 
 /// Stripes are allowed, because repair needs them, and a stripe that receives no extent is dropped when it is finalized.
 /// Retention, legal holds, and changes of existing users and their keys are allowed because they protect data and have a bounded
 /// size. If a lock change adds rows, as it does in a bucket with history, its own code checks the capacity.
-pub(crate) fn admit(operation: &Operation) -> Result<(), Stop> {
+pub(crate) fn admit(operation: &Operation, machine_version: u8) -> Result<(), Stop> {
     let adds = match operation {
-        Operation::Identity(changes) => changes.iter().any(|change| matches!(change, IdentityChange::Create(..))),
+        Operation::Identity(changes) => changes.iter().any(|change| {
+            matches!(change, IdentityChange::Create(..) | IdentityChange::AddKey { policy: Some(_), .. })
+        }),
+        // These small settings make a bucket private, which the response to a leak may need.
+        Operation::PutBucketConfig { config: BucketConfig::Ownership(_) | BucketConfig::PublicAccess(_), .. } => {
+            machine_version < RELEASE_0_4_VERSION
+        }
         Operation::CreateBucket { .. }
         | Operation::PutBucketConfig { .. }
         | Operation::PutReplicaMarker(..)

@@ -10,9 +10,10 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::batch::{Author, RELEASE_0_4_VERSION};
 use crate::row::{Row as _, Table};
+use crate::rows::cluster::ClusterRow;
 use crate::rows::trail::{
     FIRST_POSITION, NOTE_TEXT_BYTES_MAX, Note, SECURITY_EVENT_TEXT_BYTES_MAX, SECURITY_EVENTS_MAX, SecurityEventsRow,
-    TrailIndexRow, TrailLedgerRow, TrailRow, TrailShare, TrailStartRow, shorten,
+    Topic, TrailIndexRow, TrailLedgerRow, TrailRow, TrailShare, TrailStartRow, shorten,
 };
 use crate::source::RowError;
 
@@ -48,20 +49,25 @@ pub(crate) fn record(rows: &mut Transaction<'_>, context: &mut Context<'_>) -> R
 }
 
 fn add(rows: &mut Transaction<'_>, context: &Context<'_>, author: &Author, note: &Note) -> Result<(), Stop> {
+    let mut note = note.clone();
+    if rows.require::<ClusterRow>(&())?.full.is_some() {
+        note.topic = Topic::WhileFull;
+    }
+    let (share, is_security_event) = (note.share(), note.is_security_event);
     let record = TrailRow {
         time: context.time.into(),
-        note: note.clone(),
+        note,
         access_key: author.key.clone(),
         principal: author.principal.clone(),
         source: author.source,
         dropped: None,
     };
-    if note.is_security_event {
+    if is_security_event {
         add_security_event(rows, record.clone())?;
     }
     remove_expired(rows, context)?;
     insert(rows, context.version(), record)?;
-    enforce_share(rows, context, author, note.share())
+    enforce_share(rows, context, author, share)
 }
 
 fn insert(rows: &mut Transaction<'_>, position: VersionId, record: TrailRow) -> Result<(), Stop> {

@@ -53,10 +53,14 @@ pub enum Topic {
     /// The access keys of users, but not root keys.
     #[n(2)]
     UserKeys = 2,
+    /// Replaces the topic of every record that is written while a node is full. Such a node has only its reserve left, and many
+    /// changes are still admitted. This share is small, so a flood of them cannot use up the reserve, and drops no earlier record.
+    #[n(3)]
+    WhileFull = 3,
 }
 
 impl Topic {
-    pub const ALL: [Self; 3] = [Self::Administration, Self::Buckets, Self::UserKeys];
+    pub const ALL: [Self; 4] = [Self::Administration, Self::Buckets, Self::UserKeys, Self::WhileFull];
 }
 
 impl KeyPart for Topic {
@@ -80,7 +84,9 @@ struct_key!(TrailShare: account, topic);
 
 impl TrailShare {
     pub fn bytes_max(self) -> u64 {
-        if self.account == EntityId::DEFAULT_ACCOUNT { DEFAULT_ACCOUNT_SHARE_BYTES } else { ACCOUNT_SHARE_BYTES }
+        let bytes =
+            if self.account == EntityId::DEFAULT_ACCOUNT { DEFAULT_ACCOUNT_SHARE_BYTES } else { ACCOUNT_SHARE_BYTES };
+        if self.topic == Topic::WhileFull { bytes / 64 } else { bytes }
     }
 }
 

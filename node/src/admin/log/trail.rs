@@ -23,7 +23,7 @@ pub(super) async fn read(client: &Client, account: Option<EntityId>, request: &L
     if client.machine_version() < RELEASE_0_4_VERSION {
         return Err(invalid(
             "the audit trail begins with `cairn upgrade finalize`. Until then, only an administrator of the cluster can see \
-             recent changes, with `cairn log tail --since TIME`",
+             recent changes, with `cairn log tail --since 7d`",
         ));
     }
     if let Some(from) = request.from.filter(|_| request.wait > 0) {

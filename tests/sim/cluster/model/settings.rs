@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_repair::scan::drive_states;
+use cairn_state_machine::Operation;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -68,13 +69,20 @@ impl ModelClient<'_> {
             let response = self.call(&call).await;
             coverage::operation(&format!("Set{kind:?}"), describe(response.as_ref()));
         } else if self.setup.is_empty() && self.generator.one_in(8) {
-            let response = self.call(&admin("POST", "secret", &json!({}))).await;
-            coverage::operation("RotateSecret", describe(response.as_ref()));
+            self.replace_salt().await;
         } else if self.setup.is_empty() {
             self.move_host_name(&bucket).await;
         } else {
             self.continue_setup().await;
         }
+    }
+
+    /// The requests in flight must then be authorized again. This is only the last step of a rotation, because a simulated machine
+    /// has no file in which a new peer secret would survive a restart.
+    async fn replace_salt(&mut self) {
+        let node = random_node(self.world, &mut self.generator.rng).await;
+        let replaced = node.log.propose(vec![Operation::ReplaceCredentialSalt([7; 32].into())]).await;
+        coverage::operation("ReplaceCredentialSalt", if replaced.is_ok() { "done" } else { "failed" });
     }
 
     /// Assigns a host name to a bucket, or removes it. All buckets compete for the one name.

@@ -2,6 +2,7 @@
 
 use cairn_state_machine::batch::{Author, RELEASE_0_3_VERSION};
 use cairn_state_machine::operation::Guard;
+use cairn_state_machine::rows::config::{BucketConfig, Ownership};
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::trail::{
     ACCOUNT_SHARE_BYTES, NOTE_TEXT_BYTES_MAX, Note, SECURITY_EVENTS_MAX, SecurityEventsRow, Topic, TrailLedgerRow,
@@ -125,6 +126,23 @@ fn full_share_drops_only_its_own_records_and_counts_them() {
     harness.index.0 += INDEXES_PER_DAY;
     record_all(&mut harness, [large]);
     assert_eq!(alerts(&harness), 2);
+}
+
+#[test]
+fn trail_hardly_grows_while_a_node_is_full() {
+    let (mut harness, id) = Harness::bootstrapped();
+    record_all(&mut harness, [note(ROOT, "earlier")]);
+    assert_eq!(harness.one(GATEWAY, Operation::ReportFull(NODE, true)), Outcome::Done);
+    record_all(&mut harness, vec![note(ROOT, &"x".repeat(NOTE_TEXT_BYTES_MAX)); 100]);
+    let make_private = Operation::PutBucketConfig { id, config: BucketConfig::Ownership(Ownership::OwnerEnforced) };
+    let mut earlier = Harness { machine_version: RELEASE_0_3_VERSION, ..harness.clone() };
+    assert_eq!(earlier.one(GATEWAY, make_private.clone()), Outcome::Rejected(Rejection::InsufficientCapacity));
+    let proposal = proposal(&mut harness, vec![(make_private, note(ROOT, "latest"))]);
+    assert_eq!(harness.entry(vec![proposal]), [[Outcome::Done]]);
+
+    let kept = records(&harness, ROOT);
+    assert!(kept.iter().map(TrailRow::bytes).sum::<u64>() < 600 << 10);
+    assert!(kept[0].note.text == "earlier" && kept[1].dropped.is_some() && kept.last().unwrap().note.text == "latest");
 }
 
 #[test]
