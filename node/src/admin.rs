@@ -104,7 +104,7 @@ impl AdminDeps {
 
 #[derive(Debug)]
 pub struct Admin {
-    router: axum::Router,
+    router: router::Router,
     minio: MinioApi,
     status: Arc<StatusService>,
     pub monitor: Arc<Monitor>,
@@ -163,12 +163,12 @@ impl AdminApi for Admin {
             request.extensions().get().filter(|_| router::may_change(request.method(), request.uri().path()))
             && let Err(error) = standby::check_role(&self.status.client.read_stale(), caller)
         {
-            return router::buffered(router::error_response(&error.0)).await;
+            return router::error_response(&error.0);
         }
         if request.uri().path().starts_with(MINIO_ADMIN_PREFIX) {
             return self.minio.call(request).await;
         }
-        router::call(self.router.clone(), request).await
+        self.router.call(request).await
     }
 
     fn admits_site(&self, head: &http::request::Parts) -> Option<bool> {

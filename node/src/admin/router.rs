@@ -3,11 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::Router;
-use axum::body::Body;
-use axum::extract::Request;
-use axum::response::Response;
-use axum::routing::{MethodFilter, on};
 use bytes::Bytes;
 use cairn_admin_api::endpoints::{self as api, Endpoint, Input, PREFIX, Route};
 use cairn_admin_api::{ApiError, Empty, ErrorCode, openapi};
@@ -17,12 +12,10 @@ use cairn_identity::Caller;
 use cairn_repair::recovery::salvage::Salvager;
 use futures::future::BoxFuture;
 use http::request::Parts;
-use http::{HeaderValue, Method, StatusCode, Uri, header};
-use http_body_util::BodyExt as _;
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use tower::Service as _;
 
 use super::trace::{self, Tracer};
 use super::{
@@ -67,7 +60,7 @@ pub(super) fn build(
         (client.clone(), status.clock.clone()),
     );
 
-    let mut routes = Routes::default();
+    let mut routes = Router::default();
     routes.add(api::GET_STATUS, status, |status, Empty {}| async move { for_operator(&status).await });
     routes.add(
         api::CHECK_NODES,
@@ -217,9 +210,8 @@ pub(super) fn build(
     routes.add_with_caller(api::REVOKE_PROVIDER_SESSIONS, &deps.directory, sso::revoke);
     routes.add_with_caller(api::CREATE_LOGIN_LINK, &(deps.directory.clone(), deps.console.clone()), console::link);
     routes.add(api::GET_OPENAPI, &(), |(), Empty {}| async { Ok(openapi::document()) });
-    // The router rejects duplicates, so equal counts mean that no endpoint was left out.
-    assert_eq!(routes.count, api::ALL.len(), "every endpoint needs a handler");
-    routes.finish()
+    assert_eq!(routes.handlers.len(), api::ALL.len(), "every endpoint needs a handler");
+    routes
 }
 
 /// The action that is required for a request that matches no endpoint, so that only operators can probe for paths.
@@ -228,53 +220,82 @@ const UNKNOWN_ROUTE_ACTION: &str = "cairn:GetOpenApi";
 /// What a request requires of its caller.
 pub(super) fn permission(method: &Method, path: &str) -> AdminPermission {
     match find_route(method, path) {
-        Some(route) if route.is_authorized_by_handler() => AdminPermission::Identity,
-        route => AdminPermission::Cluster(route.map_or(UNKNOWN_ROUTE_ACTION, |route| route.action)),
+        Ok(route) if route.is_authorized_by_handler() => AdminPermission::Identity,
+        Ok(route) => AdminPermission::Cluster(route.action),
+        Err(_) => AdminPermission::Cluster(UNKNOWN_ROUTE_ACTION),
     }
 }
 
 pub(super) fn may_change(method: &Method, path: &str) -> bool {
     let is_harmless =
         |route: &Route| [api::CREATE_LOGIN_LINK.route.name, api::CHECK_ACCESS.route.name].contains(&route.name);
-    method != Method::GET && !find_route(method, path).is_some_and(is_harmless)
+    method != Method::GET && !find_route(method, path).is_ok_and(is_harmless)
 }
 
-/// Finds the endpoint that the router will select. The path is matched first, preferring a fixed path to one with a parameter;
-/// the method is matched only among the endpoints with that path.
-fn find_route(method: &Method, path: &str) -> Option<&'static Route> {
-    let (method, path) = (if method == Method::HEAD { &Method::GET } else { method }, path.strip_prefix(PREFIX)?);
-    let specificity = |route: &Route| match route.input() {
-        Input::Path { prefix, .. } => (path.starts_with(prefix) && path != prefix).then_some(prefix.len()),
-        Input::Query | Input::Body => (route.path == path).then_some(usize::MAX),
-    };
-    let best = api::ALL.iter().filter_map(|route| specificity(route)).max()?;
-    api::ALL.iter().copied().find(|route| route.method == method && specificity(route) == Some(best))
+/// Why a request has no endpoint.
+#[derive(Debug, PartialEq, Eq)]
+enum NoRoute {
+    UnknownPath,
+    /// The path has endpoints only for these methods.
+    WrongMethod(Vec<&'static str>),
 }
 
-pub(super) async fn call(mut router: Router, request: http::Request<Bytes>) -> http::Response<Bytes> {
-    let Ok(response) = router.call(request.map(Body::from)).await;
-    buffered(response).await
+/// Finds the endpoint of a request, for both its authorization and its dispatch. The path is matched first, preferring a fixed path
+/// to one with a parameter. The method is matched only among the endpoints with that path.
+fn find_route(method: &Method, path: &str) -> Result<&'static Route, NoRoute> {
+    let method = if method == Method::HEAD { &Method::GET } else { method };
+    let path = path.strip_prefix(PREFIX).ok_or(NoRoute::UnknownPath)?;
+    let (mut fixed, mut with_parameter) = (Vec::new(), Vec::new());
+    for &route in api::ALL {
+        match route.input() {
+            // The parameter may contain slashes, but may not be empty.
+            Input::Path { prefix, .. } if path.starts_with(prefix) && path != prefix => with_parameter.push(route),
+            Input::Query | Input::Body if route.path == path => fixed.push(route),
+            _ => {}
+        }
+    }
+    let candidates = if fixed.is_empty() { with_parameter } else { fixed };
+    match candidates.iter().find(|route| route.method == method) {
+        Some(route) => Ok(route),
+        None if candidates.is_empty() => Err(NoRoute::UnknownPath),
+        None => Err(NoRoute::WrongMethod(candidates.iter().map(|route| route.method.as_str()).collect())),
+    }
 }
 
-pub(super) async fn buffered(response: Response) -> http::Response<Bytes> {
-    let (head, body) = response.into_parts();
-    http::Response::from_parts(head, in_memory(body).await)
-}
-
-async fn in_memory(body: Body) -> Bytes {
-    body.collect().await.expect("a body that is already in memory cannot fail").to_bytes()
-}
-
-/// A handler without its types, so that axum's generic code is compiled only once.
+/// A handler without its types. It returns the body of the response.
 type ErasedHandler = Arc<dyn Fn(Parts, Bytes) -> BoxFuture<'static, Result<Vec<u8>>> + Send + Sync>;
 
 #[derive(Default)]
-struct Routes {
-    router: Router,
-    count: usize,
+pub(super) struct Router {
+    /// By the name of the endpoint.
+    handlers: BTreeMap<&'static str, ErasedHandler>,
 }
 
-impl Routes {
+cairn_core::opaque_debug!(Router);
+
+impl Router {
+    pub(super) async fn call(&self, request: Request<Bytes>) -> Response<Bytes> {
+        let (head, body) = request.into_parts();
+        let reject = |code, problem| {
+            error_response(&ApiError::new(code, format_args!("{} {}: {problem}", head.method, head.uri.path())))
+        };
+        let route = match find_route(&head.method, head.uri.path()) {
+            Ok(route) => route,
+            Err(NoRoute::UnknownPath) => return reject(ErrorCode::UnknownRoute, "no such endpoint"),
+            Err(NoRoute::WrongMethod(allowed)) => {
+                let mut response = reject(ErrorCode::MethodNotAllowed, "method not allowed");
+                let allowed = allowed.join(",").try_into().expect("the names of methods are ASCII");
+                response.headers_mut().insert(header::ALLOW, allowed);
+                return response;
+            }
+        };
+        match self.handlers[route.name](head, body).await {
+            Ok(_) if route.status == StatusCode::NO_CONTENT => response(route.status, Vec::new()),
+            Ok(body) => response(route.status, body),
+            Err(AdminError(error)) => error_response(&error),
+        }
+    }
+
     fn add<S, Q, R, F>(&mut self, endpoint: Endpoint<Q, R>, state: &S, handler: fn(S, Q) -> F)
     where
         S: Clone + Send + Sync + 'static,
@@ -326,31 +347,8 @@ impl Routes {
     }
 
     fn add_erased(&mut self, route: &'static Route, handler: ErasedHandler) {
-        let serve = move |request: Request| async move {
-            let (head, body) = request.into_parts();
-            match handler(head, in_memory(body).await).await {
-                Ok(_) if route.status == StatusCode::NO_CONTENT => response(route.status, Vec::new()),
-                Ok(body) => response(route.status, body),
-                Err(AdminError(error)) => error_response(&error),
-            }
-        };
-        let method = MethodFilter::try_from(route.method.clone()).expect("endpoints use standard methods");
-        // A wildcard, because a name may contain a slash.
-        let path = format!("{PREFIX}{}", route.path.replace('{', "{*"));
-        self.router = std::mem::take(&mut self.router).route(&path, on(method, serve));
-        self.count += 1;
-    }
-
-    fn finish(self) -> Router {
-        let reject = |code, problem: &'static str| {
-            move |method: Method, uri: Uri| async move {
-                error_response(&ApiError::new(code, format_args!("{method} {}: {problem}", uri.path())))
-            }
-        };
-        self.router
-            .method_not_allowed_fallback(reject(ErrorCode::MethodNotAllowed, "method not allowed"))
-            .fallback(reject(ErrorCode::UnknownRoute, "no such endpoint"))
-            .with_state(())
+        let previous = self.handlers.insert(route.name, handler);
+        assert!(previous.is_none(), "{} has two handlers", route.name);
     }
 }
 
@@ -392,12 +390,12 @@ fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
     serde_json::to_vec_pretty(value).map_err(|error| AdminError(ApiError::new(ErrorCode::Internal, error)))
 }
 
-pub(super) fn error_response(error: &ApiError) -> Response {
+pub(super) fn error_response(error: &ApiError) -> Response<Bytes> {
     response(error.code.status(), encode(error).expect("an error consists of strings"))
 }
 
-fn response(status: StatusCode, body: Vec<u8>) -> Response {
-    let mut response = Response::new(Body::from(body));
+fn response(status: StatusCode, body: Vec<u8>) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::from(body));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
@@ -416,7 +414,7 @@ mod tests {
         async fn echo<Q: Serialize, R>((): (), request: Q) -> Result<R> {
             Err(not_found(serde_json::json!(request)))
         }
-        let mut routes = Routes::default();
+        let mut routes = Router::default();
         let log = api::READ_LOG.route;
         let echo_log = move |head: Parts, body: Bytes| -> BoxFuture<'static, Result<Vec<u8>>> {
             Box::pin(async move { echo((), decode::<LogRequest>(log, &head.uri, &body)?).await })
@@ -427,7 +425,7 @@ mod tests {
         routes.add(api::START_AUDIT, &(), echo);
         routes.add(api::DELETE_ACCOUNT, &(), echo::<AccountRequest, _>);
         let request = http::Request::builder().method(method).uri(format!("{PREFIX}{target}")).body(body.into());
-        let response = call(routes.finish(), request.unwrap()).await;
+        let response = routes.call(request.unwrap()).await;
         assert_eq!(response.headers()[header::CONTENT_TYPE], "application/json");
         let ApiError { code, message } = serde_json::from_slice(response.body()).unwrap();
         (response.status().as_u16(), code, message)
@@ -441,7 +439,7 @@ mod tests {
 
     #[tokio::test]
     async fn permission_is_that_of_the_endpoint_that_serves_the_request() {
-        let (mut routes, served) = (Routes::default(), Arc::new(std::sync::Mutex::new(None)));
+        let (mut routes, served) = (Router::default(), Arc::new(std::sync::Mutex::new(None)));
         for &route in api::ALL {
             let served = served.clone();
             let handler = move |_: Parts, _: Bytes| -> BoxFuture<'static, Result<Vec<u8>>> {
@@ -450,21 +448,28 @@ mod tests {
             };
             routes.add_erased(route, Arc::new(handler));
         }
-        let router = routes.finish();
         for path in api::ALL.iter().filter_map(|route| route.path.split('{').next()) {
             let suffixes = ["", "/", "x", "/x", "/x/y", "//", "/../status", "%2Fx"].map(|end| format!("{path}{end}"));
             for path in suffixes.into_iter().chain([path.to_uppercase(), format!("/{path}")]) {
                 for method in [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::DELETE, Method::OPTIONS] {
                     let path = format!("{PREFIX}{path}");
                     let request = http::Request::builder().method(&method).uri(&path).body(Bytes::new());
-                    call(router.clone(), request.unwrap()).await;
+                    routes.call(request.unwrap()).await;
                     let name = served.lock().unwrap().take();
-                    assert_eq!(find_route(&method, &path).map(|route| route.name), name, "{method} {path}");
+                    assert_eq!(find_route(&method, &path).ok().map(|route| route.name), name, "{method} {path}");
                     if name.is_none() {
                         assert_eq!(permission(&method, &path), AdminPermission::Cluster(UNKNOWN_ROUTE_ACTION));
                     }
                 }
             }
+        }
+    }
+
+    #[test]
+    fn no_two_endpoints_match_the_same_request() {
+        for route in api::ALL {
+            let path = format!("{PREFIX}{}", route.path.replace(['{', '}'], ""));
+            assert_eq!(find_route(&route.method, &path).map(|found| found.name), Ok(route.name));
         }
     }
 
