@@ -9,7 +9,7 @@
 //! Startup registers new drives and, if instructed, declares missing drives lost. A drive leaves the operation log only
 //! after that change is committed.
 //!
-//! `decision` determines whether and how the drives may start, from the facts in `evidence`. `standalone` and `member` carry out
+//! `decision` determines whether and how the drives may start. `standalone` and `member` carry out
 //! the decision and start the metadata. `services` then starts the components that need the metadata. `storage_only` starts a
 //! node without metadata.
 

@@ -1,12 +1,9 @@
-//! What a start knows about its drives, and how it reads that.
-//!
-//! Some facts exist only once the log is open or a peer has answered, and some cost a scan of all stripes. Such a fact is an `Option`,
-//! which stays `None` until [`decide`](super::decision::decide) asks for it.
+//! What the start of a standalone server knows about its drives, and how it reads that.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use cairn_core::{DriveId, EpochId, NodeId, WallTime};
+use cairn_core::{DriveId, EpochId, NodeId};
 use cairn_metadata::Client;
 use cairn_oplog::{DriveFailure, RecoveryDirectives};
 use cairn_repair::scan::{drive_states, stripes_needing};
@@ -14,15 +11,13 @@ use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow};
-use cairn_storage_node::MemberRecord;
 
 use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::parity;
-use crate::drives::markers::log::LogMarker;
 use crate::drives::remembered;
 use crate::drives::topology::label;
 use crate::environment::Environment;
-use crate::metadata_store::{MetadataStore, StoreError};
+use crate::metadata_store::MetadataStore;
 
 /// How a standalone server treats its drives at startup.
 #[derive(Debug, Clone)]
@@ -71,14 +66,9 @@ pub struct PreviousRun {
     pub given_up: BTreeSet<DriveId>,
 }
 
+/// What a standalone server knows across its attempts to open the log.
 #[derive(Debug, Default)]
 pub(super) struct Evidence {
-    pub kind: Kind,
-    /// The newest member record on the drives.
-    pub record: MemberRecord,
-    pub round: Round,
-
-    // Only for a standalone server.
     pub policy: StartPolicy,
     pub auto_heal: bool,
     /// Whether the server has run before and has a state directory, and so a place for a witness.
@@ -90,63 +80,8 @@ pub(super) struct Evidence {
     pub vote_error: Option<String>,
     /// The missing drives that no stripe needs, as found before the log was reopened. Saves a second scan of the stripes.
     pub unneeded: BTreeSet<DriveId>,
-
-    // Only for a cluster node.
-    /// A description of the metadata that the node would set aside to join a newer generation, if it has any.
-    pub own_metadata: Option<Option<String>>,
-    /// The new member id that the cluster has assigned, if it has removed the node's old member.
-    pub new_id: Option<Option<u64>>,
-    /// Whether this start has already locked the drives a second time, because one had returned.
-    pub has_reopened: bool,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Kind {
-    #[default]
-    Standalone,
-    Member,
-    StorageOnly,
-}
-
-/// The facts about one attempt to open the log. They are reset whenever a start closes the log to open it again.
-#[derive(Debug, Default)]
-pub(super) struct Round {
-    pub marker: Option<Option<Marker>>,
-    pub log: Option<Result<OpenLog, StoreError>>,
-    /// A directory that was unusable when the drives were locked, if one can be opened now.
-    pub returned_drive: Option<Option<PathBuf>>,
-    /// The drives in use that are missing or unreadable, according to what is left of a damaged log.
-    pub absent: Option<BTreeSet<DriveId>>,
-    /// Whether `log` is the copy that `--accept-loss` has just made.
-    pub is_copy: bool,
-    pub last_change: Option<WallTime>,
-    /// Set if the listed drives were moved or copied, and a missing drive is still intact at its old path: that path.
-    pub left_behind: Option<Option<String>>,
-    /// The number of stripes that cannot be read without each set of drives.
+    /// The number of stripes that cannot be read without each set of drives, according to the log that is open.
     pub stripes: BTreeMap<BTreeSet<DriveId>, u64>,
-    /// `None` until the log is in use, because a new server must register its drives before they can be read.
-    pub registry: Option<Registry>,
-}
-
-/// A marker file that prevents a start from opening its log as usual.
-#[derive(Debug)]
-pub(super) enum Marker {
-    /// A standalone server has continued on other drives. The path is that of the file.
-    Abandoned(PathBuf),
-    Rejoin,
-    Diverged {
-        index: u64,
-    },
-}
-
-impl Marker {
-    /// Reads a member's marker. `Rejoin` takes precedence over `Diverged`, because an operator writes it to resolve a divergence.
-    pub fn of_member(locked: &LockedDrives, member: u64) -> anyhow::Result<Option<Self>> {
-        if LogMarker::Rejoin.read(locked, member)?.is_some() {
-            return Ok(Some(Self::Rejoin));
-        }
-        Ok(LogMarker::Diverged.read(locked, member)?.map(|index| Self::Diverged { index }))
-    }
 }
 
 /// A summary of the locked directories.
@@ -216,6 +151,15 @@ impl OpenLog {
             is_witness_independent: witness.is_some_and(|witness| witness.is_independent()),
         }
     }
+
+    pub fn missing_set(&self) -> BTreeSet<DriveId> {
+        self.missing.iter().copied().collect()
+    }
+
+    /// Whether a witness on another disk confirms that the present drives are current.
+    pub fn is_confirmed(&self) -> bool {
+        self.is_witnessed && self.is_witness_independent
+    }
 }
 
 /// What the rows say about the drives.
@@ -253,18 +197,9 @@ impl Registry {
 }
 
 impl Evidence {
-    pub fn of_cluster_node(record: MemberRecord, is_storage_only: bool) -> Self {
-        Self { kind: if is_storage_only { Kind::StorageOnly } else { Kind::Member }, record, ..Self::default() }
-    }
-
     /// The drives that the log may continue without: those of `--without`, and those that this start has dropped.
     pub fn declared_lost(&self) -> BTreeSet<DriveId> {
         &self.policy.directives.declared_lost | &self.dropped
-    }
-
-    /// Takes the error with which the log failed to open. Panics if there is none.
-    pub fn take_log_error(&mut self) -> StoreError {
-        self.round.log.take().and_then(Result::err).expect("the log has failed to open")
     }
 
     /// Stops using the drives on which the log has failed.
@@ -276,14 +211,14 @@ impl Evidence {
         self.dirs = Dirs::of(locked);
     }
 
-    pub async fn count_stripes(&mut self, client: &Client, failed: BTreeSet<DriveId>) -> anyhow::Result<()> {
+    pub async fn count_stripes(&mut self, client: &Client, failed: BTreeSet<DriveId>) -> anyhow::Result<u64> {
         let count = stripes_needing(&client.read().await?, &failed, |drive| self.dirs.present.contains(&drive))?;
-        self.round.stripes.insert(failed, count);
-        Ok(())
+        self.stripes.insert(failed, count);
+        Ok(count)
     }
 }
 
-/// See [`Round::left_behind`].
+/// If the listed drives were moved or copied, and a missing drive is still intact at its old path, returns that path.
 pub(super) async fn find_left_behind(
     env: &Environment,
     locked: &LockedDrives,

@@ -52,9 +52,8 @@ use crate::peers::view::ClusterView;
 use crate::peers::view::LocalNode;
 use crate::peers::{MembershipProtocol, PeerNetwork, PeerOptions, drive_summaries};
 use crate::recovery::fencing;
-use crate::start::decision::{Decision, Fact, decide};
+use crate::start::decision::member::{self as decide, Generation};
 use crate::start::diverged;
-use crate::start::evidence::Evidence;
 use crate::start::failure::StartFailure;
 use crate::start::phase::{Phase, Startup};
 use crate::start::root_key;
@@ -152,7 +151,7 @@ impl NodeRuntime {
                 options: &options,
                 locked: &locked,
                 request: registration_request(&options, &locked),
-                evidence: Evidence { has_reopened, ..Evidence::of_cluster_node(identity.record(), false) },
+                has_reopened,
                 identity: &mut identity,
                 peers: &mut peers,
                 local_drives: &local_drives,
@@ -321,21 +320,17 @@ pub(crate) async fn lock_drives(
     duplicate::require_not_refused(env, locked.node())?;
     locked.load_faults(env, true);
     let mut identity = RaftIdentity::load(env, &locked)?;
-    let mut evidence = Box::new(Evidence::of_cluster_node(identity.record(), options.roles.is_storage_only()));
     loop {
-        match decide(&evidence) {
-            Decision::Observe(Fact::OwnMetadata) => {
-                evidence.own_metadata =
-                    Some(Box::pin(fencing::metadata_at_stake(env, &locked, evidence.record)).await?);
+        let newer = match decide::generation(identity.record(), options.roles.is_storage_only()) {
+            Generation::Current => break,
+            Generation::Adopt(newer) => newer,
+            Generation::AdoptIfEmpty(newer) => {
+                let metadata = Box::pin(fencing::metadata_at_stake(env, &locked, identity.record())).await?;
+                decide::check_own_metadata(newer, metadata)?;
+                newer
             }
-            Decision::Refuse(refusal) => return Err(refusal.into()),
-            Decision::Adopt(newer) => {
-                fencing::adopt(&locked, &mut identity, newer)?;
-                evidence.record = identity.record();
-            }
-            // The generation is current. The remaining decisions need the peer network.
-            _ => break,
-        }
+        };
+        fencing::adopt(&locked, &mut identity, newer)?;
     }
     Ok((locked, identity))
 }

@@ -10,6 +10,7 @@ use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::session::SessionKind;
 use futures::future::BoxFuture;
 
+use self::log::UsableLog;
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
 use crate::drives::dev_layout::Plan;
@@ -17,8 +18,7 @@ use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
 use crate::drives::topology;
 use crate::environment::Environment;
-use crate::metadata_store::MetadataStore;
-use crate::start::decision::{Decision, Fact, decide};
+use crate::start::decision::drives::{self, NoPlan};
 use crate::start::evidence::{Dirs, Evidence, PreviousRun, Registry, StartPolicy};
 use crate::start::failure::StartFailure;
 use crate::start::root_key::{self, RootKeySources};
@@ -62,15 +62,16 @@ impl NodeRuntime {
             policy,
             ..Evidence::default()
         });
-        let store = log::open(&env, &mut locked, &mut evidence).await?;
-        let starting = Self::start_on_store(env, &locked, store.clone(), &mut evidence, root_key, repair, gateway);
+        let usable = log::open(&env, &mut locked, &mut evidence).await?;
+        let store = usable.store.clone();
+        let starting = Self::start_on_store(env, &locked, usable, &mut evidence, root_key, repair, gateway);
         halted::unless_halted(store, Box::pin(starting)).await
     }
 
     async fn start_on_store(
         env: Environment,
         locked: &LockedDrives,
-        store: MetadataStore,
+        UsableLog { store, log, is_waiting }: UsableLog,
         evidence: &mut Evidence,
         root_key: RootKeySources,
         repair: RepairConfig,
@@ -86,17 +87,14 @@ impl NodeRuntime {
         let root_key = root_key::resolve(&env, &store, locked, root_key, String::new()).await?;
         let client = store.node.client(SessionKind::Gateway).await.map_err(anyhow::Error::from)?;
         let registry = Registry::read(&client).await?;
-        let registered = registry.drives.clone();
-        evidence.round.registry = Some(registry);
         let plan = loop {
-            match decide(evidence) {
-                Decision::Observe(Fact::Stripes(failed)) => evidence.count_stripes(&client, failed).await?,
-                Decision::Refuse(refusal) => return Err(StartFailure::Refused(refusal)),
-                Decision::Serve(plan) => break plan,
-                decision => unreachable!("{decision:?} was decided about a log that is in use"),
+            match drives::plan(evidence, &log, &registry, is_waiting) {
+                Ok(plan) => break plan,
+                Err(NoPlan::CountStripes(failed)) => _ = evidence.count_stripes(&client, failed).await?,
+                Err(NoPlan::Refuse(refusal)) => return Err(StartFailure::Refused(refusal)),
             }
         };
-        let mut notices = topology::reconcile_standalone(&client, locked, &registered, &plan).await?;
+        let mut notices = topology::reconcile_standalone(&client, locked, &registry.drives, &plan).await?;
         topology::record_location(&env, &client, locked, None).await;
         locked.mark_formed()?;
         let log_drives = log_drives(&env, locked, &store, &client, None);

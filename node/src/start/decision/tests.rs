@@ -1,270 +1,357 @@
 //! The table of decisions, and its agreement with the design page.
 
+use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use cairn_core::{EpochId, LogIndex, NodeId, WallTime};
+use cairn_core::{DriveId, EpochId, LogIndex, NodeId, WallTime};
 use cairn_journal::JournalError;
-use cairn_oplog::{DriveFailure, GroupNumber};
+use cairn_oplog::{DriveFailure, GroupNumber, OpLogError, RecoveryRejection};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_storage_node::MemberRecord;
 
-use super::*;
-use crate::drives::topology::MissingDrive;
-use crate::start::evidence::{Dirs, MissingDrivePolicy, Registry, Round};
+use super::drives::{self, NoPlan};
+use super::member::{self, Generation};
+use super::standalone::{self, MissingDrives, WithLog, WithoutLog, WithoutQuorum};
+use crate::drives::read_only::ReadOnlyReason;
+use crate::drives::topology::{DrivePlan, MissingDrive};
+use crate::metadata_store::StoreError;
+use crate::start::evidence::{Dirs, Evidence, MissingDrivePolicy, OpenLog, Registry};
+use crate::start::failure::StartRefusal;
 
-struct Case {
-    description: &'static str,
+/// The arguments of all decisions.
+#[derive(Default)]
+struct Facts {
     evidence: Evidence,
-    expected: Decision,
+    log: OpenLog,
+    error: Option<StoreError>,
+    is_copy: bool,
+    absent: BTreeSet<DriveId>,
+    left_behind: Option<String>,
+    registry: Registry,
+    record: MemberRecord,
+    is_storage_only: bool,
+    own_metadata: Option<String>,
+    returned_drive: Option<PathBuf>,
+    has_reopened: bool,
+    new_id: Option<u64>,
 }
 
-fn case(description: &'static str, mut evidence: Evidence, change: fn(&mut Evidence), expected: Decision) -> Case {
-    change(&mut evidence);
-    Case { description, evidence, expected }
+/// The result of one step. Each implementation also asserts that the earlier steps lead to it.
+trait Decision: Debug + PartialEq {
+    fn decide(facts: &Facts) -> Self;
+}
+
+impl Decision for WithoutLog {
+    fn decide(facts: &Facts) -> Self {
+        standalone::without_log(&facts.evidence, facts.error.as_ref().unwrap(), facts.is_copy)
+    }
+}
+
+#[derive(Debug, PartialEq)]
+struct Absent(Result<(), StartRefusal>);
+
+impl Decision for Absent {
+    fn decide(facts: &Facts) -> Self {
+        assert_eq!(WithoutLog::decide(facts), WithoutLog::CopyDamagedLog);
+        Self(standalone::check_absent(&facts.evidence, &facts.absent))
+    }
+}
+
+impl Decision for WithLog {
+    fn decide(facts: &Facts) -> Self {
+        standalone::with_log(&facts.evidence, &facts.log)
+    }
+}
+
+impl Decision for WithoutQuorum {
+    fn decide(facts: &Facts) -> Self {
+        assert_eq!(WithLog::decide(facts), WithLog::LacksQuorum);
+        let missing = match &facts.left_behind {
+            Some(path) => MissingDrives::LeftBehind(path.clone()),
+            None => MissingDrives::NeededBy { stripes: facts.evidence.stripes[&facts.log.missing_set()] },
+        };
+        standalone::without_quorum(&facts.evidence, &facts.log, missing)
+    }
+}
+
+impl Decision for Result<DrivePlan, NoPlan> {
+    fn decide(facts: &Facts) -> Self {
+        let is_waiting = WithLog::decide(facts) != WithLog::Use;
+        assert!(!is_waiting || matches!(WithoutQuorum::decide(facts), WithoutQuorum::ReadOnly(_)));
+        drives::plan(&facts.evidence, &facts.log, &facts.registry, is_waiting)
+    }
+}
+
+impl Decision for Generation {
+    fn decide(facts: &Facts) -> Self {
+        member::generation(facts.record, facts.is_storage_only)
+    }
+}
+
+#[derive(Debug, PartialEq)]
+struct OwnMetadata(Result<(), StartRefusal>);
+
+impl Decision for OwnMetadata {
+    fn decide(facts: &Facts) -> Self {
+        let Generation::AdoptIfEmpty(newer) = Generation::decide(facts) else { panic!("the metadata is not examined") };
+        Self(member::check_own_metadata(newer, facts.own_metadata.clone()))
+    }
+}
+
+impl Decision for member::WithoutLog {
+    fn decide(facts: &Facts) -> Self {
+        member::without_log(facts.error.as_ref().unwrap(), facts.returned_drive.clone(), facts.has_reopened)
+    }
+}
+
+impl Decision for member::WithLog {
+    fn decide(facts: &Facts) -> Self {
+        member::with_log(facts.new_id, facts.log.is_halted)
+    }
+}
+
+/// Checks one case, and returns its row for the design page.
+fn case<D: Decision>(description: &str, mut facts: Facts, change: fn(&mut Facts), expected: D) -> String {
+    change(&mut facts);
+    assert_eq!(D::decide(&facts), expected, "{description}");
+    let debug = format!("{expected:?}");
+    let variants = debug.split([' ', '{', '"']).next().unwrap().split(['(', ')']);
+    let variants = variants.filter(|name| name.starts_with(char::is_uppercase) && *name != "DrivePlan");
+    format!("| {description} | `{}` |", variants.collect::<Vec<_>>().join(": "))
+}
+
+#[test]
+fn each_case_has_its_decision_and_its_row_in_the_design_page() {
+    let (_, tables) = include_str!("../../../../docs/design/start.md").split_once("## The table").unwrap();
+    let listed: Vec<&str> = tables.lines().filter(|line| line.ends_with("` |")).collect();
+    assert_eq!(listed, cases());
 }
 
 #[expect(clippy::too_many_lines, reason = "a table")]
-fn cases() -> Vec<Case> {
-    use Decision::*;
+fn cases() -> Vec<String> {
     use ReadOnlyReason::*;
     use StartRefusal::*;
     vec![
-        case("The markers have not been read", mirror(), |e| e.round = Round::default(), Observe(Fact::Marker)),
-        case(
-            "The server has continued on other drives",
-            mirror(),
-            |e| e.round.marker = Some(Some(Marker::Abandoned("file".into()))),
-            Refuse(Abandoned("file".into())),
-        ),
-        case("The log has not been opened", mirror(), |e| e.round.log = None, Observe(Fact::Log)),
         case(
             "The log is rejected",
             mirror(),
             |e| reject(e, RecoveryRejection::Shortened { last: GroupNumber(3) }),
-            Fail,
+            WithoutLog::Fail,
         ),
         case(
             "The log is rejected, with `--accept-loss`",
             mirror(),
             |e| {
                 reject(e, RecoveryRejection::Shortened { last: GroupNumber(3) });
-                e.policy.directives.accept_loss = true;
+                e.evidence.policy.directives.accept_loss = true;
             },
-            CopyRemainder,
+            WithoutLog::CopyRemainder,
         ),
         case(
             "The copy is rejected too",
             mirror(),
             |e| {
                 reject(e, RecoveryRejection::Shortened { last: GroupNumber(3) });
-                e.policy.directives.accept_loss = true;
-                e.round.is_copy = true;
+                e.evidence.policy.directives.accept_loss = true;
+                e.is_copy = true;
             },
-            Fail,
+            WithoutLog::Fail,
         ),
         case(
             "No drive has any of the log, with `--accept-loss`",
             mirror(),
             |e| {
                 reject(e, RecoveryRejection::LogLost { drives: Vec::new() });
-                e.policy.directives.accept_loss = true;
+                e.evidence.policy.directives.accept_loss = true;
             },
-            Fail,
+            WithoutLog::Fail,
         ),
         case(
             "The log has two histories, with `--accept-loss`",
             mirror(),
             |e| {
                 reject(e, RecoveryRejection::DivergentHistories { epochs: Vec::new() });
-                e.policy.directives.accept_loss = true;
+                e.evidence.policy.directives.accept_loss = true;
             },
-            Fail,
+            WithoutLog::Fail,
         ),
         case(
             "The log is damaged and a drive is absent, with `--accept-loss`",
             mirror(),
             |e| {
                 reject(e, RecoveryRejection::DamagedStructure { drives: vec![DriveId(1)] });
-                e.policy.directives.accept_loss = true;
-                e.round.absent = Some(ids([2]));
+                e.evidence.policy.directives.accept_loss = true;
+                e.absent = ids([2]);
             },
-            Refuse(AbsentNotGivenUp(ids([2]))),
+            Absent(Err(AbsentNotGivenUp(ids([2])))),
         ),
         case(
             "The same, and `--without` names that drive",
             mirror(),
             |e| {
                 reject(e, RecoveryRejection::DamagedStructure { drives: vec![DriveId(1)] });
-                e.policy.directives.accept_loss = true;
-                e.round.absent = Some(ids([2]));
-                e.policy.directives.declared_lost = ids([2]);
+                e.evidence.policy.directives.accept_loss = true;
+                e.absent = ids([2]);
+                e.evidence.policy.directives.declared_lost = ids([2]);
             },
-            CopyRemainder,
+            Absent(Ok(())),
         ),
         case(
             "One of two present drives fails while the log opens",
             mirror(),
             |e| fail_to_start(e, [1, 2]),
-            ExcludeFailed,
+            WithoutLog::ExcludeFailed,
         ),
         case(
             "The same, with `--accept-loss`",
             mirror(),
             |e| {
                 fail_to_start(e, [1, 2]);
-                e.policy.directives.accept_loss = true;
+                e.evidence.policy.directives.accept_loss = true;
             },
-            Fail,
+            WithoutLog::Fail,
         ),
         case(
             "The same, at the first start",
             mirror(),
             |e| {
                 fail_to_start(e, [1, 2]);
-                e.may_fail_over = false;
+                e.evidence.may_fail_over = false;
             },
-            Fail,
+            WithoutLog::Fail,
         ),
-        case("The only data drive fails while the log opens", mirror(), |e| fail_to_start(e, [1]), Fail),
+        case("The only data drive fails while the log opens", mirror(), |e| fail_to_start(e, [1]), WithoutLog::Fail),
         case(
             "The witness cannot vote for a failover",
             mirror(),
             |e| {
                 fail_to_vote(e);
-                e.dropped = ids([2]);
+                e.evidence.dropped = ids([2]);
             },
-            CancelFailover("no space".to_owned()),
+            WithoutLog::CancelFailover("no space".to_owned()),
         ),
-        case("The witness cannot vote for `--without`", mirror(), fail_to_vote, Fail),
-        case("An entry panics", mirror(), |e| log(e).is_halted = true, Halt),
+        case("The witness cannot vote for `--without`", mirror(), fail_to_vote, WithoutLog::Fail),
+        case("An entry panics", mirror(), |e| e.log.is_halted = true, WithLog::Halt),
         case(
             "`--without` has forced an epoch that no witness confirms",
             mirror(),
             |e| {
-                log(e).is_read_only = false;
-                log(e).was_forced = true;
-                log(e).is_witnessed = false;
+                e.log.is_read_only = false;
+                e.log.was_forced = true;
+                e.log.is_witnessed = false;
             },
-            UseUnconfirmedLog,
+            WithLog::UseUnconfirmed,
         ),
         case(
             "This start has failed over",
             mirror(),
             |e| {
-                log(e).is_read_only = false;
-                log(e).was_forced = true;
-                log(e).is_witnessed = false;
-                e.dropped = ids([2]);
+                e.log.is_read_only = false;
+                e.log.was_forced = true;
+                e.log.is_witnessed = false;
+                e.evidence.dropped = ids([2]);
             },
-            UseLog,
+            WithLog::Use,
         ),
-        case("The log is writable", mirror(), |e| log(e).is_read_only = false, UseLog),
+        case("The log is writable", mirror(), |e| e.log.is_read_only = false, WithLog::Use),
         case(
             "The log is read-only although `--without` names the other drive",
             mirror(),
-            |e| e.policy.directives.declared_lost = ids([2]),
-            UseLog,
+            |e| e.evidence.policy.directives.declared_lost = ids([2]),
+            WithLog::Use,
         ),
         case(
             "The other drive is only full, and no witness confirms the log",
             mirror(),
             |e| {
-                log(e).full = ids([2]);
-                log(e).is_witnessed = false;
+                e.log.full = ids([2]);
+                e.log.is_witnessed = false;
             },
-            ReadOnly(Full),
+            WithLog::ReadOnlyWhileFull,
         ),
-        case(
-            "No witness confirms the log",
-            mirror(),
-            |e| log(e).is_witnessed = false,
-            Refuse(MayBeStale { missing: vec![DriveId(2)], is_torn: false, last_change: WallTime(7) }),
-        ),
+        case("No witness confirms the log", mirror(), |e| e.log.is_witnessed = false, WithLog::MayBeStale),
         case(
             "The witness shares a disk with a drive",
             mirror(),
-            |e| log(e).is_witness_independent = false,
-            Refuse(MayBeStale { missing: vec![DriveId(2)], is_torn: false, last_change: WallTime(7) }),
+            |e| e.log.is_witness_independent = false,
+            WithLog::MayBeStale,
         ),
         case(
             "Of two missing drives, one is only full",
             mirror(),
             |e| {
-                log(e).missing.push(DriveId(3));
-                log(e).full = ids([3]);
+                e.log.missing.push(DriveId(3));
+                e.log.full = ids([3]);
             },
-            ReadOnly(Full),
+            WithLog::ReadOnlyWhileFull,
         ),
         case(
             "The drive was moved, and the other is intact at its old path",
             mirror(),
-            |e| e.round.left_behind = Some(Some("old".to_owned())),
-            Refuse(LeftBehind { path: "old".to_owned(), missing: vec![DriveId(2)] }),
-        ),
-        case(
-            "The stripes have not been scanned",
-            mirror(),
-            |e| e.round.stripes.clear(),
-            Observe(Fact::Stripes(ids([2]))),
+            |e| e.left_behind = Some("old".to_owned()),
+            WithoutQuorum::Refuse(LeftBehind { path: "old".to_owned(), missing: vec![DriveId(2)] }),
         ),
         case(
             "Stripes need the other drive, even if it is being replaced",
             mirror(),
             |e| {
                 scanned(e, [2], 3);
-                e.policy.previous_run.given_up = ids([2]);
+                e.evidence.policy.previous_run.given_up = ids([2]);
             },
-            ReadOnly(Unreadable { stripes: 3 }),
+            WithoutQuorum::ReadOnly(Unreadable { stripes: 3 }),
         ),
         case(
             "The witness could not vote, even if the other drive is being replaced",
             mirror(),
             |e| {
-                e.vote_error = Some("no space".to_owned());
-                e.policy.previous_run.given_up = ids([2]);
+                e.evidence.vote_error = Some("no space".to_owned());
+                e.evidence.policy.previous_run.given_up = ids([2]);
             },
-            ReadOnly(VoteFailed("no space".to_owned())),
+            WithoutQuorum::ReadOnly(VoteFailed("no space".to_owned())),
         ),
         case(
             "No witness confirms the log, but this process saw the other drive fail, and it is being replaced",
             mirror(),
             |e| {
-                log(e).is_witnessed = false;
-                e.policy.previous_run.epoch = log(e).epoch;
-                e.policy.previous_run.given_up = ids([2]);
+                e.log.is_witnessed = false;
+                e.evidence.policy.previous_run.epoch = e.log.epoch;
+                e.evidence.policy.previous_run.given_up = ids([2]);
             },
-            FailOver,
+            WithoutQuorum::FailOver,
         ),
         case(
             "No witness confirms the log, but this process saw the other drive fail",
             mirror(),
             |e| {
-                log(e).is_witnessed = false;
-                e.policy.previous_run.epoch = log(e).epoch;
+                e.log.is_witnessed = false;
+                e.evidence.policy.previous_run.epoch = e.log.epoch;
             },
-            ReadOnly(NoWitness),
+            WithoutQuorum::ReadOnly(NoWitness),
         ),
-        case("Auto-heal is off", mirror(), |e| e.auto_heal = false, ReadOnly(AutoHealOff)),
-        case("Nothing else", mirror(), |_| (), FailOver),
+        case("Auto-heal is off", mirror(), |e| e.evidence.auto_heal = false, WithoutQuorum::ReadOnly(AutoHealOff)),
+        case("Nothing else", mirror(), |_| (), WithoutQuorum::FailOver),
         case("Nothing else: both stay registered", six_drives(), |_| (), serve(vec![], needed([5, 6]), 2)),
         case(
             "`--without` names one: it is declared lost",
             six_drives(),
-            |e| e.policy.directives.declared_lost = ids([6]),
+            |e| e.evidence.policy.directives.declared_lost = ids([6]),
             serve(needed([6]), needed([5]), 2),
         ),
         case(
             "`cairn dev`: both are declared lost",
             six_drives(),
-            |e| e.policy.missing_drives = MissingDrivePolicy::DeclareLost,
+            |e| e.evidence.policy.missing_drives = MissingDrivePolicy::DeclareLost,
             serve(needed([5, 6]), vec![], 2),
         ),
         case(
             "`cairn dev`, and a directory cannot be identified: neither is declared lost",
             six_drives(),
             |e| {
-                e.policy.missing_drives = MissingDrivePolicy::DeclareLost;
-                e.dirs.unusable.push(None);
+                e.evidence.policy.missing_drives = MissingDrivePolicy::DeclareLost;
+                e.evidence.dirs.unusable.push(None);
             },
             serve(vec![], vec![], 2),
         ),
@@ -272,7 +359,7 @@ fn cases() -> Vec<Case> {
             "The log has dropped both, and no stripe needs them: both are declared lost",
             six_drives(),
             |e| {
-                log(e).was_forced = true;
+                e.log.was_forced = true;
                 scanned(e, [5, 6], 0);
             },
             serve(unneeded([5, 6]), vec![], 2),
@@ -281,10 +368,10 @@ fn cases() -> Vec<Case> {
             "The log is read-only and waits for both: neither counts as a failure",
             six_drives(),
             |e| {
-                log(e).is_read_only = true;
-                log(e).missing = vec![DriveId(5), DriveId(6)];
+                e.log.is_read_only = true;
+                e.log.missing = vec![DriveId(5), DriveId(6)];
                 scanned(e, [5, 6], 0);
-                e.auto_heal = false;
+                e.evidence.auto_heal = false;
             },
             serve(vec![], unneeded([5, 6]), 2),
         ),
@@ -293,7 +380,7 @@ fn cases() -> Vec<Case> {
             six_drives(),
             |e| {
                 detach_fourth(e);
-                registry(e).empty = ids([4]);
+                e.registry.empty = ids([4]);
             },
             serve(vec![], [unneeded([4]), needed([5, 6])].concat(), 2),
         ),
@@ -302,7 +389,7 @@ fn cases() -> Vec<Case> {
             six_drives(),
             |e| {
                 detach_fourth(e);
-                registry(e).is_recovering = true;
+                e.registry.is_recovering = true;
             },
             serve(vec![], unneeded([4, 5, 6]), 2),
         ),
@@ -311,7 +398,7 @@ fn cases() -> Vec<Case> {
             six_drives(),
             |e| {
                 detach_fourth(e);
-                e.policy.directives.accept_loss = true;
+                e.evidence.policy.directives.accept_loss = true;
             },
             serve(vec![], needed([4, 5, 6]), 6),
         ),
@@ -320,7 +407,7 @@ fn cases() -> Vec<Case> {
             six_drives(),
             |e| {
                 detach_fourth(e);
-                e.policy.missing_drives = MissingDrivePolicy::DeclareLost;
+                e.evidence.policy.missing_drives = MissingDrivePolicy::DeclareLost;
             },
             too_many(&["disk-4", "disk-5", "disk-6"]),
         ),
@@ -347,7 +434,7 @@ fn cases() -> Vec<Case> {
             six_drives(),
             |e| {
                 detach_fourth(e);
-                e.dirs.unusable.push(Some(DriveId(4)));
+                e.evidence.dirs.unusable.push(Some(DriveId(4)));
                 scanned(e, [5, 6], 1);
             },
             too_many(&["disk-5", "disk-6"]),
@@ -357,7 +444,7 @@ fn cases() -> Vec<Case> {
             six_drives(),
             |e| {
                 detach_fourth(e);
-                registry(e).drives.get_mut(&DriveId(4)).unwrap().state = DriveState::Lost;
+                e.registry.drives.get_mut(&DriveId(4)).unwrap().state = DriveState::Lost;
                 scanned(e, [5, 6], 1);
             },
             too_many(&[
@@ -368,140 +455,98 @@ fn cases() -> Vec<Case> {
         ),
         case(
             "The cluster was recovered, and the node is storage-only",
-            member(),
+            Facts::default(),
             |e| {
                 e.record.superseded_by = Some(50);
-                e.kind = Kind::StorageOnly;
+                e.is_storage_only = true;
             },
-            Adopt(50),
+            Generation::Adopt(50),
         ),
         case(
             "The cluster was recovered, and the node has consented",
-            member(),
+            Facts::default(),
             |e| {
                 e.record.superseded_by = Some(50);
                 e.record.consent = Some(50);
             },
-            Adopt(50),
+            Generation::Adopt(50),
         ),
         case(
             "The cluster was recovered, and the node has consented to another generation",
-            member(),
+            Facts::default(),
             |e| {
                 e.record.superseded_by = Some(50);
                 e.record.consent = Some(40);
             },
-            Observe(Fact::OwnMetadata),
+            Generation::AdoptIfEmpty(50),
         ),
         case(
             "The cluster was recovered, and the node has metadata",
-            member(),
+            Facts::default(),
             |e| {
                 e.record.superseded_by = Some(50);
-                e.own_metadata = Some(Some("a log".to_owned()));
+                e.own_metadata = Some("a log".to_owned());
             },
-            Refuse(Superseded { newer: 50, metadata: "a log".to_owned() }),
+            OwnMetadata(Err(Superseded { newer: 50, metadata: "a log".to_owned() })),
         ),
         case(
             "The cluster was recovered, and the node has no metadata",
-            member(),
+            Facts::default(),
             |e| {
                 e.record.superseded_by = Some(50);
-                e.own_metadata = Some(None);
+                e.own_metadata = None;
             },
-            Adopt(50),
-        ),
-        case("The node is storage-only", member(), |e| e.kind = Kind::StorageOnly, ServeChunks),
-        case(
-            "An operator has allowed the node to rejoin",
-            member(),
-            |e| e.round.marker = Some(Some(Marker::Rejoin)),
-            DiscardLog,
-        ),
-        case(
-            "The member has diverged",
-            member(),
-            |e| e.round.marker = Some(Some(Marker::Diverged { index: 9 })),
-            WaitForOperator(9),
-        ),
-        case(
-            "The peers have not been asked about the member id",
-            member(),
-            |e| {
-                e.new_id = None;
-                e.round.log = None;
-            },
-            Observe(Fact::NewId),
+            OwnMetadata(Ok(())),
         ),
         case(
             "The disks of the log are full",
-            member(),
-            |e| e.round.log = Some(Err(OpLogError::Full { failed: Vec::new() }.into())),
-            Fail,
+            Facts::default(),
+            |e| e.error = Some(OpLogError::Full { failed: Vec::new() }.into()),
+            member::WithoutLog::Fail,
         ),
         case(
             "The log is lost, and a drive has returned",
-            member(),
+            Facts::default(),
             |e| {
                 reject(e, RecoveryRejection::LogLost { drives: Vec::new() });
-                e.round.returned_drive = Some(Some("disk".into()));
+                e.returned_drive = Some("disk".into());
             },
-            Reopen,
+            member::WithoutLog::Reopen,
         ),
         case(
             "The same, for the second time",
-            member(),
+            Facts::default(),
             |e| {
                 reject(e, RecoveryRejection::LogLost { drives: Vec::new() });
-                e.round.returned_drive = Some(Some("disk".into()));
+                e.returned_drive = Some("disk".into());
                 e.has_reopened = true;
             },
-            Refuse(DriveReturned("disk".into())),
+            member::WithoutLog::Refuse(DriveReturned("disk".into())),
         ),
         case(
             "The log is lost",
-            member(),
+            Facts::default(),
             |e| {
                 reject(e, RecoveryRejection::LogLost { drives: Vec::new() });
-                e.round.returned_drive = Some(None);
+                e.returned_drive = None;
             },
-            AskForReadmission,
+            member::WithoutLog::AskForReadmission,
         ),
         case(
             "The member was removed, even if an entry panics",
-            member(),
+            Facts::default(),
             |e| {
-                e.new_id = Some(Some(8));
-                log(e).is_halted = true;
+                e.new_id = Some(8);
+                e.log.is_halted = true;
             },
-            Rejoin(8),
+            member::WithLog::Rejoin(8),
         ),
-        case("An entry panics", member(), |e| log(e).is_halted = true, Halt),
-        case("Nothing else", member(), |_| (), CatchUp),
+        case("An entry panics", Facts::default(), |e| e.log.is_halted = true, member::WithLog::Halt),
+        case("Nothing else", Facts::default(), |_| (), member::WithLog::CatchUp),
     ]
 }
 
-#[test]
-fn each_case_has_its_decision() {
-    for Case { description, evidence, expected } in cases() {
-        assert_eq!(decide(&evidence), expected, "{description}");
-    }
-}
-
-#[test]
-fn design_page_lists_exactly_these_cases() {
-    let row = |case: &Case| {
-        let debug = format!("{:?}", case.expected);
-        let variants = debug.split([' ', '{', '"']).next().unwrap().split(['(', ')']);
-        let variants = variants.filter(|name| name.starts_with(char::is_uppercase) && *name != "DrivePlan");
-        format!("| {} | `{}` |", case.description, variants.collect::<Vec<_>>().join(": "))
-    };
-    let (_, tables) = include_str!("../../../../docs/design/start.md").split_once("## The table").unwrap();
-    let listed: Vec<&str> = tables.lines().filter(|line| line.ends_with("` |")).collect();
-    assert_eq!(listed, cases().iter().map(row).collect::<Vec<_>>());
-}
-
-fn mirror() -> Evidence {
+fn mirror() -> Facts {
     let log = OpenLog {
         epoch: Some(EpochId(1)),
         drive_set: ids([1, 2]),
@@ -511,18 +556,12 @@ fn mirror() -> Evidence {
         is_witness_independent: true,
         ..OpenLog::default()
     };
-    let round = Round {
-        marker: Some(None),
-        log: Some(Ok(log)),
-        last_change: Some(WallTime(7)),
-        left_behind: Some(None),
-        stripes: [(ids([2]), 0)].into(),
-        ..Round::default()
-    };
-    Evidence { round, auto_heal: true, may_fail_over: true, dirs: dirs(ids([1]), 2), ..Evidence::default() }
+    let (dirs, stripes) = (dirs(ids([1]), 2), [(ids([2]), 0)].into());
+    let evidence = Evidence { auto_heal: true, may_fail_over: true, dirs, stripes, ..Evidence::default() };
+    Facts { evidence, log, ..Facts::default() }
 }
 
-fn six_drives() -> Evidence {
+fn six_drives() -> Facts {
     let row = |number: u64| DriveRow {
         node: NodeId(1),
         weight: 1,
@@ -533,18 +572,12 @@ fn six_drives() -> Evidence {
         class: None,
     };
     let drives = (1..=6).map(|number| (DriveId(number), row(number))).collect();
-    let mut evidence = Evidence { dirs: dirs(ids([1, 2, 3, 4]), 6), ..mirror() };
-    evidence.round.registry = Some(Registry { drives, tolerance: 2, parity: 2, ..Registry::default() });
-    let log = log(&mut evidence);
-    log.drive_set = ids([1, 2, 3]);
-    log.missing.clear();
-    log.is_read_only = false;
-    evidence
-}
-
-fn member() -> Evidence {
-    let round = Round { marker: Some(None), log: Some(Ok(OpenLog::default())), ..Round::default() };
-    Evidence { kind: Kind::Member, new_id: Some(None), round, ..Evidence::default() }
+    let mut facts = Facts { registry: Registry { drives, tolerance: 2, parity: 2, ..Registry::default() }, ..mirror() };
+    facts.evidence.dirs = dirs(ids([1, 2, 3, 4]), 6);
+    facts.log.drive_set = ids([1, 2, 3]);
+    facts.log.missing.clear();
+    facts.log.is_read_only = false;
+    facts
 }
 
 fn dirs(present: BTreeSet<DriveId>, total: usize) -> Dirs {
@@ -555,35 +588,27 @@ fn ids<const N: usize>(numbers: [u64; N]) -> BTreeSet<DriveId> {
     numbers.map(DriveId).into()
 }
 
-fn log(evidence: &mut Evidence) -> &mut OpenLog {
-    evidence.round.log.as_mut().unwrap().as_mut().unwrap()
-}
-
-fn registry(evidence: &mut Evidence) -> &mut Registry {
-    evidence.round.registry.as_mut().unwrap()
-}
-
-fn reject(evidence: &mut Evidence, rejection: RecoveryRejection) {
-    evidence.round.log = Some(Err(OpLogError::Rejected { rejection, failed: Vec::new() }.into()));
+fn reject(facts: &mut Facts, rejection: RecoveryRejection) {
+    facts.error = Some(OpLogError::Rejected { rejection, failed: Vec::new() }.into());
 }
 
 /// Drive 1 fails while the new epoch is written.
-fn fail_to_start<const N: usize>(evidence: &mut Evidence, present: [u64; N]) {
+fn fail_to_start<const N: usize>(facts: &mut Facts, present: [u64; N]) {
     let failed = vec![DriveFailure { drive: DriveId(1), source: Arc::new(JournalError::Closed) }];
-    evidence.round.log = Some(Err(OpLogError::NotStarted { epoch: EpochId(2), failed }.into()));
-    evidence.dirs = dirs(ids(present), 2);
+    facts.error = Some(OpLogError::NotStarted { epoch: EpochId(2), failed }.into());
+    facts.evidence.dirs = dirs(ids(present), 2);
 }
 
-fn fail_to_vote(evidence: &mut Evidence) {
-    evidence.round.log = Some(Err(OpLogError::Witness(Arc::new(io::Error::other("no space"))).into()));
+fn fail_to_vote(facts: &mut Facts) {
+    facts.error = Some(OpLogError::Witness(Arc::new(io::Error::other("no space"))).into());
 }
 
-fn scanned<const N: usize>(evidence: &mut Evidence, failed: [u64; N], stripes: u64) {
-    evidence.round.stripes.insert(ids(failed), stripes);
+fn scanned<const N: usize>(facts: &mut Facts, failed: [u64; N], stripes: u64) {
+    facts.evidence.stripes.insert(ids(failed), stripes);
 }
 
-fn detach_fourth(evidence: &mut Evidence) {
-    evidence.dirs = dirs(ids([1, 2, 3]), 6);
+fn detach_fourth(facts: &mut Facts) {
+    facts.evidence.dirs = dirs(ids([1, 2, 3]), 6);
 }
 
 fn needed<const N: usize>(numbers: [u64; N]) -> Vec<MissingDrive> {
@@ -596,11 +621,11 @@ fn unneeded<const N: usize>(numbers: [u64; N]) -> Vec<MissingDrive> {
     needed(numbers).into_iter().map(|drive| MissingDrive { is_needed: false, ..drive }).collect()
 }
 
-fn serve(lost: Vec<MissingDrive>, absent: Vec<MissingDrive>, failing_max: usize) -> Decision {
-    Decision::Serve(DrivePlan { lost, absent, failing_max })
+fn serve(lost: Vec<MissingDrive>, absent: Vec<MissingDrive>, failing_max: usize) -> Result<DrivePlan, NoPlan> {
+    Ok(DrivePlan { lost, absent, failing_max })
 }
 
-fn too_many(missing: &[&str]) -> Decision {
+fn too_many(missing: &[&str]) -> Result<DrivePlan, NoPlan> {
     let missing = missing.iter().map(ToString::to_string).collect();
-    Decision::Refuse(StartRefusal::TooManyMissing { missing, tolerated: 2 })
+    Err(NoPlan::Refuse(StartRefusal::TooManyMissing { missing, tolerated: 2 }))
 }

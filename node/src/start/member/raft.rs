@@ -12,13 +12,13 @@ use cairn_storage_node::{DriveDir, RaftMember};
 use super::{MemberOptions, cluster_view, stop_raft};
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
+use crate::drives::markers::log::LogMarker;
 use crate::drives::raft_identity::RaftIdentity;
 use crate::environment::Environment;
-use crate::metadata_store::{MIN_PARITY, MetadataStore, RaftMemberConfig};
+use crate::metadata_store::{MIN_PARITY, MetadataStore, RaftMemberConfig, StoreError};
 use crate::peers::PeerNetwork;
 use crate::peers::registration::RegistrationRequest;
-use crate::start::decision::{Decision, Fact, decide};
-use crate::start::evidence::{Evidence, Marker, OpenLog, Round};
+use crate::start::decision::member::{self as decide, WithLog, WithoutLog};
 use crate::start::failure::StartFailure;
 use crate::start::member_id::{register, resolve_member_id, wait_for_new_id};
 use crate::start::phase::{Phase, StartingNode};
@@ -34,7 +34,8 @@ pub(super) struct RaftStart<'a> {
     pub local_drives: &'a Arc<LocalDrives>,
     pub drives: &'a Arc<Drives>,
     pub request: RegistrationRequest,
-    pub evidence: Evidence,
+    /// Whether this start has already locked the drives a second time, because one had returned.
+    pub has_reopened: bool,
 }
 
 impl RaftStart<'_> {
@@ -43,77 +44,65 @@ impl RaftStart<'_> {
         if self.identity.membership().is_none() && !self.options.form {
             self.options.startup.enter(Phase::Admission);
         }
-        let (recovery, mut open) = (self.peers.recovery.clone(), None);
+        Box::pin(self.obey_markers()).await?;
+        let resolving = resolve_member_id(self.identity, self.locked, self.peers, &self.request, self.options.form);
+        let mut assigned_id = Box::pin(self.peers.recovery.unless_superseded(resolving)).await??;
         loop {
-            match (decide(&self.evidence), open.take()) {
-                (Decision::Observe(fact), None) => {
-                    open = Box::pin(self.observe(fact)).await?;
-                    continue;
-                }
-                (Decision::WaitForOperator(index), None) => {
-                    return Err(diverged::wait_for_operator(index, self.peers, &self.options.startup).await.into());
-                }
-                (Decision::DiscardLog, None) => {
-                    self.options.startup.enter(Phase::Admission);
-                    let member = recovery.unless_superseded(register(self.peers, &self.request)).await??;
-                    self.identity.join(self.locked, member)?;
-                }
-                (Decision::Fail, None) => return Err(self.evidence.take_log_error().into()),
-                (Decision::Refuse(refusal), None) => {
-                    return Err(anyhow::Error::from(self.evidence.take_log_error()).context(refusal).into());
-                }
-                (Decision::Reopen, None) => return Ok(None),
-                (Decision::AskForReadmission, None) => Box::pin(self.ask_for_readmission()).await?,
-                (Decision::Rejoin(member), Some(store)) => Box::pin(self.rejoin(store, member)).await?,
-                (Decision::Halt, Some(store)) => {
-                    self.peers.raft_server.serve(store.node.clone());
-                    let panic = store.node.halted().expect("the evidence is from this store");
-                    halted::enter(&self.options.startup, self.locked.node(), panic);
-                    let newer = recovery.superseded().await;
-                    self.stop(store).await?;
-                    return Err(newer.into());
-                }
-                (Decision::CatchUp, Some(store)) => match Box::pin(self.catch_up(store)).await? {
-                    None => {}
-                    caught_up => return Ok(caught_up),
-                },
-                (decision, _) => unreachable!("{decision:?} is no step in starting a member's Raft"),
+            // The id applies only to the first attempt. Each later one follows a step that has obtained or used an id.
+            let new_id = assigned_id.take();
+            if new_id.is_none() {
+                let member = self.membership().member;
+                self.peers.announce_member(member)?;
             }
-            // The log is closed, so begin a new round. Clear the marker and the assigned id, which have been handled.
-            self.evidence.new_id = self.evidence.new_id.map(|_| None);
-            self.evidence.round = Round { marker: Some(None), ..Round::default() };
+            match Box::pin(MetadataStore::start_with_retries(self.env, self.locked, self.member_config())).await {
+                Ok(store) => match decide::with_log(new_id, store.node.halted().is_some()) {
+                    WithLog::Rejoin(member) => Box::pin(self.rejoin(store, member)).await?,
+                    WithLog::Halt => return Err(Box::pin(self.halt(store)).await),
+                    WithLog::CatchUp => {
+                        if let Some(store) = Box::pin(self.catch_up(store)).await? {
+                            return Ok(Some(store));
+                        }
+                    }
+                },
+                Err(error) => match decide::without_log(&error, self.returned_drive(), self.has_reopened) {
+                    WithoutLog::Fail => return Err(error.into()),
+                    WithoutLog::Refuse(refusal) => return Err(anyhow::Error::from(error).context(refusal).into()),
+                    WithoutLog::Reopen => return Ok(None),
+                    WithoutLog::AskForReadmission => Box::pin(self.ask_for_readmission(error)).await?,
+                },
+            }
         }
     }
 
-    /// Adds `fact` to the evidence. Returns the metadata store if that required opening it.
-    async fn observe(&mut self, fact: Fact) -> Result<Option<MetadataStore>, StartFailure> {
-        match fact {
-            Fact::Marker => {
-                let marker = self.identity.membership().map(|known| Marker::of_member(self.locked, known.member));
-                self.evidence.round.marker = Some(marker.transpose()?.flatten());
-            }
-            Fact::NewId => {
-                let resolving =
-                    resolve_member_id(self.identity, self.locked, self.peers, &self.request, self.options.form);
-                self.evidence.new_id = Some(self.peers.recovery.unless_superseded(resolving).await??);
-            }
-            Fact::Log => {
-                if self.evidence.new_id == Some(None) {
-                    let member = self.membership().member;
-                    self.peers.announce_member(member)?;
-                }
-                let started = MetadataStore::start_with_retries(self.env, self.locked, self.member_config()).await;
-                let store = started.as_ref().ok().cloned();
-                self.evidence.round.log = Some(started.map(|store| OpenLog::of(&store, self.locked)));
-                return Ok(store);
-            }
-            Fact::ReturnedDrive => {
-                let opens = |path: &PathBuf| DriveDir::open(self.env.files.clone(), path).is_ok();
-                self.evidence.round.returned_drive = Some(self.locked.missing().into_iter().find(opens));
-            }
-            fact => unreachable!("a member cannot observe {fact:?} now"),
+    /// `Rejoin` takes precedence over `Diverged`, because an operator writes it to resolve a divergence.
+    async fn obey_markers(&mut self) -> Result<(), StartFailure> {
+        let Some(RaftMember { member, .. }) = self.identity.membership() else { return Ok(()) };
+        if LogMarker::Rejoin.read(self.locked, member)?.is_some() {
+            // Joining under a new member id deletes the log.
+            self.options.startup.enter(Phase::Admission);
+            let member = self.peers.recovery.unless_superseded(register(self.peers, &self.request)).await??;
+            self.identity.join(self.locked, member)?;
+        } else if let Some(index) = LogMarker::Diverged.read(self.locked, member)? {
+            return Err(diverged::wait_for_operator(index, self.peers, &self.options.startup).await.into());
         }
-        Ok(None)
+        Ok(())
+    }
+
+    /// A directory that was unusable when the drives were locked, if one can be opened now.
+    fn returned_drive(&self) -> Option<PathBuf> {
+        self.locked.missing().into_iter().find(|path| DriveDir::open(self.env.files.clone(), path).is_ok())
+    }
+
+    /// Reports the entry that panics, until a recovery supersedes this generation.
+    async fn halt(&mut self, store: MetadataStore) -> StartFailure {
+        self.peers.raft_server.serve(store.node.clone());
+        let panic = store.node.halted().expect("only a halted store gets here");
+        halted::enter(&self.options.startup, self.locked.node(), panic);
+        let newer = self.peers.recovery.superseded().await;
+        match self.stop(store).await {
+            Ok(()) => newer.into(),
+            Err(failure) => failure,
+        }
     }
 
     fn membership(&self) -> RaftMember {
@@ -139,9 +128,9 @@ impl RaftStart<'_> {
         }
     }
 
-    async fn ask_for_readmission(&mut self) -> Result<(), StartFailure> {
+    async fn ask_for_readmission(&mut self, error: StoreError) -> Result<(), StartFailure> {
         let member = self.membership().member;
-        let reason = format!("{:#}", anyhow::Error::from(self.evidence.take_log_error()));
+        let reason = format!("{:#}", anyhow::Error::from(error));
         tracing::warn!(
             member,
             reason,
@@ -192,8 +181,14 @@ impl RaftStart<'_> {
             member = wait_for_new_id(self.peers, &self.request, membership) => Ok(member?),
         };
         match new_id {
-            Ok(member) => self.rejoin(store, member).await.map(|()| None),
-            Err(failure) => self.stop(store).await.and(Err(failure)),
+            Ok(member) => {
+                self.rejoin(store, member).await?;
+                Ok(None)
+            }
+            Err(failure) => {
+                self.stop(store).await?;
+                Err(failure)
+            }
         }
     }
 

@@ -8,22 +8,29 @@ use tokio_util::sync::CancellationToken;
 use crate::drives::generation;
 use crate::drives::locked::LockedDrives;
 use crate::drives::markers::abandoned;
-use crate::drives::read_only::{ReadOnlyMode, id_list};
+use crate::drives::read_only::{ReadOnlyMode, ReadOnlyReason, id_list};
 use crate::environment::Environment;
 use crate::metadata_store::{MetadataStore, RaftMemberConfig, StoreError};
 use crate::recovery::accept_loss;
-use crate::start::decision::{Decision, Fact, decide};
-use crate::start::evidence::{Evidence, Marker, OpenLog, Round, find_left_behind};
-use crate::start::failure::StartFailure;
+use crate::start::decision::standalone::{self as decide, MissingDrives, WithLog, WithoutLog, WithoutQuorum};
+use crate::start::evidence::{Evidence, OpenLog, find_left_behind};
+use crate::start::failure::{StartFailure, StartRefusal};
 use crate::terminal;
+
+pub(super) struct UsableLog {
+    pub store: MetadataStore,
+    pub log: OpenLog,
+    /// Whether the server is read-only until the log's missing drives return or are given up.
+    pub is_waiting: bool,
+}
 
 /// Starts the metadata. Records in `locked` which drives have failed meanwhile, and why the store is read-only if it is.
 pub(super) async fn open(
     env: &Environment,
     locked: &mut LockedDrives,
     evidence: &mut Evidence,
-) -> Result<MetadataStore, StartFailure> {
-    let mut opening = Opening { env, locked, evidence, store: None };
+) -> Result<UsableLog, StartFailure> {
+    let mut opening = Opening { env, locked, evidence, store: None, generation: 0, is_copy: false };
     let opened = Box::pin(opening.run()).await;
     if opened.is_err() {
         opening.close().await?;
@@ -37,96 +44,132 @@ struct Opening<'a> {
     evidence: &'a mut Evidence,
     /// The log that is open, or what is left of a rejected one.
     store: Option<MetadataStore>,
+    generation: u64,
+    /// Whether the next attempt opens the copy that `--accept-loss` has just made.
+    is_copy: bool,
 }
 
 impl Opening<'_> {
     /// Carries out decisions until the log is usable. The loop ends, because the log is opened again only after another drive was
     /// excluded or dropped, or for one final attempt.
-    async fn run(&mut self) -> Result<MetadataStore, StartFailure> {
+    async fn run(&mut self) -> Result<UsableLog, StartFailure> {
         loop {
-            match (decide(self.evidence), self.store.clone()) {
-                (Decision::Observe(fact), _) => Box::pin(self.observe(fact)).await?,
-                (Decision::Refuse(refusal), _) => return Err(StartFailure::Refused(refusal)),
-                (Decision::Fail, _) => return Err(self.evidence.take_log_error().into()),
-                (Decision::Halt, Some(store)) => {
-                    let panic = store.node.halted().expect("the evidence is from this store");
-                    return Err(StartFailure::Stopped(NodeFailure::Panicked(panic.clone())));
+            let is_copy = std::mem::take(&mut self.is_copy);
+            if !is_copy {
+                self.generation = generation::enter(self.locked)?.generation;
+                if let Some(file) = abandoned::find(self.env, self.locked, self.generation)? {
+                    return Err(StartFailure::Refused(StartRefusal::Abandoned(file)));
                 }
-                (Decision::CopyRemainder, _) => {
-                    let remainder = Box::pin(self.remainder()).await?;
-                    self.store = None;
-                    Box::pin(accept_loss::copy(self.env, self.locked, remainder, self.evidence.record.generation))
-                        .await?;
-                    self.evidence.round = Round { marker: Some(None), is_copy: true, ..Round::default() };
-                }
-                (Decision::ExcludeFailed, None) => {
-                    if let StoreError::Log(OpLogError::NotStarted { failed, .. }) = self.evidence.take_log_error() {
-                        self.evidence.exclude(self.locked, &failed);
+            }
+            self.evidence.stripes.clear();
+            // Try without `accept_loss` first, so that a complete log is continued even if the operator would accept a loss.
+            let strict = RecoveryDirectives { accept_loss: false, ..self.evidence.policy.directives.clone() };
+            match Box::pin(self.start_store(strict)).await {
+                Ok(store) => {
+                    self.store = Some(store.clone());
+                    if let Some(usable) = Box::pin(self.with_log(store)).await? {
+                        return Ok(usable);
                     }
-                    self.evidence.round = Round::default();
                 }
-                (Decision::FailOver, Some(store)) => {
-                    self.evidence.unneeded = store.report.missing.iter().copied().collect();
-                    let missing = id_list(&self.evidence.unneeded);
-                    terminal::notice(format_args!("the remaining drives are current; continuing without {missing}"));
-                    self.evidence.exclude(self.locked, &store.failed_at_start);
-                    self.close().await?;
-                    self.evidence.dropped.extend(&store.report.missing);
-                    self.evidence.round = Round::default();
-                }
-                (Decision::CancelFailover(cause), None) => {
-                    self.evidence.vote_error = Some(cause);
-                    self.evidence.dropped.clear();
-                    self.evidence.round = Round::default();
-                }
-                (Decision::UseLog, Some(store)) => return Ok(store),
-                (Decision::UseUnconfirmedLog, Some(store)) => {
-                    terminal::notice(
-                        "no witness confirms that these drives are current. If the server has ever run without them, the changes since \
-                         then are missing",
-                    );
-                    return Ok(store);
-                }
-                (Decision::ReadOnly(reason), Some(store)) => {
-                    let missing = store.report.missing.iter().copied().collect();
-                    self.locked.set_read_only(ReadOnlyMode { missing, reason, given_up: CancellationToken::new() });
-                    return Ok(store);
-                }
-                (decision, _) => unreachable!("{decision:?} is no step in opening a standalone server's log"),
+                Err(error) => Box::pin(self.without_log(error, is_copy)).await?,
             }
         }
     }
 
-    async fn observe(&mut self, fact: Fact) -> Result<(), StartFailure> {
-        match (fact, self.store.clone()) {
-            (Fact::Marker, None) => {
-                self.evidence.record = generation::enter(self.locked)?;
-                let file = abandoned::find(self.env, self.locked, self.evidence.record.generation)?;
-                self.evidence.round.marker = Some(file.map(Marker::Abandoned));
+    /// Prepares the next attempt to open the log, or fails.
+    async fn without_log(&mut self, error: StoreError, is_copy: bool) -> Result<(), StartFailure> {
+        match decide::without_log(self.evidence, &error, is_copy) {
+            WithoutLog::Fail => return Err(error.into()),
+            WithoutLog::CopyRemainder => {
+                let remainder = Box::pin(self.open_remainder()).await?;
+                self.copy(remainder).await?;
             }
-            (Fact::Log, None) => {
-                // Try without `accept_loss` first, so that a complete log is continued even if the operator would accept a loss.
-                let asked = self.evidence.policy.directives.clone();
-                let strict = RecoveryDirectives { accept_loss: false, ..asked };
-                let started = Box::pin(self.start_store(strict)).await;
-                self.store = started.as_ref().ok().cloned();
-                self.evidence.round.log = Some(started.map(|store| OpenLog::of(&store, self.locked)));
+            WithoutLog::CopyDamagedLog => {
+                let remainder = Box::pin(self.open_remainder()).await?;
+                let absent = accept_loss::absent_drives(&remainder, self.locked).await?;
+                decide::check_absent(self.evidence, &absent).map_err(StartFailure::Refused)?;
+                self.copy(remainder).await?;
             }
-            (Fact::Absent, None) => {
-                let remainder = Box::pin(self.remainder()).await?;
-                self.evidence.round.absent = Some(accept_loss::absent_drives(&remainder, self.locked).await?);
+            WithoutLog::ExcludeFailed => {
+                if let StoreError::Log(OpLogError::NotStarted { failed, .. }) = error {
+                    self.evidence.exclude(self.locked, &failed);
+                }
             }
-            (Fact::LastChange, Some(store)) => {
-                self.evidence.round.last_change = Some(reader(&store).await?.applied_time());
+            WithoutLog::CancelFailover(cause) => {
+                self.evidence.vote_error = Some(cause);
+                self.evidence.dropped.clear();
             }
-            (Fact::LeftBehind, Some(store)) => {
-                let found =
-                    find_left_behind(self.env, self.locked, &reader(&store).await?, &store.report.missing).await?;
-                self.evidence.round.left_behind = Some(found);
-            }
-            (Fact::Stripes(failed), Some(store)) => self.evidence.count_stripes(&reader(&store).await?, failed).await?,
-            (fact, _) => unreachable!("a standalone server cannot observe {fact:?} now"),
         }
+        Ok(())
+    }
+
+    async fn copy(&mut self, remainder: MetadataStore) -> Result<(), StartFailure> {
+        // The copy closes the remainder, even if it fails.
+        self.store = None;
+        Box::pin(accept_loss::copy(self.env, self.locked, remainder, self.generation)).await?;
+        self.is_copy = true;
+        Ok(())
+    }
+
+    /// Returns `None` if the log was closed for another attempt.
+    async fn with_log(&mut self, store: MetadataStore) -> Result<Option<UsableLog>, StartFailure> {
+        let log = OpenLog::of(&store, self.locked);
+        let read_only = match decide::with_log(self.evidence, &log) {
+            WithLog::Halt => {
+                let panic = store.node.halted().expect("the evidence is from this store");
+                return Err(StartFailure::Stopped(NodeFailure::Panicked(panic.clone())));
+            }
+            WithLog::Use => None,
+            WithLog::UseUnconfirmed => {
+                terminal::notice(
+                    "no witness confirms that these drives are current. If the server has ever run without them, the changes since \
+                     then are missing",
+                );
+                None
+            }
+            WithLog::ReadOnlyWhileFull => Some(ReadOnlyReason::Full),
+            WithLog::MayBeStale => {
+                let last_change = reader(&store).await?.applied_time();
+                let refusal = StartRefusal::MayBeStale { missing: log.missing, is_torn: log.is_torn, last_change };
+                return Err(StartFailure::Refused(refusal));
+            }
+            WithLog::LacksQuorum => {
+                let missing = self.examine_missing(&store, &log).await?;
+                match decide::without_quorum(self.evidence, &log, missing) {
+                    WithoutQuorum::Refuse(refusal) => return Err(StartFailure::Refused(refusal)),
+                    WithoutQuorum::ReadOnly(reason) => Some(reason),
+                    WithoutQuorum::FailOver => {
+                        self.fail_over(&store, &log).await?;
+                        return Ok(None);
+                    }
+                }
+            }
+        };
+        let mut is_waiting = false;
+        if let Some(reason) = read_only {
+            is_waiting = reason != ReadOnlyReason::Full;
+            let missing = log.missing_set();
+            self.locked.set_read_only(ReadOnlyMode { missing, reason, given_up: CancellationToken::new() });
+        }
+        Ok(Some(UsableLog { store, log, is_waiting }))
+    }
+
+    async fn examine_missing(&mut self, store: &MetadataStore, log: &OpenLog) -> anyhow::Result<MissingDrives> {
+        let client = reader(store).await?;
+        if let Some(path) = find_left_behind(self.env, self.locked, &client, &log.missing).await? {
+            return Ok(MissingDrives::LeftBehind(path));
+        }
+        let stripes = self.evidence.count_stripes(&client, log.missing_set()).await?;
+        Ok(MissingDrives::NeededBy { stripes })
+    }
+
+    async fn fail_over(&mut self, store: &MetadataStore, log: &OpenLog) -> anyhow::Result<()> {
+        self.evidence.unneeded = log.missing_set();
+        let missing = id_list(&self.evidence.unneeded);
+        terminal::notice(format_args!("the remaining drives are current; continuing without {missing}"));
+        self.evidence.exclude(self.locked, &store.failed_at_start);
+        self.close().await?;
+        self.evidence.dropped.extend(&log.missing);
         Ok(())
     }
 
@@ -140,11 +183,8 @@ impl Opening<'_> {
         MetadataStore::start_standalone(self.env, self.locked, member, directives).await
     }
 
-    /// Opens what is left of a rejected log for reading, or returns it if it is already open.
-    async fn remainder(&mut self) -> Result<MetadataStore, StartFailure> {
-        if let Some(store) = &self.store {
-            return Ok(store.clone());
-        }
+    /// Opens what is left of a rejected log for reading.
+    async fn open_remainder(&mut self) -> Result<MetadataStore, StartFailure> {
         match self.start_store(self.evidence.policy.directives.clone()).await {
             Ok(store) => Ok(self.store.insert(store).clone()),
             // Return a rejection of the log unchanged, because it has its own remedy, such as adding drives to `--without`.
