@@ -1,4 +1,4 @@
-//! The RPCs by which a storage-only node uses the metadata of a Raft member (ADR 0079).
+//! The RPCs by which a storage-only node uses the metadata of a Raft member (`docs/design/cluster.md#members-and-voters`).
 //!
 //! ```text
 //! register   remove the Raft members that the node still has, then record it and its drives
@@ -13,10 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, Class, Liveness, Members, Method, Pool, Service, ServiceId};
+use cairn_core::ChunkName;
 use cairn_core::lock::Mutex;
 use cairn_core::{DriveId, NodeId, watch};
 use cairn_metadata::{Client, MetadataNode};
-use cairn_repair::scan::relay::DamagedChunk;
+use cairn_repair::scan::damage::DamageReport;
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{MapRows, Operation, Row, RowError, RowSource};
@@ -27,6 +28,7 @@ use minicbor::{Decode, Encode};
 use crate::control::voters;
 use crate::drives::registry::{DriveRegistry, RegistryError, Selection};
 use crate::peers::registration::{self, RegistrationRequest};
+use crate::peers::repair::WireReport;
 use crate::peers::rpc::{COMMIT_DRIVES, REGISTER_STORAGE, RELAY_DAMAGE, SELECT_DRIVES};
 use crate::peers::view::ClusterView;
 use cairn_admin_api::format::counted;
@@ -62,9 +64,11 @@ impl RemoteRegistry {
     /// Passes damage on to the repair leader. Returns the member that took it, and the chunks that the metadata still references.
     pub async fn relay_damage(
         &self,
-        damaged: Vec<DamagedChunk>,
-    ) -> Result<(SocketAddr, Vec<DamagedChunk>), RegistryError> {
-        self.call(RELAY_DAMAGE, encode(&damaged), ATTEMPTS_MAX).await
+        reports: Vec<DamageReport>,
+    ) -> Result<(SocketAddr, Vec<ChunkName>), RegistryError> {
+        let request = encode(Vec::from_iter(reports.into_iter().map(WireReport::from)));
+        let (member, referenced): (_, Vec<WireReport>) = self.call(RELAY_DAMAGE, request, ATTEMPTS_MAX).await?;
+        Ok((member, referenced.into_iter().map(|report| DamageReport::from(report).chunk).collect()))
     }
 
     async fn call<R: for<'b> Decode<'b, ()>>(

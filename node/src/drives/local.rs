@@ -19,11 +19,11 @@ use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::idle::IdleTracker;
 use cairn_core::lock::Mutex;
 use cairn_core::task::essential;
-use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex, NodeId, legacy_text};
+use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, NodeId, legacy_text};
 use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::{FileSystem, WriterMode};
 use cairn_metadata::MetadataNode;
-use cairn_repair::scan::damage::{DamageRecord, DamageSet};
+use cairn_repair::scan::damage::{DamageReport, DamageSet};
 use cairn_storage_node::{
     DamageSink, DirState, Drive, DriveDir, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig, device,
 };
@@ -634,9 +634,9 @@ impl DamageSink for RepairSink {
     fn damaged(&self, chunk: ChunkName, drive: DriveId, error: &ChunkError) {
         // Only corruption counts: an I/O error does not show that the chunk is lost. Repair checks later whether the
         // chunk is referenced.
-        self.0.request_survey(chunk);
-        let found = DamageRecord { write: chunk.write, index: LogIndex(0) };
-        if matches!(error, ChunkError::Damaged { .. }) && !self.0.record((chunk.stripe, chunk.position), found) {
+        if !matches!(error, ChunkError::Damaged { .. }) {
+            self.0.request_survey(chunk);
+        } else if !self.0.record(DamageReport::new(chunk, None)) {
             tracing::warn!(%chunk, %drive, "too many damaged chunks to track; the next scrub will report this one again");
         }
     }

@@ -11,12 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, Class, Liveness, Service, ServiceId};
-use cairn_core::NodeId;
+use cairn_core::{ChunkName, LogIndex, NodeId, StripeId, WriteId};
 use cairn_metadata::Client;
 use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BatchReport, MoveTask};
-use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
-use cairn_repair::scan::relay::{DamagedChunk, RELAY_CHUNKS_MAX};
+use cairn_repair::scan::damage::{DamageReport, DamageSet, ReportKind, is_referenced};
+use cairn_repair::scan::sender::MEMBER_BATCH_MAX;
 use cairn_repair::status::jobs::Amount;
 use cairn_repair::throttle::peers::WorkerError;
 use cairn_repair::{Leadership, RateLimiter, RepairPeers, StatusTracker};
@@ -34,6 +34,36 @@ type ClientReport = [BTreeMap<u16, u64>; 2];
 
 fn client_report(has_clients: bool) -> ClientReport {
     [BTreeMap::from_iter(has_clients.then_some((0, 1))), BTreeMap::new()]
+}
+
+/// A [`DamageReport`] on the wire: the chunk's stripe, position and write, and a number for the kind of the report.
+#[derive(Debug, Clone, Copy, minicbor::Encode, minicbor::Decode)]
+pub struct WireReport(#[n(0)] StripeId, #[n(1)] u8, #[n(2)] WriteId, #[n(3)] LogIndex);
+
+/// The other numbers are the log index of a new report. These two are free, because no stripe exists at so low an index.
+const REPEATED: LogIndex = LogIndex(0);
+const NEW_WITHOUT_INDEX: LogIndex = LogIndex(1);
+
+impl From<DamageReport> for WireReport {
+    fn from(DamageReport { chunk, kind }: DamageReport) -> Self {
+        let number = match kind {
+            ReportKind::Repeated => REPEATED,
+            ReportKind::New { referenced_at: None } => NEW_WITHOUT_INDEX,
+            ReportKind::New { referenced_at: Some(index) } => index,
+        };
+        Self(chunk.stripe, chunk.position, chunk.write, number)
+    }
+}
+
+impl From<WireReport> for DamageReport {
+    fn from(WireReport(stripe, position, write, number): WireReport) -> Self {
+        let kind = match number {
+            REPEATED => ReportKind::Repeated,
+            NEW_WITHOUT_INDEX => ReportKind::New { referenced_at: None },
+            index => ReportKind::New { referenced_at: Some(index) },
+        };
+        Self { chunk: ChunkName { stripe, position, write }, kind }
+    }
 }
 
 /// The nodes are polled every second, so a later response would be stale.
@@ -54,33 +84,33 @@ pub struct RepairService {
 impl RepairService {
     /// Records damage that the sender has confirmed by reading the device. Only the repair leader accepts a report.
     fn record_damage(&self, request: &[u8]) -> Result<Reply, ServiceError> {
-        let damaged: Vec<DamagedChunk> = minicbor::decode(request).map_err(|_| Declined::InvalidArguments)?;
+        let damaged: Vec<WireReport> = minicbor::decode(request).map_err(|_| Declined::InvalidArguments)?;
         if self.repair_status.leadership() != Leadership::Leading {
             return Err(Declined::NotReady.into());
         }
-        for (stripe, position, write, index) in damaged {
+        for report in damaged {
             // A full set notes that it is truncated, and the sender repeats its reports later. Refusing the batch would have its
             // known chunks surveyed again with every retry.
-            self.damage.record((stripe, position), DamageRecord { write, index });
+            self.damage.record(report.into());
         }
         Ok(Reply::head(Bytes::new()))
     }
 
     /// Takes a storage-only node's report. Adds the chunks that the rows still reference to this node's damage set, from which
     /// they are reported to the repair leader, and returns those chunks.
-    async fn relay_damage(&self, mut damaged: Vec<DamagedChunk>) -> Result<Vec<DamagedChunk>, RegistryError> {
-        let reported = DamageSet::default();
-        for &(stripe, position, write, index) in &damaged {
-            reported.record((stripe, position), DamageRecord { write, index });
-        }
+    async fn relay_damage(&self, reports: Vec<WireReport>) -> Result<Vec<WireReport>, RegistryError> {
         let view = self.client.read().await.map_err(RegistryError::unavailable)?;
-        let referenced = reported.current(&view, view.index()).map_err(RegistryError::unavailable)?;
-        // As in `record_damage`, a full set refuses nothing.
-        referenced.iter().for_each(|(position, found)| _ = self.damage.record(*position, *found));
-        damaged.retain(|&(stripe, position, write, _)| {
-            referenced.get(&(stripe, position)).is_some_and(|found| found.write == write)
-        });
-        Ok(damaged)
+        let mut referenced = Vec::new();
+        for report in reports {
+            if is_referenced(&view, DamageReport::from(report).chunk).map_err(RegistryError::unavailable)? {
+                referenced.push(report);
+            }
+        }
+        for report in &referenced {
+            // As in `record_damage`, a full set refuses nothing.
+            self.damage.record((*report).into());
+        }
+        Ok(referenced)
     }
 }
 
@@ -97,8 +127,8 @@ impl Service for RepairService {
                 }
                 REPORT_DAMAGE => return self.record_damage(&request.head),
                 RELAY_DAMAGE => {
-                    let damaged = minicbor::decode::<Vec<DamagedChunk>>(&request.head).ok();
-                    let damaged = damaged.filter(|damaged| damaged.len() <= RELAY_CHUNKS_MAX);
+                    let damaged = minicbor::decode::<Vec<WireReport>>(&request.head).ok();
+                    let damaged = damaged.filter(|damaged| damaged.len() <= MEMBER_BATCH_MAX);
                     minicbor::to_vec(self.relay_damage(damaged.ok_or(Declined::InvalidArguments)?).await)
                 }
                 _ => return Err(Declined::NoMethod.into()),
@@ -123,14 +153,14 @@ impl ClusterView {
     }
 
     /// Returns whether `node` has recorded the damage. If not, the caller retries.
-    async fn report_damage(&self, node: NodeId, damaged: &[(Position, DamageRecord)]) -> bool {
-        let chunks = damaged.iter().map(|&((stripe, position), found)| (stripe, position, found.write, found.index));
-        let request = minicbor::to_vec(chunks.collect::<Vec<DamagedChunk>>()).expect("encoding to memory cannot fail");
+    async fn report_damage(&self, node: NodeId, reports: &[DamageReport]) -> bool {
+        let encoded = Vec::from_iter(reports.iter().copied().map(WireReport::from));
+        let request = minicbor::to_vec(encoded).expect("encoding to memory cannot fail");
         let call = Call::new(ServiceId::CONTROL, REPORT_DAMAGE, request);
         match self.pool.call(node, Class::Control, call, REPORT_TIMEOUT).await {
             Ok(_) => true,
             Err(error) => {
-                let chunks = damaged.len();
+                let chunks = reports.len();
                 tracing::warn!(%node, %error, chunks, "cannot report damaged chunks to the repair leader; will retry");
                 false
             }
@@ -158,9 +188,9 @@ impl RepairPeers for ClusterView {
         .boxed()
     }
 
-    fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool> {
+    fn report_damage<'a>(&'a self, leader: NodeId, reports: &'a [DamageReport]) -> BoxFuture<'a, bool> {
         // A local repair leader shares the damage set and needs no report.
-        async move { leader == self.local.node || self.report_damage(leader, damaged).await }.boxed()
+        async move { leader == self.local.node || self.report_damage(leader, reports).await }.boxed()
     }
 
     fn move_chunks<'a>(
@@ -178,5 +208,28 @@ impl RepairPeers for ClusterView {
     fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool> {
         let call = Call::new(ServiceId::CONTROL, NODE_INFO, Bytes::new());
         async move { self.pool.call(node, Class::Control, call, POLL_TIMEOUT).await.is_ok() }.boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::SessionId;
+
+    use super::*;
+
+    #[test]
+    fn reports_have_the_encoding_of_release_0_3_0() {
+        let write = WriteId { session: SessionId(5), counter: 6 };
+        let chunk = ChunkName { stripe: StripeId(write), position: 2, write };
+        for (kind, number) in [
+            (ReportKind::Repeated, 0),
+            (ReportKind::New { referenced_at: None }, 1),
+            (ReportKind::New { referenced_at: Some(LogIndex(70)) }, 70),
+        ] {
+            let report = DamageReport { chunk, kind };
+            let encoded = minicbor::to_vec((chunk.stripe, chunk.position, write, LogIndex(number))).unwrap();
+            assert_eq!(minicbor::to_vec(WireReport::from(report)).unwrap(), encoded);
+            assert_eq!(DamageReport::from(minicbor::decode::<WireReport>(&encoded).unwrap()), report);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! A storage-only node: it serves and rebuilds chunks, and has no Raft member, log, rows, session or gateway (ADR 0079).
+//! A storage-only node: it serves and rebuilds chunks, and has no Raft member, log, rows, session or gateway (`docs/design/cluster.md#members-and-voters`).
 //!
 //! ```text
 //! open drives -> peer network: chunks are served from here on
@@ -18,7 +18,7 @@ use cairn_core::units::MIB;
 use cairn_core::{ChunkStore as _, NodeId, watch};
 use cairn_repair::MoveWorker;
 use cairn_repair::scan::damage::DamageSet;
-use cairn_repair::scan::relay;
+use cairn_repair::scan::sender::send_to_member;
 use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
 use futures::future::LocalBoxFuture;
@@ -195,7 +195,7 @@ impl StorageNode {
             biased;
             newer = self.peers.recovery.superseded() => newer.into(),
             error = follow => StartFailure::Other(error),
-            never = relay::run(&self.damage, |batch| self.registry.relay_damage(batch)) => match never {},
+            never = send_to_member(&self.damage, |batch| self.registry.relay_damage(batch)) => match never {},
             never = self.recheck_damage() => match never {},
             never = self.keep_reserves() => match never {},
         }

@@ -37,8 +37,10 @@ impl Damage {
     /// The damage that this node's readers and scrubs have found, and that `rows` still refer to.
     pub async fn reported(reports: &DamageSet, rows: &(impl RowSource + Sync)) -> Result<Self, RowError> {
         let mut damage = Self::default();
-        for (position, report) in reports.all() {
-            if let Some((drive, chunk)) = chunk_at(rows, position)?.filter(|(_, chunk)| chunk.write == report.write) {
+        for chunk in reports.snapshot().into_keys() {
+            if let Some((drive, current)) = chunk_at(rows, (chunk.stripe, chunk.position))?
+                && current == chunk
+            {
                 damage.add(drive, chunk);
             }
             tokio::task::consume_budget().await;

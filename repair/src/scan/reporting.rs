@@ -1,6 +1,5 @@
 //! Verifies reported chunk faults and forwards confirmed damage to the repair leader. Runs on every node.
 
-mod forwarder;
 mod verifier;
 
 use std::sync::Arc;
@@ -10,10 +9,10 @@ use cairn_core::{Clock, Drives};
 use cairn_jobs::Runner;
 use cairn_metadata::Client;
 
-use self::forwarder::DamageForwarder;
 use self::verifier::FaultVerifier;
 use crate::scan::damage::DamageSet;
 use crate::scan::faults::FaultQueue;
+use crate::scan::sender::send_to_leader;
 use crate::throttle::peers::RepairPeers;
 
 #[derive(Debug, Clone)]
@@ -43,7 +42,10 @@ impl DamageReporter {
         if let Some(peers) = deps.peers.clone() {
             let stop = runner.stop_token();
             runner.spawn_helper("damage forwarding", deps, move |deps| {
-                DamageForwarder::new(deps, peers.clone()).run(interval, stop.clone())
+                let (peers, stop) = (peers.clone(), stop.clone());
+                async move {
+                    stop.run_until_cancelled(send_to_leader(&deps.damage, &deps.client, &*peers, interval)).await;
+                }
             });
         }
         Self { runner }

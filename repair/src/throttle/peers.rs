@@ -14,7 +14,7 @@ use super::RateLimiter;
 use crate::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use crate::execute::worker::{BatchReport, MoveTask};
 use crate::lease::Leadership;
-use crate::scan::damage::{DamageRecord, Position};
+use crate::scan::damage::DamageReport;
 use crate::status::StatusTracker;
 use crate::status::jobs::Amount;
 
@@ -36,7 +36,7 @@ pub trait RepairPeers: Send + Sync + Debug {
     fn poll(&self, has_clients: bool) -> BoxFuture<'_, (bool, Amount)>;
 
     /// Reports damage to the repair leader. Returns whether it was recorded; if not, the caller retries.
-    fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool>;
+    fn report_damage<'a>(&'a self, leader: NodeId, reports: &'a [DamageReport]) -> BoxFuture<'a, bool>;
 
     /// Runs a batch on a node's worker. The report has one result per task.
     fn move_chunks<'a>(

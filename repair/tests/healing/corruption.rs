@@ -3,13 +3,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_core::{ChunkError, ChunkName, ChunkStore as _, DriveId, LogIndex, NodeId, StripeId};
+use cairn_core::{ChunkError, ChunkName, ChunkStore as _, DriveId, NodeId, StripeId};
 use cairn_erasure::FaultReporter;
 use cairn_erasure::testing::DriveFault;
 use cairn_placement::BlockSize;
 use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BatchReport, MoveTask};
-use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
+use cairn_repair::scan::damage::{DamageReport, DamageSet, ReportKind};
 use cairn_repair::status::jobs::Amount;
 use cairn_repair::throttle::peers::WorkerError;
 use cairn_repair::{
@@ -33,9 +33,9 @@ impl RepairPeers for FakePeers {
         async { Default::default() }.boxed()
     }
 
-    fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool> {
+    fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [DamageReport]) -> BoxFuture<'a, bool> {
         assert_eq!(leader, NODE);
-        let note = |leader: &Arc<DamageSet>| damaged.iter().all(|&(position, found)| leader.record(position, found));
+        let note = |leader: &Arc<DamageSet>| damaged.iter().all(|report| leader.record(*report));
         async move { self.0.lock().unwrap().as_ref().is_some_and(note) }.boxed()
     }
 
@@ -162,7 +162,12 @@ fn only_missing_or_corrupt_chunks_count_as_damage() {
         }
         let known = async |cluster: &TestCluster| {
             let view = cluster.client.read().await.unwrap();
-            damage.current(&view, view.index()).unwrap().into_keys().map(|(_, position)| position).collect::<Vec<_>>()
+            damage
+                .retain_referenced(&view, view.index())
+                .unwrap()
+                .into_iter()
+                .map(|chunk| chunk.position)
+                .collect::<Vec<_>>()
         };
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(known(cluster).await, [0, 1]);
@@ -244,7 +249,7 @@ fn known_damage_does_not_delay_a_new_report_on_a_slow_drive() {
         let (daemon, readers, damage) = daemon(cluster, None).await;
         let new = chunks.pop().unwrap();
         for chunk in chunks {
-            damage.record((chunk.stripe, chunk.position), DamageRecord { write: chunk.write, index: LogIndex(0) });
+            damage.record(DamageReport::new(chunk, None));
         }
         tokio::time::sleep(3 * MINUTE).await;
         report(&readers, DriveId(2), new);
@@ -421,18 +426,17 @@ fn new_report_causes_another_survey_and_a_repeated_one_does_not() {
         let (other, readers, _) = daemon(cluster, Some(peers.clone())).await;
         corrupt_chunk(cluster, &readers);
         tokio::time::sleep(SOON).await;
-        let [(position, found)] = damage.all()[..] else { panic!("{damage:?}") };
+        let [chunk] = Vec::from_iter(damage.snapshot().into_keys())[..] else { panic!("{damage:?}") };
         assert!(damage.is_complete());
         // The index of a new report can equal the known one, because the log of an idle cluster stands still.
-        damage.record(position, found);
+        damage.record(DamageReport::new(chunk, damage.get(chunk).unwrap().referenced_at));
         assert!(!damage.is_complete());
         // A leader that has lost the report gets it again, marked as a repetition.
         let received = Arc::new(DamageSet::default());
         *peers.0.lock().unwrap() = Some(received.clone());
         tokio::time::sleep(11 * MINUTE).await;
-        let repeated = DamageRecord { index: LogIndex(0), ..found };
-        assert_eq!(received.all(), [(position, repeated)]);
-        damage.record(position, repeated);
+        assert_eq!((received.snapshot().len(), received.get(chunk).unwrap().referenced_at), (1, None));
+        damage.record(DamageReport { chunk, kind: ReportKind::Repeated });
         assert!(damage.is_complete());
         other.daemon.stop().await;
         leader.daemon.stop().await;
@@ -451,10 +455,10 @@ fn further_finding_is_forwarded_before_it_is_surveyed() {
         let received = Arc::new(DamageSet::default());
         *peers.0.lock().unwrap() = Some(received.clone());
         // This is how a member records the finding of a storage-only node.
-        damage.record((chunk.stripe, chunk.position), DamageRecord { write: chunk.write, index: LogIndex(1) });
+        damage.record(DamageReport::new(chunk, None));
         tokio::time::sleep(Duration::from_secs(10)).await;
         assert!(!damage.is_complete());
-        assert!(matches!(received.all()[..], [(_, found)] if found.index > LogIndex(0)), "{received:?}");
+        assert!(received.snapshot().len() == 1 && received.get(chunk).unwrap().referenced_at.is_some(), "{received:?}");
         daemon.daemon.stop().await;
     });
 }
@@ -465,7 +469,7 @@ fn node_without_rows_forgets_only_the_chunks_that_are_intact() {
         cluster.fill().await;
         let (damage, chunks) = (DamageSet::default(), chunks_on(cluster, DriveId(2)));
         for chunk in &chunks {
-            damage.record((chunk.stripe, chunk.position), DamageRecord { write: chunk.write, index: LogIndex(0) });
+            damage.record(DamageReport::new(*chunk, None));
         }
         assert!(cluster.drives.drive(DriveId(2)).damage(chunks[1], 0));
         damage.remove_intact(|| cluster.drives.each.clone()).await;

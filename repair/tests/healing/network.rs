@@ -12,7 +12,7 @@ use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, Ch
 use cairn_erasure::CodingPool;
 use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BatchReport, MoveTask};
-use cairn_repair::scan::damage::{DamageRecord, Position};
+use cairn_repair::scan::damage::DamageReport;
 use cairn_repair::status::jobs::Amount;
 use cairn_repair::throttle::peers::WorkerError;
 use cairn_repair::{MoveWorker, RepairPeers};
@@ -104,7 +104,7 @@ impl RepairPeers for Network {
         Box::pin(async { Default::default() })
     }
 
-    fn report_damage<'a>(&'a self, _: NodeId, _: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool> {
+    fn report_damage<'a>(&'a self, _: NodeId, _: &'a [DamageReport]) -> BoxFuture<'a, bool> {
         Box::pin(async { false })
     }
 

@@ -56,7 +56,7 @@ fn rows_read(objects: u64, stripes: u64, rules: &[LifecycleRule], after: Duratio
     rows
 }
 
-/// With `CAIRN_LONG=1` and `--nocapture`, this prints the figures in ADR 0128.
+/// With `CAIRN_LONG=1` and `--nocapture`, this prints its figures.
 #[test]
 fn idle_day_reads_the_same_rows_for_any_number_of_objects() {
     let (objects, day) = match std::env::var_os("CAIRN_LONG") {

@@ -105,7 +105,7 @@ async fn assert_cold(cluster: &TestCluster) {
     cluster.read_all().await;
 }
 
-/// With `--nocapture`, this prints the figures in ADR 0127.
+/// With `--nocapture`, this prints its figures.
 #[test]
 fn transition_keeps_the_target_drives_busy_and_scales_with_the_nodes() {
     const OBJECTS: u64 = 750;

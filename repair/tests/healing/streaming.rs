@@ -8,7 +8,7 @@ use cairn_core::DriveId;
 use cairn_erasure::testing::DriveFault;
 use cairn_metadata::Client;
 use cairn_placement::BlockSize;
-use cairn_repair::scan::damage::DamageRecord;
+use cairn_repair::scan::damage::DamageReport;
 use cairn_repair::{NodeLiveness, RepairConfig, RepairDaemon};
 use cairn_state_machine::Row;
 use cairn_state_machine::operation::RepairCommand;
@@ -173,8 +173,7 @@ fn damaged_chunk_is_rebuilt_without_a_scan() {
         for (position, placed) in (0..2).zip(&row.positions) {
             assert!(cluster.drives.drive(placed.drive).damage(row.chunk(stripe, position).unwrap(), 0));
         }
-        damage
-            .record((stripe, 0), DamageRecord { write: row.positions[0].write, index: cluster.client.applied_index() });
+        damage.record(DamageReport::new(row.chunk(stripe, 0).unwrap(), Some(cluster.client.applied_index())));
         sleep(Duration::from_millis(100)).await;
         assert_ne!(cluster.rows()[&stripe].positions[0], row.positions[0]);
         assert!(faults.take().contains(&(stripe, 1)), "the worker reports the corrupt source");

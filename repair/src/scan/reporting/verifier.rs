@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::ReportingDeps;
 use crate::error::RepairError;
 use crate::scan::blocks::BadBlocks;
-use crate::scan::damage::{DamageRecord, Position, READ_TIMEOUT, chunk_at};
+use crate::scan::damage::{DamageReport, Position, READ_TIMEOUT, chunk_at};
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -182,8 +182,7 @@ impl FaultVerifier {
             }
         }
         if has_replaced {
-            // Called for its side effect: it drops the entries of chunks that have been rebuilt or deleted.
-            self.deps.damage.current(&view, view.index())?;
+            self.deps.damage.retain_referenced(&view, view.index())?;
         }
         for (drive, backlog) in backlogs {
             if let Some(cursor) = rounds.cursors.entry(drive).or_insert(Some(Cursor::default())).take() {
@@ -223,19 +222,22 @@ impl FaultVerifier {
         let (damage, chunk) = (&self.deps.damage, check.chunk);
         damage.begin_check(chunk);
         match self.read_back(drive, chunk).await {
-            Ok(()) => _ = self.recovered.fetch_add(usize::from(damage.set_intact(chunk)), Ordering::Relaxed),
+            Ok(()) => {
+                let has_recovered = damage.set_intact(chunk);
+                if has_recovered {
+                    self.recovered.fetch_add(1, Ordering::Relaxed);
+                }
+            }
             Err(error @ (ChunkError::NotFound(..) | ChunkError::Damaged { .. })) => {
                 if check.report.is_none() {
                     return self.survey(drive, chunk).await;
                 }
                 // The survey waits for its own round, so that it does not delay the other reports.
-                if damage.contains(chunk) {
-                    damage.request_survey(chunk);
-                } else {
+                if !damage.contains(chunk) {
                     tracing::warn!(%chunk, %drive, %error, "a reported chunk is damaged");
-                    if !damage.record(check.position(), DamageRecord { write: chunk.write, index }) {
-                        tracing::warn!(%chunk, "the damage table is full; this chunk will be found again by a later read or scrub");
-                    }
+                }
+                if !damage.record(DamageReport::new(chunk, Some(index))) {
+                    tracing::warn!(%chunk, "the damage table is full; this chunk will be found again by a later read or scrub");
                 }
             }
             Err(error) => return Err(error),

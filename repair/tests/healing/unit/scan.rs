@@ -5,7 +5,7 @@ mod drive_timers;
 mod faults;
 mod garbage;
 mod quarantine;
-mod relay;
+mod sender;
 
 use std::collections::BTreeSet;
 use std::ops::Range as Bytes;

@@ -1,12 +1,12 @@
-//! Tests of `scan::relay`.
+//! Tests of `scan::sender`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_core::{ChunkName, LogIndex, SessionId, StripeId, WriteId};
-use cairn_repair::scan::damage::{DamageRecord, DamageSet};
-use cairn_repair::scan::relay::{self, DamagedChunk};
+use cairn_core::{ChunkName, SessionId, StripeId, WriteId};
+use cairn_repair::scan::damage::{DamageReport, DamageSet, ReportKind};
+use cairn_repair::scan::sender::{MEMBER_BATCH_MAX, send_to_member};
 use tokio::time::{sleep, timeout};
 
 #[tokio::test(start_paused = true)]
@@ -16,12 +16,12 @@ async fn each_finding_is_relayed_as_new_until_it_is_received() {
     let (damage, attempts) = (DamageSet::default(), RefCell::new(Vec::new()));
     let (is_reachable, is_referenced, finds_meanwhile) = (Cell::new(true), Cell::new(true), Cell::new(false));
     let member = Cell::new(1);
-    let send = |batch: Vec<DamagedChunk>| {
-        attempts.borrow_mut().extend(batch.iter().map(|(.., index)| *index > LogIndex(0)));
+    let send = |batch: Vec<DamageReport>| {
+        attempts.borrow_mut().extend(batch.iter().map(|report| report.kind != ReportKind::Repeated));
         if finds_meanwhile.take() {
             damage.request_survey(chunk);
         }
-        let referenced = if is_referenced.get() { batch } else { Vec::new() };
+        let referenced = if is_referenced.get() { vec![batch[0].chunk] } else { Vec::new() };
         std::future::ready(is_reachable.get().then_some((member.get(), referenced)).ok_or("unreachable"))
     };
     // Returns for each report in that time whether it was marked as new.
@@ -30,7 +30,7 @@ async fn each_finding_is_relayed_as_new_until_it_is_received() {
         attempts.take()
     };
     let steps = async {
-        damage.record((chunk.stripe, chunk.position), DamageRecord { write, index: LogIndex(0) });
+        damage.record(DamageReport::new(chunk, None));
         assert_eq!(reports_within(70).await, [true, false], "a repetition must not make the member read the disk");
 
         finds_meanwhile.set(true);
@@ -52,15 +52,15 @@ async fn each_finding_is_relayed_as_new_until_it_is_received() {
         assert!(damage.is_empty());
     };
     tokio::select! {
-        never = relay::run(&damage, send) => match never {},
+        never = send_to_member(&damage, send) => match never {},
         () = steps => {}
     }
 
     // The node restarts within the process, before a finding is received.
     is_reachable.set(false);
-    damage.record((chunk.stripe, chunk.position), DamageRecord { write, index: LogIndex(0) });
+    damage.record(DamageReport::new(chunk, None));
     for _ in 0..2 {
-        assert!(timeout(Duration::from_secs(3), relay::run(&damage, send)).await.is_err());
+        assert!(timeout(Duration::from_secs(3), send_to_member(&damage, send)).await.is_err());
         assert_eq!(attempts.take(), [true]);
     }
 }
@@ -70,16 +70,16 @@ async fn failing_batch_and_changing_members_starve_no_chunk() {
     let (damage, received, calls) = (DamageSet::default(), RefCell::new(BTreeSet::new()), Cell::new(0));
     for counter in 0..2000 {
         let write = WriteId { session: SessionId(1), counter };
-        damage.record((StripeId(write), 0), DamageRecord { write, index: LogIndex(0) });
+        damage.record(DamageReport::new(ChunkName { stripe: StripeId(write), position: 0, write }, None));
     }
     let first = damage.snapshot().into_keys().next().unwrap().stripe;
-    let send = |batch: Vec<DamagedChunk>| {
-        if batch[0].0 == first {
+    let send = |batch: Vec<DamageReport>| {
+        if batch[0].chunk.stripe == first {
             return std::future::ready(Err("a row is unreadable"));
         }
-        received.borrow_mut().extend(batch.iter().map(|(stripe, ..)| *stripe));
-        std::future::ready(Ok((calls.replace(calls.get() + 1), batch)))
+        received.borrow_mut().extend(batch.iter().map(|report| report.chunk.stripe));
+        std::future::ready(Ok((calls.replace(calls.get() + 1), batch.iter().map(|report| report.chunk).collect())))
     };
-    assert!(timeout(Duration::from_secs(30), relay::run(&damage, send)).await.is_err());
-    assert_eq!(received.take().len(), 2000 - relay::RELAY_CHUNKS_MAX);
+    assert!(timeout(Duration::from_secs(30), send_to_member(&damage, send)).await.is_err());
+    assert_eq!(received.take().len(), 2000 - MEMBER_BATCH_MAX);
 }
