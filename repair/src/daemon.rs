@@ -281,10 +281,16 @@ impl MainLoop {
                     }
                 }
             }
-            next = self.pass().await.inspect(|_| self.cx.report(&Step::Idle)).unwrap_or_else(|error| {
-                self.record_failure(&error);
-                Next::Retry
-            });
+            next = match self.pass().await {
+                Ok(next) => {
+                    self.cx.report(&Step::Idle);
+                    next
+                }
+                Err(error) => {
+                    self.record_failure(&error);
+                    Next::Retry
+                }
+            };
             tracing::debug!(?next, counting = ?self.scan_duration, "repair pass finished");
             interval = self.scan_interval();
             retry = self.config.retry_delay.max(self.scan_duration * RETRY_BACKOFF_FACTOR);
@@ -327,8 +333,13 @@ impl MainLoop {
         self.watched.clear();
         let deps = &self.deps;
         // If the lease cannot be checked, clear the status so that stale figures are not trusted.
-        let leadership =
-            lease::acquire(&deps.client).await.inspect_err(|_| deps.status.set_leadership(Leadership::Unknown))?;
+        let leadership = match lease::acquire(&deps.client).await {
+            Ok(leadership) => leadership,
+            Err(error) => {
+                deps.status.set_leadership(Leadership::Unknown);
+                return Err(error);
+            }
+        };
         if leadership != deps.status.leadership() {
             self.wake_stream.notify_one();
         }
@@ -357,20 +368,20 @@ impl MainLoop {
         let unlisted = scan.redundancy.drives_unlisted;
         let due = scan.plan.reshape_due;
         let done = if settings.paused { self.pause() } else { self.execute(scan.plan, scan.more_reshapes).await? };
-        if let Some(requested_at) = settings.rebalance.filter(|_| balanced) {
+        if balanced && let Some(requested_at) = settings.rebalance {
             let done = Operation::ControlRepair(RepairCommand::StopRebalancing(Some(requested_at)));
             // Rejected if rebalancing was requested again in the meantime.
             let outcomes = self.deps.client.propose(vec![done]).await?;
             tracing::info!(?outcomes, "rebalancing is complete");
         }
         self.has_more_orphans = truncated && done.condemned > 0;
-        Ok(match (done, truncated) {
-            (PassStats { interrupted: true, .. }, _) => Next::Again,
-            (PassStats { reshaped: 1.., .. }, _) | (PassStats { condemned: 1.., .. }, true) => Next::Again,
-            (PassStats { failed: 1.., .. }, _) => Next::Retry,
-            _ if unlisted > 0 => Next::Retry,
-            _ => Next::Idle(due),
-        })
+        if done.interrupted || done.reshaped > 0 || self.has_more_orphans {
+            Ok(Next::Again)
+        } else if done.failed > 0 || unlisted > 0 {
+            Ok(Next::Retry)
+        } else {
+            Ok(Next::Idle(due))
+        }
     }
 
     /// Runs a scan on rows that are at least as new as `view`. Returns `None` if the daemon is stopping.
@@ -407,7 +418,10 @@ impl MainLoop {
             }
         };
         let scan = self.stop.run_until_cancelled(Box::pin(scan::run_with_sink(open_view, input, sink.as_ref()))).await;
-        let condemned = sink.map_or(Ok(0), OrphanSink::finish)?;
+        let condemned = match sink {
+            Some(sink) => sink.finish()?,
+            None => 0,
+        };
         deps.status.update(|progress| progress.orphans_condemned += condemned);
         self.scan_duration = deps.clock.elapsed().since(started);
         let Some(mut scan) = scan.transpose()? else { return Ok(None) };
@@ -478,7 +492,10 @@ impl MainLoop {
             status.update(|progress| progress.orphans_condemned += condemned);
             done.condemned += condemned;
             let continues = done.reshaped > before && started.elapsed() < self.scan_interval();
-            let Some(cursor) = more.as_mut().filter(|_| continues) else { return Ok(done) };
+            if !continues {
+                return Ok(done);
+            }
+            let Some(cursor) = &mut more else { return Ok(done) };
             let unavailable = status.unavailable();
             plan = tokio::select! {
                 biased;
@@ -508,7 +525,9 @@ impl MainLoop {
         }
         done.reshaped += pipeline.drain().await.chunks;
         done.failed += pipeline.failures.len() as u64;
-        pipeline.failures.iter().for_each(|error| self.record_failure(error));
+        for error in &pipeline.failures {
+            self.record_failure(error);
+        }
         Ok(())
     }
 

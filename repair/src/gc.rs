@@ -1,4 +1,4 @@
-//! Garbage collection: deletes the chunks of garbage rows that are due, and then the rows (ADR 0085). A crash in between,
+//! Garbage collection: deletes the chunks of garbage rows that are due, and then the rows. A crash in between,
 //! or a second daemon that collects the same drive, only causes a harmless repeated deletion.
 //!
 //! - [`queues`]: which drives a daemon collects, and their garbage

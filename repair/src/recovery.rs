@@ -1,4 +1,4 @@
-//! Repair between a disaster recovery and `cairn recover finish` (ADR 0083).
+//! Repair between a disaster recovery and `cairn recover finish` (`docs/design/backup.md#recovery`).
 //!
 //! The rows are those of an earlier log index, but the drives hold what was written after it. A chunk of that lost history is
 //! **unknown**: no row references it, and the quarantine keeps it.

@@ -37,9 +37,9 @@ pub mod garbage;
 mod inventory;
 pub(crate) mod probe;
 pub mod quarantine;
-pub mod relay;
 pub mod reporting;
 pub(crate) mod reshapes;
+pub mod sender;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -199,8 +199,11 @@ where
     let ScanInput { drives, now, timers, config, .. } = input;
     // The seed of the garbage set only has to differ between scans, so derive it from the time.
     let mut garbage = GarbageSet::new(now.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32, GARBAGE_SET_MAX);
-    let (mut result, mut scanners) = (ScanResult::default(), Vec::<(DriveId, DriveScanner)>::new());
-    let (mut after, mut policy, mut known) = (None::<StripeId>, None::<GeometryPolicy>, None::<ScanState<'_>>);
+    let mut result = ScanResult::default();
+    let mut scanners: Vec<(DriveId, DriveScanner)> = Vec::new();
+    let mut after: Option<StripeId> = None;
+    let mut policy: Option<GeometryPolicy> = None;
+    let mut known: Option<ScanState<'_>> = None;
     let view = loop {
         let view = open_view().await?;
         let rows = &view;
@@ -216,18 +219,20 @@ where
             Some(state) if state.states == states => state,
             // Rebuild the scanners when drive states change: an added or returned drive may hold positions of this range.
             slot => {
-                (scanners, policy) = (scanners_for(&states, &scanners), None);
+                scanners = scanners_for(&states, &scanners);
+                policy = None;
                 result.unavailable.attached_drives = readable_lost_drives(&states, &input).await;
                 slot.insert(ScanState::new(rows, states, &input)?)
             }
         };
         result.is_recovering |= RecoveryRow::unfinished(rows)?.is_some();
-        let sink = sink.filter(|_| !result.is_recovering);
+        // No orphan is condemned during a recovery.
+        let sink = if result.is_recovering { None } else { sink };
         let in_use = scanners.iter().filter(|(_, scanner)| *scanner != DriveScanner::Lost).count();
         let pages = in_use.div_ceil(DRIVES_PER_PAGE).clamp(1, PAGES_MAX);
         let (page, more) = stripe_pages(rows, after, pages).await?;
         let last = page.last().map(|(id, _)| *id);
-        let until = last.filter(|_| more);
+        let until = if more { last } else { None };
         let range = Range { after: after.map(last_name), until: until.map(last_name) };
         let placed: Vec<usize> = page.iter().flat_map(|(_, row)| state.numbers.of(row)).collect();
         let expected_by_drive = names_by_drive(&page, &placed, scanners.len());
@@ -458,8 +463,8 @@ impl ScanResult {
         contents: &[RangeContents],
     ) {
         let (missing, unreachable) = self.find_missing(state, id, row, on.iter().map(|&drive| &contents[drive]));
-        let (is_backup, geometry) =
-            (state.backup.as_ref().is_some_and(|stripes| stripes.contains(&id)), row.shape.geometry);
+        let is_backup = state.backup.as_ref().is_some_and(|stripes| stripes.contains(&id));
+        let geometry = row.shape.geometry;
         let unreachable: Vec<u8> = (0..geometry.positions() as u8).filter(|at| unreachable >> at & 1 == 1).collect();
         let health = self.unavailable.health_without(id, row, &missing, &unreachable, |losses| losses.is_decodable());
         if is_backup && self.is_recovering && !health.is_readable() {
@@ -478,14 +483,16 @@ impl ScanResult {
             self.redundancy.damage.add(placed.drive, ChunkName { stripe: id, position, write: placed.write });
         }
         let ScanState { states, draining, layout, rebalances, .. } = state;
-        let (rebalance, is_misplaced) = (rebalances.then_some(layout), layout.is_misplaced(row));
+        let rebalance = rebalances.then_some(layout);
+        let is_misplaced = layout.is_misplaced(row);
         self.redundancy.stripes_misplaced += u64::from(is_misplaced);
         let action = match policy.action(row, &missing, &unreachable, is_misplaced && *rebalances) {
             // Too few whole chunks are intact, but at every block offset enough chunks have an intact block, so a rebuild works.
             StripeAction::Keep if !missing.is_empty() && health.is_readable() => StripeAction::Rebuild,
             action => action,
         };
-        if !self.plan_repair(policy, id, row, &missing, &unreachable, action)
+        let needs_repair = self.plan_repair(policy, id, row, &missing, &unreachable, action);
+        if !needs_repair
             && let Some((why, moves)) =
                 (Relocator { states, draining, usable: policy.usable(), rebalance }).moves(id, row)
         {
@@ -543,7 +550,9 @@ impl ScanResult {
             self.redundancy.ranges_listed += u64::from(listed);
             if let RangeContents::Differing { orphans, quarantine, .. } = contents {
                 self.redundancy.quarantine.merge(quarantine);
-                orphans.into_iter().for_each(|chunk| self.plan.condemn(Orphan { chunk, drive: *drive }));
+                for chunk in orphans {
+                    self.plan.condemn(Orphan { chunk, drive: *drive });
+                }
             }
         }
     }

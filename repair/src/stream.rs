@@ -1,4 +1,4 @@
-//! The repair stream: rebuilds, drains and rebalances, independently of the reconciliation scan (ADR 0084).
+//! The repair stream: rebuilds, drains and rebalances, independently of the reconciliation scan (`docs/design/repair.md#from-a-failure-to-full-redundancy`).
 //!
 //! ```text
 //! cursor over the stripe rows (lost and draining drives) --+
@@ -148,7 +148,8 @@ impl RepairStream {
         let delay = self.start_moves(state)?;
         let Some(round) = &mut state.round else { return Ok(None) };
         if round.queue.needs_page() {
-            let (view, started) = (self.deps.client.read().await?, Instant::now());
+            let view = self.deps.client.read().await?;
+            let started = Instant::now();
             round.queue.read_page(&view, &round.situation)?;
             state.tally.reading += started.elapsed();
             return Ok(Some(Duration::ZERO));
@@ -178,7 +179,8 @@ impl RepairStream {
             slot => {
                 let mover = Mover::new(&self.deps, &self.stripes, self.config.drive_timeout).await?;
                 let mover = Arc::new(if let Some(old) = &*slot { mover.succeeding(&old.mover) } else { mover });
-                let (situation, mut queue) = (self.situation(&view, &settings, &mover)?, WorkQueue::default());
+                let situation = self.situation(&view, &settings, &mover)?;
+                let mut queue = WorkQueue::default();
                 if wants_sweep && !settings.repair.paused {
                     queue = WorkQueue::sweeping(&situation);
                     state.tally.needs_sweep = false;
@@ -231,16 +233,19 @@ impl RepairStream {
         let Some(round) = &mut state.round else { return Ok(None) };
         let (rows, status) = (self.deps.client.read_stale(), &self.deps.status);
         for _ in 0..PAGE {
-            let Some(stripe) = round.queue.first().filter(|_| state.moves.len() < round.mover.window()) else {
+            let Some(stripe) = round.queue.first() else { return Ok(None) };
+            if state.moves.len() >= round.mover.window() {
                 return Ok(None);
-            };
+            }
             if let Some(came_up) = state.busy.get_mut(&stripe) {
                 *came_up = true;
             } else if let Some(row) = StripeRow::get(&rows, &stripe)?
                 && let Some((priority, positions)) = round.situation.moves(stripe, &row)
             {
-                let (job, amount) = (priority.job(), Amount::of(positions.len(), row.shape.chunk_bytes));
-                let (planned, mover) = (StripeMove { stripe, row, positions, priority }, round.mover.clone());
+                let job = priority.job();
+                let amount = Amount::of(positions.len(), row.shape.chunk_bytes);
+                let planned = StripeMove { stripe, row, positions, priority };
+                let mover = round.mover.clone();
                 if !mover.can_start(&planned) {
                     self.record_no_drive(job, amount.chunks);
                 } else if let Some(delay) = self.deps.limiter.try_admit(amount.bytes)? {
@@ -303,7 +308,9 @@ impl RepairStream {
                 }
             }
         }
-        if let (Some(true), Some(round)) = (state.busy.remove(&stripe), &mut state.round)
+        let came_up_again = state.busy.remove(&stripe) == Some(true);
+        if came_up_again
+            && let Some(round) = &mut state.round
             && let Err(error) = round.queue.look_up(&self.deps.client.read_stale(), &round.situation, stripe)
         {
             state.tally.has_failed = true;
@@ -348,8 +355,11 @@ impl RepairStream {
             self.cx.report(&reason.map_or(Step::Idle, Step::Blocked));
         }
         let backoff = self.config.retry_delay.max(tally.reading * RETRY_BACKOFF_FACTOR);
-        state.retry_at = tally.has_failed.then(|| Instant::now() + backoff).or(state.retry_at);
-        (state.round, state.is_woken) = (None, tally.needs_sweep);
+        if tally.has_failed {
+            state.retry_at = Some(Instant::now() + backoff);
+        }
+        state.round = None;
+        state.is_woken = tally.needs_sweep;
         Ok(())
     }
 }

@@ -168,13 +168,17 @@ pub fn decide(cluster: &ClusterState<'_>) -> Decision {
             decision.changes.push(DriveStateChange { drive, from: row.state, to: DriveState::Active });
         }
     }
-    let mut dead: Vec<DriveStateChange> = (cluster.drives.iter())
-        .filter(|(drive, row)| {
-            let failed = liveness_of(row.node) == NodeLiveness::Alive && cluster.failed.contains(drive);
-            counted(row) && (liveness_of(row.node) == NodeLiveness::Dead || failed)
-        })
-        .map(|(&drive, row)| DriveStateChange { drive, from: row.state, to: DriveState::Lost })
-        .collect();
+    let mut dead = Vec::new();
+    for (&drive, row) in cluster.drives {
+        let is_dead = match liveness_of(row.node) {
+            NodeLiveness::Alive => cluster.failed.contains(&drive),
+            NodeLiveness::Suspect => false,
+            NodeLiveness::Dead => true,
+        };
+        if counted(row) && is_dead {
+            dead.push(DriveStateChange { drive, from: row.state, to: DriveState::Lost });
+        }
+    }
     let Some(first) = dead.first().map(|change| change.drive) else { return decision };
     // Do not declare read-only drives lost if they and the other failed drives together exceed the margin. The other failures are
     // counted here because the scan's margin may miss them: a dead drive still lists its chunks from memory.
@@ -362,14 +366,14 @@ impl Supervisor {
             }
         }
         drop(view);
-        let Some(to) = decision.changes.first().map(|change| change.to).filter(|_| is_leader) else { return Ok(()) };
+        let to = match decision.changes.first() {
+            Some(change) if is_leader => change.to,
+            _ => return Ok(()),
+        };
         // Propose either losses or returns, never both: `remove_drive` takes a drive for replaced if another one became active in
         // the same log entry. The next check proposes the rest.
         decision.changes.retain(|change| change.to == to);
-        let propose = |change: &DriveStateChange| {
-            let DriveStateChange { drive, from, to } = *change;
-            Operation::SetDriveState { drive, from, to }
-        };
+        let propose = |&DriveStateChange { drive, from, to }: &_| Operation::SetDriveState { drive, from, to };
         let outcomes = self.deps.client.propose(decision.changes.iter().map(propose).collect()).await?;
         for (change, outcome) in decision.changes.iter().zip(&outcomes) {
             // Restart the drive's timer, whatever the outcome.

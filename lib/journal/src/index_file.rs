@@ -1,7 +1,7 @@
 //! The index file: a disposable list of the live records of all sealed segments, so that a start need not open them.
 //!
 //! A segment has one summary, followed by frames that list its later deletes. The header lists the **changed**
-//! segments, whose frames may be out of date; a start reads their footers instead. See ADR 0074.
+//! segments, whose frames may be out of date; a start reads their footers instead.
 //!
 //! ```text
 //! a summary                          requires  the segment's footer and punches synced
@@ -357,7 +357,9 @@ impl Contents {
                 }
                 // The segment was removed, but that could not be synced. A crash may bring it back without its latest punches, so
                 // keep it listed as changed.
-                _ => drop(self.changed.insert(ordinal, Change::Unknown)),
+                _ => {
+                    self.changed.insert(ordinal, Change::Unknown);
+                }
             }
         }
         let bytes = frames.iter().map(Frame::stored_bytes).sum();
@@ -387,16 +389,21 @@ impl Contents {
         for frame in self.file.read_frames(*copied_end, bytes_max)? {
             let is_live = self.summarized.get(&frame.ordinal()).is_some_and(|frames| frames.start <= *copied_end);
             *copied_end += frame.stored_bytes();
-            live.extend(is_live.then_some(frame));
+            if is_live {
+                live.push(frame);
+            }
         }
         target.append(&live)?;
         if *copied_end < self.file.end {
             return Ok(());
         }
-        (self.file, self.compaction) = (target.clone(), None);
+        self.file = target.clone();
+        self.compaction = None;
         // Every frame of a segment in the new file is current, because summaries are replaced only during startup, before any
         // compaction.
-        self.summarized.values_mut().for_each(|frames| frames.start = BLOCK_BYTES);
+        for frames in self.summarized.values_mut() {
+            frames.start = BLOCK_BYTES;
+        }
         self.commit()?;
         segments.files.rename(&segments.dir.join(NEW_FILE_NAME), &segments.dir.join(FILE_NAME))?;
         segments.files.sync_dir(&segments.dir)

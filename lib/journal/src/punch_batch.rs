@@ -6,7 +6,7 @@
 //! ```
 //!
 //! This applies only to sealed segments. The footer confirms each name without reading the record, and proves that no
-//! live record is between two consecutive entries. A group header is punched only with its whole group. See ADR 0052.
+//! live record is between two consecutive entries. A group header is punched only with its whole group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -13,7 +13,7 @@
 //!
 //! When small groups follow each other, the space ahead of them is filled with zeros. The first sync of a preallocated, unwritten
 //! block must also commit the filesystem's own journal, which costs twice as much as the data sync. Overwriting the zeros avoids
-//! that cost. See ADR 0023.
+//! that cost.
 //!
 //! After a failed write or sync, the state of the device is unknown, and even a successful retry does not show that the data is
 //! durable. The writer is then poisoned: it rejects writes until recovery has read the segment with direct I/O.
@@ -259,7 +259,8 @@ impl Writer {
 
     /// See [`crate::JournalHandle::confirm_if_idle`].
     pub fn confirm_if_idle(&mut self) -> Result<(), JournalError> {
-        let is_idle = std::mem::replace(&mut self.idle_at, self.next_sequence) == self.next_sequence;
+        let is_idle = self.idle_at == self.next_sequence;
+        self.idle_at = self.next_sequence;
         let is_unconfirmed = self.active.as_ref().is_some_and(|active| !active.clean && !active.entries.is_empty());
         if is_idle && is_unconfirmed && self.poisoned.is_none() { self.close() } else { Ok(()) }
     }
@@ -271,7 +272,10 @@ impl Writer {
         while let Some(&ordinal) = self.punched.first() {
             self.sync_punches(ordinal)?;
         }
-        self.settle(&self.index.as_ref().map_or_else(Vec::new, IndexFile::unsettled));
+        if let Some(index) = &self.index {
+            let unsettled = index.unsettled();
+            self.settle(&unsettled);
+        }
         Ok(())
     }
 
@@ -303,10 +307,16 @@ impl Writer {
 
     /// Lists a segment as changed in the index file, after making room in that list.
     fn list_as_changed(&mut self, ordinal: u32) -> Result<(), JournalError> {
-        let oldest = self.index.as_ref().map_or_else(Vec::new, |index| index.to_settle_before(ordinal));
-        oldest.iter().try_for_each(|&old| self.sync_punches(old))?;
+        let Some(index) = &self.index else { return Ok(()) };
+        let oldest = index.to_settle_before(ordinal);
+        for &old in &oldest {
+            self.sync_punches(old)?;
+        }
         self.settle(&oldest);
-        self.index.as_mut().map_or(Ok(()), |index| index.list_as_changed(ordinal))
+        match &mut self.index {
+            Some(index) => index.list_as_changed(ordinal),
+            None => Ok(()),
+        }
     }
 
     /// See [`crate::Journal::inspect_at_next_start`].
@@ -370,7 +380,8 @@ impl Writer {
             Err(JournalError::Gone(_)) => return Ok(()),
             found => found?,
         };
-        let (ordinal, blocks) = (segment.key.ordinal, batch.blocks());
+        let ordinal = segment.key.ordinal;
+        let blocks = batch.blocks();
         assert!(segment.counts().sealed, "a batch is punched only in a sealed segment");
         assert!(batch.locations().iter().all(|it| !is_small(it.length)), "a batch has no record that shares a block");
         let length = blocks.end - blocks.start;
@@ -382,10 +393,13 @@ impl Writer {
             }
             punched => punched.map(|()| length),
         };
-        if punched.is_err() {
-            self.inspect_at_next_start(ordinal);
-        }
-        let freed_bytes = punched.map_err(|source| JournalError::io("punch", &self.segments.path(ordinal), source))?;
+        let freed_bytes = match punched {
+            Ok(freed_bytes) => freed_bytes,
+            Err(source) => {
+                self.inspect_at_next_start(ordinal);
+                return Err(JournalError::io("punch", &self.segments.path(ordinal), source));
+            }
+        };
         self.account_punched(&segment, &file, batch.locations(), freed_bytes);
         Ok(())
     }
@@ -461,7 +475,8 @@ impl Writer {
             self.removed.push(ordinal);
             removed += 1;
         }
-        self.sync_removals().map(|()| removed)
+        self.sync_removals()?;
+        Ok(removed)
     }
 
     /// Syncs the directory after segments were removed. Until this succeeds, a crash may bring such a segment back, without its
@@ -534,12 +549,11 @@ impl Writer {
             true => active.file.write_all_vectored_at(&parts, group.offset),
             false => active.file.write_all_vectored_at_direct(&parts, group.offset),
         };
-        let failed = match written {
-            Ok(()) => active.file.sync_data().err().map(|source| ("sync", source)),
-            Err(source) => Some(("write", source)),
-        };
-        if let Some((operation, source)) = failed {
-            return self.poison(operation, self.segments.path(key.ordinal), source);
+        if let Err(source) = written {
+            return self.poison("write", self.segments.path(key.ordinal), source);
+        }
+        if let Err(source) = active.file.sync_data() {
+            return self.poison("sync", self.segments.path(key.ordinal), source);
         }
 
         // The group is durable and can be acknowledged.
@@ -585,17 +599,22 @@ impl Writer {
     /// `ends`. Running out of space here, unlike in the write, does not poison the journal. Separate extents also let btrfs free
     /// a record's space when it is punched.
     fn allocate_extents(&mut self, ends: impl IntoIterator<Item = u64>) -> Result<(), JournalError> {
-        let Some(active) = self.active.as_ref().filter(|_| !self.options.filesystem.preallocates) else {
+        if self.options.filesystem.preallocates {
             return Ok(());
-        };
-        let allocated = ends.into_iter().try_fold(active.end, |start, end| {
-            if start < end { active.file.allocate_range(start, end - start).map(|()| end) } else { Ok(start) }
-        });
-        match allocated {
-            Ok(_) => Ok(()),
-            Err(source) if is_full(&source) => Err(self.full(0)),
-            Err(source) => self.poison("allocate", self.segments.path(active.segment.key.ordinal), source),
         }
+        let Some(active) = &self.active else { return Ok(()) };
+        let mut start = active.end;
+        for end in ends {
+            if end <= start {
+                continue;
+            }
+            match active.file.allocate_range(start, end - start) {
+                Ok(()) => start = end,
+                Err(source) if is_full(&source) => return Err(self.full(0)),
+                Err(source) => return self.poison("allocate", self.segments.path(active.segment.key.ordinal), source),
+            }
+        }
+        Ok(())
     }
 
     /// Seals the active segment and starts one that holds a record of this size. If there is no space for the new one, the old
@@ -675,9 +694,10 @@ impl Writer {
 
     /// Seals the active segment, if there is one, and removes it if all its records are gone.
     pub fn seal_active(&mut self) -> Result<(), JournalError> {
-        self.allocate_extents(
-            self.active.as_ref().map(|active| active.end + Footer::stored_bytes(active.entries_bytes)),
-        )?;
+        if let Some(active) = &self.active {
+            let footer_end = active.end + Footer::stored_bytes(active.entries_bytes);
+            self.allocate_extents([footer_end])?;
+        }
         let Some(active) = self.active.take() else { return Ok(()) };
         let key = active.segment.key;
         // The count can be lower than the list, because a record that is found damaged stays listed.
@@ -706,8 +726,8 @@ impl Writer {
             && !active.in_doubt
             && active.entries.iter().all(|entry| entry.kind != EntryKind::Damaged)
         {
-            let (next_sequence, records) = (self.next_sequence, active.entries.len() as u32);
-            let summary = Summary { key, length, next_sequence, punched_bytes, records };
+            let records = active.entries.len() as u32;
+            let summary = Summary { key, length, next_sequence: self.next_sequence, punched_bytes, records };
             index.add_summary(Frame::summary(&summary, &active.entries));
         }
         Ok(())

@@ -250,8 +250,12 @@ impl DriveLog {
         let locations = self.journal()?.append_group(appends).map_err(Arc::new)?;
         for (name, location) in names.into_iter().zip(locations) {
             match name {
-                StoredName::Epoch(epoch) => drop(self.locations.epochs.insert(epoch, location)),
-                StoredName::Group(name) => drop(self.locations.groups.insert(name, location)),
+                StoredName::Epoch(epoch) => {
+                    self.locations.epochs.insert(epoch, location);
+                }
+                StoredName::Group(name) => {
+                    self.locations.groups.insert(name, location);
+                }
             }
         }
         Ok(())

@@ -22,14 +22,14 @@ use crate::contents::Contents;
 use crate::drive_log::DriveLog;
 use crate::epoch::{EpochRecord, LogIdentity};
 use crate::error::OpLogError;
-use crate::group::{GroupName, GroupNumber};
+use crate::group::{GroupHead, GroupName, GroupNumber};
 use crate::hedging::Timeouts;
 use crate::in_flight::InFlightGroups;
 use crate::options::{LogDrive, Options};
 use crate::pipeline::{AppendRequest, Callback, Effects, GroupLocations, Pipeline, PipelineInit};
 use crate::reconfigure::{Reconfiguration, ReconfigureError};
 use crate::record::LogRecord;
-use crate::recover::KeptGroups;
+use crate::recover::{KeptGroup, KeptGroups};
 use crate::recovered::{Recovered, StartReport};
 use crate::rereplication::{monitor_drive, rereplicate};
 use crate::segments::{Reclaim, SegmentUsage};
@@ -168,7 +168,8 @@ impl OpLog {
         let mut segments = Vec::new();
         let mut healthy = Vec::new();
         for (position, log) in logs.into_iter().enumerate() {
-            let (rewrite, (id, journal, locations)) = (log.rewrite, log.into_parts());
+            let rewrite = log.rewrite;
+            let (id, journal, locations) = log.into_parts();
             let highest = locations.highest(|name| epoch.includes(name));
             let epoch_segment = locations.epoch(epoch.id).map(|location| location.segment);
             // No writes are in flight yet, so `highest` describes every segment up to the newest one completely.
@@ -204,7 +205,7 @@ impl OpLog {
             groups_in_flight: options.groups_in_flight,
             stopped: read_only.then_some(OpLogError::ReadOnly),
         });
-        let record = record.filter(|_| !read_only);
+        let record = if read_only { None } else { record };
         pipeline.group_limit = record.as_ref().and_then(|record| record.limit);
         let shared = Arc::new(Shared {
             recorder: options.witness.clone().zip(record).map(|(witness, record)| Recorder::new(witness, record)),
@@ -308,13 +309,11 @@ impl OpLog {
             }
         }
         for segment in removable {
-            match handle.remove_segment(segment).await {
-                Ok(_) => drop(self.shared.pipeline().segments[reclaim.drive].highest.remove(&segment)),
-                Err(error) => {
-                    tracing::warn!(drive = %id, segment, %error, "cannot remove an operation log segment");
-                    return;
-                }
+            if let Err(error) = handle.remove_segment(segment).await {
+                tracing::warn!(drive = %id, segment, %error, "cannot remove an operation log segment");
+                return;
             }
+            self.shared.pipeline().segments[reclaim.drive].highest.remove(&segment);
         }
     }
 
@@ -556,7 +555,9 @@ pub(crate) fn apply_effects(shared: &Arc<Shared>, effects: Effects) {
         if wake_recorder && let Some(recorder) = &shared.recorder {
             recorder.wake.notify_one();
         }
-        callbacks.into_iter().for_each(|(callback, result)| callback(result));
+        for (callback, result) in callbacks {
+            callback(result);
+        }
         if progressed {
             shared.progress.notify_waiters();
         }
@@ -628,14 +629,7 @@ fn read_contents(started: &Started) -> Result<Contents, OpLogError> {
     let KeptGroups { groups, .. } = &started.kept;
     let mut contents = Contents::default();
     for group in groups {
-        let mut detail = String::new();
-        let head = group.holders.iter().find_map(|drive| {
-            let log = &started.drives[drive];
-            log.read_head(group.name)
-                .inspect_err(|reason| detail.push_str(&format!("{}: {reason}; ", log.drive.id)))
-                .ok()
-        });
-        let head = head.ok_or(OpLogError::Unreadable { name: group.name, detail })?;
+        let head = read_group_head(&started.drives, group)?;
         for (ordinal, record) in head.records.iter().enumerate() {
             contents
                 .apply(record, group.name.number, ordinal)
@@ -644,4 +638,17 @@ fn read_contents(started: &Started) -> Result<Contents, OpLogError> {
     }
     contents.finish_replay();
     Ok(contents)
+}
+
+/// Reads a group's header from the first drive that can supply it. If none can, the error has the reason for each drive.
+fn read_group_head(logs: &[DriveLog], group: &KeptGroup) -> Result<GroupHead, OpLogError> {
+    let mut detail = String::new();
+    for drive in group.holders.iter() {
+        let log = &logs[drive];
+        match log.read_head(group.name) {
+            Ok(head) => return Ok(head),
+            Err(reason) => detail.push_str(&format!("{}: {reason}; ", log.drive.id)),
+        }
+    }
+    Err(OpLogError::Unreadable { name: group.name, detail })
 }

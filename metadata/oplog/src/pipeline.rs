@@ -268,7 +268,8 @@ impl Pipeline {
                 (formed, queued) => formed.or(queued),
             }?;
         let first = self.purged_index.map_or(first, |purged| first.max(purged + 1));
-        self.next_index.filter(|&next| first < next).map(|_| first)
+        let next = self.next_index?;
+        if first < next { Some(first) } else { None }
     }
 
     /// The index after the last entry, including queued records.
@@ -359,7 +360,9 @@ impl Pipeline {
         for head in heads {
             match head {
                 RecordHead::Append { lengths, .. } => {
-                    entries.by_ref().take(lengths.len()).for_each(|(index, entry)| self.cache.insert(index, entry));
+                    for (index, entry) in entries.by_ref().take(lengths.len()) {
+                        self.cache.insert(index, entry);
+                    }
                 }
                 RecordHead::Truncate { from_index } => self.cache.truncate(*from_index),
                 RecordHead::Purge { up_to_index, .. } => self.cache.purge(*up_to_index),
@@ -413,7 +416,8 @@ impl Pipeline {
         let (body, callbacks): (Vec<Vec<Bytes>>, Vec<Callback>) =
             requests.into_iter().map(|request| (request.body, request.callback)).unzip();
         let name = StoredName::Group(head.name()).encode();
-        let (encoded, body) = (head.encode(), coalesce(body.into_iter().flatten().collect()));
+        let encoded = head.encode();
+        let body = coalesce(body.into_iter().flatten().collect());
         if checks::is_expensive_enabled() {
             assert_eq!(GroupHead::decode(&encoded).as_ref(), Ok(&head), "recovery can decode every group header");
             assert!(head.verify(&body.concat()), "a group's body matches the hashes in its header");
@@ -432,7 +436,9 @@ impl Pipeline {
         match self.tracker.launch(number) {
             Ok(targets) => {
                 self.stored.insert(number, GroupLocations::new(epoch, Vec::new()));
-                targets.iter().for_each(|drive| self.timers.on_sent(drive, number, now));
+                for drive in targets.iter() {
+                    self.timers.on_sent(drive, number, now);
+                }
                 let writes = targets.iter().map(|drive| (GroupWrite { number, drive }, append.clone()));
                 effects.writes.extend(writes);
             }
@@ -446,7 +452,9 @@ impl Pipeline {
     }
 
     fn take_requests(&mut self) -> Vec<Queued> {
-        let (mut requests, mut head, mut body) = (Vec::new(), 0, 0);
+        let mut requests = Vec::new();
+        let mut head = 0;
+        let mut body = 0;
         while let Some(request) = self.queue.front() {
             let request_head: usize = request.heads.iter().map(RecordHead::head_bytes_max).sum();
             let request_body: usize = request.body.iter().map(Bytes::len).sum();
@@ -643,6 +651,8 @@ fn coalesce(parts: Vec<Bytes>) -> Vec<Bytes> {
         return parts;
     }
     let mut coalesced = Vec::with_capacity(bytes);
-    parts.iter().for_each(|part| coalesced.extend_from_slice(part));
+    for part in &parts {
+        coalesced.extend_from_slice(part);
+    }
     vec![coalesced.into()]
 }

@@ -237,7 +237,9 @@ async fn open_joining_drive(shared: &Arc<Shared>, drive: LogDrive) -> Result<usi
         check_proven_loss(&[scan], &epoch)
             .map_err(|rejection| OpLogError::Rejected { rejection, failed: Vec::new() })?;
     }
-    let (dir, rewrite, (_, journal, locations)) = (log.dir(), log.rewrite, log.into_parts());
+    let dir = log.dir();
+    let rewrite = log.rewrite;
+    let (_, journal, locations) = log.into_parts();
     let journal = journal.expect("the journal was just created");
     // The drive's old groups are void or have enough copies elsewhere, so its segments may be reclaimed.
     let highest = locations.highest(|name| epoch.includes(name));
@@ -310,7 +312,9 @@ async fn write_epoch(
 ) -> Result<(), ReconfigureError> {
     {
         let mut pipeline = shared.pipeline();
-        to.iter().for_each(|position| pipeline.on_epoch_submitted(position));
+        for position in to.iter() {
+            pipeline.on_epoch_submitted(position);
+        }
     }
     for position in to.iter() {
         let open_drive = shared.drive(position);

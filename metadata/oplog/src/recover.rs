@@ -155,8 +155,11 @@ fn try_decide(found: &[DriveScan], params: &RecoveryParams) -> Result<Decision, 
         Cow::Owned(found.iter().map(emptied).collect())
     };
     let mut seen = BTreeSet::new();
-    if let Some(duplicate) = usable.iter().map(|position| found[position].drive).find(|&drive| !seen.insert(drive)) {
-        return Err(RecoveryRejection::DuplicateDrive { drive: duplicate });
+    for position in usable.iter() {
+        let drive = found[position].drive;
+        if !seen.insert(drive) {
+            return Err(RecoveryRejection::DuplicateDrive { drive });
+        }
     }
     let directives = &params.directives;
     assert!(directives.abandoned.is_empty() || directives.accept_loss, "abandoning a history requires accept_loss");

@@ -83,8 +83,10 @@ fn decide_and_start(
     // corrupting data during recovery.
     let rounds = 64 + recovery.logs.len();
     let mut epoch = EpochId(0);
-    let witness = options.witness.as_ref().filter(|_| !options.directives.accept_loss);
-    recovery.record = witness.and_then(|witness| recovery.read_witness(&**witness, &identity));
+    let witness = if options.directives.accept_loss { None } else { options.witness.as_deref() };
+    if let Some(witness) = witness {
+        recovery.record = recovery.read_witness(witness, &identity);
+    }
     for _ in 0..rounds {
         epoch = EpochId(entropy.next_u64());
         let params = RecoveryParams {
@@ -101,7 +103,10 @@ fn decide_and_start(
             decision = decide(&recovery.scans, &params);
         }
         let base = recovery.base_of(&decision);
-        if let Some((base, last)) = base.as_ref().zip(last_kept(&decision)).filter(|_| witness.is_some()) {
+        if witness.is_some()
+            && let Some(base) = &base
+            && let Some(last) = last_kept(&decision)
+        {
             match recovery.check_against_witness(base, last) {
                 Ok(is_witnessed) => recovery.is_witnessed = is_witnessed,
                 Err(rejection) => decision = Decision::Reject(rejection),
@@ -129,17 +134,7 @@ fn decide_and_start(
                 return Ok(recovery.finish(&identity, kept, base.unwrap_or(epoch), DriveMask::EMPTY));
             }
             Decision::Start(plan) => {
-                if let Some((witness, base)) = witness.zip(base).filter(|_| plan.epoch.forced) {
-                    let vote = WitnessRecord::vote_for(&plan.epoch, &base, recovery.record.as_ref());
-                    witness.vote(&vote).map_err(|error| OpLogError::Witness(Arc::new(error)))?;
-                    recovery.record = Some(vote);
-                }
-                if let Some(has_epoch) = recovery.execute(&plan)? {
-                    if let Some(witness) = witness {
-                        let record = WitnessRecord::of(&plan.epoch);
-                        witness.record(&record);
-                        recovery.record = Some(record);
-                    }
+                if let Some(has_epoch) = recovery.execute_with_witness(&plan, base.as_ref(), witness)? {
                     let StartPlan { kept, epoch, .. } = *plan;
                     return Ok(recovery.finish(&identity, kept, epoch, has_epoch));
                 }
@@ -223,7 +218,10 @@ impl Recovery {
     /// `last`.
     fn check_against_witness(&self, base: &EpochRecord, last: GroupNumber) -> Result<bool, RecoveryRejection> {
         check_proven_loss(&self.scans, base)?;
-        self.record.as_ref().map_or(Ok(false), |record| record.confirms(&self.scans, base, last))
+        match &self.record {
+            Some(record) => record.confirms(&self.scans, base, last),
+            None => Ok(false),
+        }
     }
 
     /// If the log was rejected only because a drive's segment structure is damaged, clears that damage from the scans, so that
@@ -261,6 +259,31 @@ impl Recovery {
             self.logs.remove(position);
             self.scans.remove(position);
         }
+    }
+
+    /// Like [`Self::execute`], but also updates the witness, if there is one: it votes for a forced epoch before any drive is
+    /// written, and records the new epoch once that has started.
+    fn execute_with_witness(
+        &mut self,
+        plan: &StartPlan,
+        base: Option<&EpochRecord>,
+        witness: Option<&dyn Witness>,
+    ) -> Result<Option<DriveMask>, OpLogError> {
+        if plan.epoch.forced
+            && let Some(witness) = witness
+            && let Some(base) = base
+        {
+            let vote = WitnessRecord::vote_for(&plan.epoch, base, self.record.as_ref());
+            witness.vote(&vote).map_err(|error| OpLogError::Witness(Arc::new(error)))?;
+            self.record = Some(vote);
+        }
+        let Some(has_epoch) = self.execute(plan)? else { return Ok(None) };
+        if let Some(witness) = witness {
+            let record = WitnessRecord::of(&plan.epoch);
+            witness.record(&record);
+            self.record = Some(record);
+        }
+        Ok(Some(has_epoch))
     }
 
     /// Returns the drives that synced the new epoch, or `None` if a drive or a copy turned out to be bad and the plan must be

@@ -141,7 +141,7 @@ impl WitnessRecord {
 /// an epoch was forced on drives that had lost groups written after the last update of the witness.
 ///
 /// Without such a proof, a returning drive's extra groups are void. Either the witness confirmed the survivors, so those groups were
-/// in flight, or an operator gave them up (ADR 0145).
+/// in flight, or an operator gave them up.
 pub(crate) fn check_proven_loss(found: &[DriveScan], base: &EpochRecord) -> Result<(), RecoveryRejection> {
     let valid = base.ancestors.iter().filter(|ancestor| ancestor.first <= ancestor.last);
     let ends: BTreeMap<EpochId, GroupNumber> = valid.map(|ancestor| (ancestor.epoch, ancestor.last)).collect();

@@ -219,14 +219,21 @@ impl Job for Compaction {
     type Cursor = ScanCursor;
 
     async fn step(&mut self, cx: &Context, cursor: &mut ScanCursor) -> Result<Step, JobError> {
-        if !std::mem::replace(&mut self.is_observing, true) {
+        if !self.is_observing {
+            self.is_observing = true;
             self.context.stripes.client.observe_stripes(Arc::<CompactionQueue>::downgrade(&self.queue));
         }
-        self.examine_changes().await.inspect_err(|_| self.queue.lock().is_complete = false)?;
-        let mut has_backlog = self.merge_if_many(cx).await.unwrap_or_else(|error| {
-            self.context.status.failed(cx, &error);
-            false
-        });
+        if let Err(error) = self.examine_changes().await {
+            self.queue.lock().is_complete = false;
+            return Err(error.into());
+        }
+        let mut has_backlog = match self.merge_if_many(cx).await {
+            Ok(has_merged) => has_merged,
+            Err(error) => {
+                self.context.status.failed(cx, &error);
+                false
+            }
+        };
         has_backlog |= self.pass_if_due(cx, cursor).await;
         Ok(match (has_backlog, self.lacks_space) {
             (true, _) => Step::More,
@@ -431,7 +438,10 @@ impl Compaction {
         regular: bool,
         urgent: bool,
     ) -> Result<bool, RepairError> {
-        self.scan(cx, cursor).await.inspect_err(|_| self.queue.lock().is_complete = false)?;
+        if let Err(error) = self.scan(cx, cursor).await {
+            self.queue.lock().is_complete = false;
+            return Err(error.into());
+        }
         let mut dead = Vec::new();
         for stripes in self.load(List::Sparse).await?.chunks(self.context.rewriter.nodes()?.max(1)) {
             if !self.may_run(cx, urgent)? {
@@ -474,8 +484,10 @@ impl Compaction {
         let mut left = Amount::default();
         let mut lacks_space = false;
         let mut stuck = BTreeSet::new();
-        let mut failure = None;
-        planned.iter().for_each(|batch| left.add(amount(batch)));
+        let mut first_failure: Option<RepairError> = None;
+        for batch in &planned {
+            left.add(amount(batch));
+        }
         status.jobs().set_remaining(RepairJobKind::Compact, left, clock.elapsed());
         let mut pipeline = Pipeline::new(&self.context, RepairJobKind::Compact);
         'plan: for mut waiting in planned {
@@ -483,8 +495,11 @@ impl Compaction {
             waiting.retain(|it| unavailable.health(it.stripe, &it.row) == Health::Intact);
             while let Some(first) = waiting.first().filter(|first| !stuck.contains(&(first.row.profile(), first.to))) {
                 let positions = first.to.positions();
-                let headroom = urgent.then(|| Headroom::of_profile(stripes, first.row.profile(), positions));
-                let space = headroom.transpose()?.map_or(u64::MAX, |headroom| headroom.chunk_bytes_max(positions));
+                let space = if urgent {
+                    Headroom::of_profile(stripes, first.row.profile(), positions)?.chunk_bytes_max(positions)
+                } else {
+                    u64::MAX
+                };
                 let batch = take_fitting(&mut waiting, space);
                 if batch.is_empty() {
                     lacks_space = true;
@@ -509,7 +524,8 @@ impl Compaction {
                     }
                     match error {
                         RepairError::Place(PlaceError::Full) => lacks_space = true,
-                        error => failure = failure.or(Some(error)),
+                        error if first_failure.is_none() => first_failure = Some(error),
+                        _ => {}
                     }
                 }
                 if !is_behind {
@@ -517,10 +533,15 @@ impl Compaction {
                 }
             }
         }
-        match failure.or(pipeline.finish().await.err()) {
-            None => Ok(lacks_space),
-            Some(RepairError::Place(PlaceError::Full)) => Ok(true),
-            Some(error) => Err(error),
+        // Wait for the batches in flight even after a failure.
+        let finished = pipeline.finish().await;
+        if let Some(error) = first_failure {
+            return Err(error);
+        }
+        match finished {
+            Ok(_) => Ok(lacks_space),
+            Err(RepairError::Place(PlaceError::Full)) => Ok(true),
+            Err(error) => Err(error),
         }
     }
 }

@@ -133,13 +133,9 @@ impl Batch {
                 let differs = row.profile != target.profile || geometry.is_some_and(|now| now != target.geometry);
                 let is_outdated = differs && !self.spared.contains(&row.profile);
                 self.outdated += u64::from(is_outdated);
-                // Never move a shared extent to a weaker geometry, because another object may require its current redundancy.
-                let is_pinned = || -> Result<bool, RowError> {
-                    let now =
-                        || geometry.map_or_else(|| ProfileRow::require(rows, &row.profile).map(|it| it.geometry), Ok);
-                    Ok((is_copied || row.references > 1) && target.geometry.tolerance() < now()?.tolerance())
-                };
-                let is_due = is_outdated && !self.seen.contains(&place.extent) && !is_pinned()?;
+                let is_due = is_outdated
+                    && !self.seen.contains(&place.extent)
+                    && !is_pinned(rows, &row, geometry, is_copied, target)?;
                 let placed = stripe.zip(source.as_ref());
                 let may_read = placed.is_none_or(|(id, source)| self.may_read(id, source, row.profile));
                 let length = u64::from(row.length);
@@ -180,6 +176,26 @@ impl Batch {
     }
 }
 
+/// Whether moving an extent would put shared data in a weaker geometry. That is never done, because another object may require
+/// its current redundancy. `geometry` is that of the extent's stripe, or `None` if the extent is inline.
+fn is_pinned(
+    rows: &impl RowSource,
+    extent: &ExtentRow,
+    geometry: Option<Geometry>,
+    is_copied: bool,
+    target: Target,
+) -> Result<bool, RowError> {
+    let is_shared = is_copied || extent.references > 1;
+    if !is_shared {
+        return Ok(false);
+    }
+    let current = match geometry {
+        Some(geometry) => geometry,
+        None => ProfileRow::require(rows, &extent.profile)?.geometry,
+    };
+    Ok(target.geometry.tolerance() < current.tolerance())
+}
+
 impl RewriteContext {
     /// The target for moving a bucket's extents to `profile`, or `None` if the profile has too few drives for new stripes.
     pub fn target(&self, bucket: BucketId, profile: ProfileId) -> Result<Option<Target>, RowError> {
@@ -212,7 +228,9 @@ impl Pipeline<'_> {
         }
         let Target { bucket, profile, geometry } = target;
         let precedence = &self.context.precedence;
-        if let Some(reason) = precedence.wait_reason(Some(bucket)).filter(|_| !batch.is_urgent) {
+        if let Some(reason) = precedence.wait_reason(Some(bucket))
+            && !batch.is_urgent
+        {
             return Ok(Some(reason));
         }
         let mut selections = Vec::new();
@@ -229,6 +247,6 @@ impl Pipeline<'_> {
         let bytes = batch.bytes.div_ceil(geometry.k() as u64) * geometry.positions() as u64;
         self.urgent_bucket = batch.is_urgent.then_some(bucket);
         let has_started = self.start(rewrite, bytes, Urgency::Normal).await?;
-        Ok((!has_started).then_some(PAUSED))
+        if has_started { Ok(None) } else { Ok(Some(PAUSED)) }
     }
 }

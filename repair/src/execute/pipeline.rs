@@ -61,7 +61,9 @@ impl<'a> Pipeline<'a> {
         self.tasks.spawn(async move {
             let done = context.rewriter.run(&rewrite).await;
             drop(slot);
-            if let Some(bucket) = urgent_bucket.filter(|_| done.extents > 0) {
+            if done.extents > 0
+                && let Some(bucket) = urgent_bucket
+            {
                 context.precedence.claim_for_full_class(bucket);
             }
             record_progress(&context, job, &rewrite, &done);
@@ -96,8 +98,14 @@ impl<'a> Pipeline<'a> {
     /// Drains the pipeline, and fails unless every rewrite has succeeded.
     pub async fn finish(mut self) -> Result<Amount, RepairError> {
         let moved = self.drain().await;
-        let abandoned = (!self.tasks.is_empty()).then_some(RepairError::Halted);
-        self.failures.into_iter().next().or(abandoned).map_or(Ok(moved), Err)
+        if let Some(first_failure) = self.failures.into_iter().next() {
+            return Err(first_failure);
+        }
+        if !self.tasks.is_empty() {
+            // The daemon is stopping, and the remaining rewrites are abandoned.
+            return Err(RepairError::Halted);
+        }
+        Ok(moved)
     }
 
     fn add(&mut self, done: Result<Rewritten, JoinError>) {

@@ -1,5 +1,5 @@
 //! The repair leader's side of a rewrite, which moves extents into one new stripe. Packing, compaction, re-encoding, profile changes
-//! and transitions differ only in the extents that they select (ADR 0127).
+//! and transitions differ only in the extents that they select (`docs/design/repair.md#rewriting-intact-data`).
 //!
 //! ```text
 //! stripe 1 |a|b|x|  \    a worker on any node                  CreateStripe 3

@@ -42,7 +42,9 @@ impl ManifestSweeper {
 
     pub fn scan_next(&mut self, rows: &impl RowSource) -> Result<Vec<Operation>, RowError> {
         let from = ManifestRow::successor(self.after.as_ref());
-        let (mut ended, mut scanned, mut last) = (Vec::new(), 0, None);
+        let mut ended = Vec::new();
+        let mut scanned = 0;
+        let mut last = None;
         scan_table::<ManifestRow>(rows, Table::Manifest, &from, &mut |key, row| {
             let manifest = ManifestRow::parse_key(key)?;
             if let ManifestState::Pending(session) = row.state
@@ -50,13 +52,14 @@ impl ManifestSweeper {
             {
                 ended.push(Operation::AbandonManifest { manifest, session });
             }
-            (scanned, last) = (scanned + 1, Some(manifest));
+            scanned += 1;
+            last = Some(manifest);
             let full = scanned == SCANNED_MAX || ended.len() == ABANDONED_MAX;
             Ok(if full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
         // If the scan reached the end of the table, the next call starts from the beginning.
         let full = scanned == SCANNED_MAX || ended.len() == ABANDONED_MAX;
-        self.after = last.filter(|_| full);
+        self.after = if full { last } else { None };
         Ok(ended)
     }
 }

@@ -81,7 +81,8 @@ impl GarbageQueues {
             let queue = self.0.entry(drive).or_insert_with(new);
             queue.has_more = DriveLedgerRow::get(rows, &drive)?.is_some_and(|ledger| ledger.garbage_chunks > 0);
             if !queue.has_more {
-                (queue.cursor, queue.waiting) = (first_key(LogIndex(index.0 + 1)), Vec::new());
+                queue.cursor = first_key(LogIndex(index.0 + 1));
+                queue.waiting = Vec::new();
             }
         }
         Ok(())
@@ -99,7 +100,13 @@ impl GarbageQueues {
         let Some((from, first)) = idle.map(|(drive, queue)| (queue.cursor.clone(), *drive)).min() else {
             return Ok(());
         };
-        self.scan(rows, &from, first).inspect_err(|_| self.0.values_mut().for_each(|queue| queue.has_more = false))
+        let result = self.scan(rows, &from, first);
+        if result.is_err() {
+            for queue in self.0.values_mut() {
+                queue.has_more = false;
+            }
+        }
+        result
     }
 
     pub fn scan(&mut self, rows: &impl RowSource, from: &[u8], first: DriveId) -> Result<(), RowError> {
@@ -107,7 +114,8 @@ impl GarbageQueues {
         let end = first_key(until);
         let mut sharing: BTreeMap<_, _> =
             self.0.iter_mut().filter(|(_, queue)| queue.has_more && *queue.cursor >= *from).collect();
-        let (mut scanned, mut stopped) = (0, None);
+        let mut scanned = 0;
+        let mut stopped = None;
         scan_table::<GarbageRow>(rows, Table::Garbage, from, &mut |key, row| {
             if *key >= *end {
                 return Ok(ControlFlow::Break(()));
@@ -154,7 +162,8 @@ impl GarbageQueues {
         queue.is_busy = false;
         if let Some(left) = left {
             queue.cursor = GarbageRow::key(&left).to_vec().min(std::mem::take(&mut queue.cursor));
-            (queue.waiting, queue.has_more) = (Vec::new(), !has_failed);
+            queue.waiting = Vec::new();
+            queue.has_more = !has_failed;
         }
     }
 }

@@ -100,8 +100,14 @@ impl GcWorker {
         if batch.iter().any(|(key, _)| key.index >= until) {
             return Ok(false);
         }
-        let (mut left, mut deleted) = if is_gone { (Vec::new(), batch.clone()) } else { (batch.clone(), Vec::new()) };
-        let (started, mut is_working) = (Instant::now(), true);
+        let mut left = batch.clone();
+        let mut deleted = Vec::new();
+        if is_gone {
+            // The chunks of a lost or removed drive count as deleted, so only their rows are removed.
+            deleted = std::mem::take(&mut left);
+        }
+        let started = Instant::now();
+        let mut is_working = true;
         while is_working && !left.is_empty() && started.elapsed() < self.config.drive_timeout {
             let chunk = left[0].0.chunk;
             assert!(left.iter().all(|(key, _)| key.index < until), "only garbage that is still due is deleted");

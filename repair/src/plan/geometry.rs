@@ -10,7 +10,7 @@
 //!
 //! Delays are measured from the times in the drive rows, so they do not restart when another daemon takes over. This module does
 //! no I/O: it maps the drives and the time to an action for each stripe, and the plan decides whether there is space for it. An
-//! operator's request for a scan or a rebalance waives the delays for all earlier drive changes (ADR 0116).
+//! operator's request for a scan or a rebalance waives the delays for all earlier drive changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -162,9 +162,15 @@ impl GeometryPolicy {
     /// Like [`Self::decide`], but re-encodes an intact stripe without delay in two cases: the stripe gains parity, or it
     /// `must_move` to a class with too few drives for its geometry.
     pub(crate) fn action(&self, row: &StripeRow, missing: &[u8], unreachable: &[u8], must_move: bool) -> StripeAction {
-        let wanted = self.with_more_parity(row).or_else(|| must_move.then(|| self.narrowed_to_class(row)).flatten());
-        let wanted = wanted.filter(|_| missing.is_empty() && unreachable.is_empty());
-        wanted.map_or_else(|| self.decide(row, missing, unreachable), StripeAction::Reshape)
+        if missing.is_empty() && unreachable.is_empty() {
+            if let Some(to) = self.with_more_parity(row) {
+                return StripeAction::Reshape(to);
+            }
+            if must_move && let Some(to) = self.narrowed_to_class(row) {
+                return StripeAction::Reshape(to);
+            }
+        }
+        self.decide(row, missing, unreachable)
     }
 
     /// Chooses the action for a stripe with the given missing and unreachable positions.

@@ -85,7 +85,9 @@ struct Finding {
 
 impl Adopter {
     pub async fn run(self) {
-        let (mut last, mut adopted, mut delay) = (None, Adopted::default(), self.config.supervise_interval);
+        let mut last = None;
+        let mut adopted = Adopted::default();
+        let mut delay = self.config.supervise_interval;
         while self.stop.run_until_cancelled(self.deps.client.idle().sleep(delay)).await.is_some() {
             delay = self.config.supervise_interval;
             match self.stop.run_until_cancelled(Box::pin(self.pass_if_due(&mut last, &mut adopted))).await {
@@ -95,7 +97,8 @@ impl Adopter {
                         self.deps.status.failed(&self.cx, &error);
                     }
                     self.deps.status.publish_adoption(None);
-                    (last, delay) = (None, self.config.retry_delay);
+                    last = None;
+                    delay = self.config.retry_delay;
                 }
             }
         }
@@ -108,7 +111,8 @@ impl Adopter {
             self.deps.status.publish_adoption(None);
             return Ok(());
         }
-        let (in_use, settings) = (drives_in_use(&rows)?, RepairSettingsRow::get(&rows, &())?.unwrap_or_default());
+        let in_use = drives_in_use(&rows)?;
+        let settings = RepairSettingsRow::get(&rows, &())?.unwrap_or_default();
         drop(rows);
         if settings.paused {
             return Ok(());
@@ -120,12 +124,13 @@ impl Adopter {
             return Ok(());
         }
         self.cx.report(&Step::More);
-        let (started, responding) = (Instant::now(), self.responding(in_use).await);
+        let started = Instant::now();
+        let responding = self.responding(in_use).await;
         let report = self.pass(responding.clone(), adopted).await?;
         let is_partial = report.failures > 0 || report.listed != responding;
         let backoff = self.config.scan_interval_min.max(started.elapsed() * RETRY_BACKOFF_FACTOR);
-        let (retry_at, requested) = (is_partial.then(|| Instant::now() + backoff), settings.scan_requested);
-        *last = Some(LastPass { responding, retry_at, requested });
+        let retry_at = if is_partial { Some(Instant::now() + backoff) } else { None };
+        *last = Some(LastPass { responding, retry_at, requested: settings.scan_requested });
         let Adopted { chunks, extents, .. } = report.adopted;
         let (failures, unknown_chunks) = (report.failures, report.quarantine.chunks());
         tracing::info!(chunks, extents, failures, unknown_chunks, "an adoption pass is complete");
@@ -159,9 +164,9 @@ impl Adopter {
                 report.unknown.incomplete_objects = objects.into_incomplete().count() as u64;
                 return Ok(report);
             }
-            let (in_use, mover) =
-                (drives_in_use(&view)?, Mover::new(&self.deps, &self.stripes, self.config.drive_timeout));
-            let context = PageContext { listed: &report.listed & &in_use, in_use, view, mover: mover.await? };
+            let in_use = drives_in_use(&view)?;
+            let mover = Mover::new(&self.deps, &self.stripes, self.config.drive_timeout).await?;
+            let context = PageContext { listed: &report.listed & &in_use, in_use, view, mover };
             let findings = futures::stream::iter(page).map(|found| self.examine(&context, found));
             let mut findings = pin!(findings.buffer_unordered(self.config.concurrency_max));
             while let Some(finding) = findings.next().await {
@@ -253,7 +258,9 @@ impl Adopter {
         for entry in &stripe.entries {
             let kind = classify(&context.view, entry)?;
             finding.kind = finding.kind.max(Some(kind));
-            finding.new_extents.extend((kind == ExtentKind::New).then(|| entry.clone()));
+            if kind == ExtentKind::New {
+                finding.new_extents.push(entry.clone());
+            }
         }
         // Only a stripe written by a repair session can hold moved extents, so no other stripe has anything to adopt.
         if found.id.0.session >= REPAIR_SESSION_MIN {
@@ -295,15 +302,16 @@ impl Adopter {
     async fn is_readable(&self, context: &PageContext, stripe: StripeId) -> Result<bool, RowError> {
         let row = StripeRow::require(&context.view, &stripe)?;
         let probe = |(position, placed): (u8, ChunkLocation)| async move {
-            let store = self.deps.drives.get(placed.drive).ok().filter(|_| context.listed.contains(&placed.drive))?;
+            let store = self.deps.drives.get(placed.drive).ok()?;
+            if !context.listed.contains(&placed.drive) {
+                return None;
+            }
             let name = ChunkName { stripe, position, write: placed.write };
             timeout(self.config.drive_timeout, store.header(name)).await.ok()?.ok()
         };
         let headers = join_all((0u8..).zip(placement_of(stripe, &row).positions).map(probe)).await;
-        Ok(row
-            .shape
-            .geometry
-            .is_decodable((0..).zip(headers).filter_map(|(at, header)| header.is_none().then_some(at))))
+        let missing = (0u8..).zip(headers).filter(|(_, header)| header.is_none()).map(|(position, _)| position);
+        Ok(row.shape.geometry.is_decodable(missing))
     }
 
     /// Copies extents from an unknown stripe into a new stripe, and commits their moves. Encrypted data is copied without a key.
@@ -350,11 +358,14 @@ impl Adopter {
 
 /// The quarantined chunks of a stripe. Nearly all stripes have none, and that case reads only cached rows.
 fn unknown_chunks(view: &View, found: &FoundStripe) -> Result<Vec<(DriveId, ChunkStat)>, RowError> {
-    let (original, mut unknown) = (quarantine_reason(view, found.id.0)?, Vec::new());
+    let original = quarantine_reason(view, found.id.0)?;
+    let mut unknown = Vec::new();
     for &(drive, chunk) in &found.chunks {
         let write = chunk.name.write;
         let reason = if write == found.id.0 { original } else { quarantine_reason(view, write)? };
-        unknown.extend(reason.map(|_| (drive, chunk)));
+        if reason.is_some() {
+            unknown.push((drive, chunk));
+        }
     }
     Ok(unknown)
 }

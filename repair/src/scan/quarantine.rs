@@ -42,7 +42,9 @@ impl Quarantine {
 
     pub fn merge(&mut self, other: Self) {
         self.incomplete |= other.incomplete;
-        other.sessions.into_iter().for_each(|(id, session)| self.add(id, session));
+        for (id, session) in other.sessions {
+            self.add(id, session);
+        }
     }
 
     /// If the summary overflows, drops the session with the largest id. A dropped session thus never returns with a partial

@@ -1,4 +1,4 @@
-//! Decides which copy of a cluster may write to an external location (ADR 0101). Pure.
+//! Decides which copy of a cluster may write to an external location (`docs/design/backup.md#metadata`). Pure.
 //!
 //! A clone of a cluster has every row and file of the original, so no fixed token can distinguish the two. Each round of writes
 //! therefore uses a new token, which is committed to the log and then written to the location in a claim file:

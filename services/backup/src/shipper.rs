@@ -185,7 +185,8 @@ impl Shipper {
     }
 
     async fn run(mut self, stop: CancellationToken) {
-        let (mut due, mut configured) = (Instant::now() + self.config.interval, None);
+        let mut due = Instant::now() + self.config.interval;
+        let mut configured = None;
         let idle = self.client().idle().clone();
         while stop.run_until_cancelled(idle.sleep(POLL_INTERVAL.min(self.config.interval))).await.is_some() {
             let settings = match self.assignment(&self.client().read_stale()) {
@@ -199,7 +200,8 @@ impl Shipper {
                 Err(_) => configured,
             };
             if Instant::now() >= due || settings != configured {
-                (due, configured) = (Instant::now() + self.config.interval, settings);
+                due = Instant::now() + self.config.interval;
+                configured = settings;
                 stop.run_until_cancelled(self.round_or_warn()).await;
             }
         }
@@ -230,7 +232,8 @@ impl Shipper {
         if LeaseRow::get(rows, &Lease::Repair)?.is_none_or(|lease| lease.holder != self.client().session()) {
             return Ok(None);
         }
-        let (row, recovery) = (BackupRow::of(rows, self.target)?, RecoveryRow::get(rows, &())?);
+        let row = BackupRow::of(rows, self.target)?;
+        let recovery = RecoveryRow::get(rows, &())?;
         Ok(Some(Assignment {
             confirmed: self.client().confirmed_time(),
             clock: ClockRow::read(&self.client().read_stale())?,
@@ -272,8 +275,8 @@ impl Shipper {
         if !assignment.row.enabled {
             return if assignment.is_recovering { Ok(()) } else { round::delete_all(&repository?).await };
         }
-        if let Some(failure) =
-            assignment.row.progress.failure.as_ref().filter(|_| assignment.row.progress.is_displaced())
+        if let Some(failure) = &assignment.row.progress.failure
+            && assignment.row.progress.is_displaced()
         {
             let progress = self.behind(&assignment.row.progress, BackupFailureKind::Displaced, failure.reason.clone());
             self.report(&mut assignment.row, progress).await?;
@@ -281,7 +284,8 @@ impl Shipper {
         }
         self.lost = if assignment.is_recovering { BTreeSet::new() } else { self.lost_files().await? };
         let has_losses = !self.lost.is_empty();
-        let listing = listing.filter(|_| !has_losses);
+        // The cached listing may still have the lost files.
+        let listing = if has_losses { None } else { listing };
         let client = self.client().clone();
         let shipped = tokio::select! {
             biased;
@@ -311,8 +315,10 @@ impl Shipper {
             tracing::warn!(backup = self.target.name(), %error, "the metadata backup failed; it will be retried");
         }
         let mut progress = self.behind(&assignment.row.progress, error.failure_kind(), error.to_string());
-        if matches!(error, BackupError::Emptied | BackupError::NoLabel | BackupError::Displaced(_)) {
-            progress.points.iter_mut().for_each(|points| points.newest_complete = None);
+        if matches!(error, BackupError::Emptied | BackupError::NoLabel | BackupError::Displaced(_))
+            && let Some(points) = &mut progress.points
+        {
+            points.newest_complete = None;
         }
         self.report(&mut assignment.row, progress).await?;
         if assignment.row.progress.is_displaced() {
@@ -335,9 +341,12 @@ impl Shipper {
         let before = &assignment.row.progress;
         let error = async { repository?.probe().await }.await.err();
         let unheld = BackupProgress { hold: None, ..before.clone() };
-        let failure = error.and_then(|error| self.behind(&unheld, error.failure_kind(), error.to_string()).failure);
-        let progress =
-            BackupProgress { failure, hold: before.hold.filter(|_| assignment.is_recovering), ..before.clone() };
+        let failure = match error {
+            Some(error) => self.behind(&unheld, error.failure_kind(), error.to_string()).failure,
+            None => None,
+        };
+        let hold = if assignment.is_recovering { before.hold } else { None };
+        let progress = BackupProgress { failure, hold, ..before.clone() };
         self.report(&mut assignment.row, progress).await
     }
 
@@ -347,11 +356,11 @@ impl Shipper {
         let rows = self.client().read_stale().into_rows_only();
         let may_write =
             row.progress.failure.is_none() && row.options().as_of.is_none() && !RecoveryRow::is_drill(&rows)?;
-        let Some((recovery, destination)) =
-            RecoveryRow::unfinished(&rows)?.zip(row.destination.as_ref()).filter(|_| may_write)
-        else {
+        let Some(recovery) = RecoveryRow::unfinished(&rows)? else { return Ok(()) };
+        let Some(destination) = &row.destination else { return Ok(()) };
+        if !may_write {
             return Ok(());
-        };
+        }
         let repository = (self.deps.open_external)(destination)?;
         let newest = repository.ownership().await?.newest().next().copied();
         if self.foreign_claim.is_some() && self.foreign_claim != newest {
@@ -377,17 +386,19 @@ impl Shipper {
 
     async fn write_rival(&self, repository: &Repository, last: LogIndex) -> Result<(), BackupError> {
         let ownership = repository.ownership().await?;
-        let rival = ownership.newest().next().map(|claim| RivalName { timeline: claim.timeline, last });
-        match rival.filter(|rival| !ownership.rivals.contains(rival)) {
-            Some(rival) => repository.write(FileName::Rival(rival), &[], &*self.deps.entropy).await,
-            None => Ok(()),
+        let Some(timeline) = ownership.newest().next().map(|claim| claim.timeline) else { return Ok(()) };
+        let rival = RivalName { timeline, last };
+        if ownership.rivals.contains(&rival) {
+            return Ok(());
         }
+        repository.write(FileName::Rival(rival), &[], &*self.deps.entropy).await
     }
 
     async fn follow_standard_geometry(&mut self) -> Result<(), BackupError> {
         let standard =
             self.deps.stripes.topology.layout().map_err(BackupError::metadata)?.geometry(ProfileId::STANDARD);
-        let (store, deadline) = (DriveStore(self.deps.stripes.clone()), Instant::now() + self.config.interval);
+        let store = DriveStore(self.deps.stripes.clone());
+        let deadline = Instant::now() + self.config.interval;
         if self.narrowed_to != Some(standard) && store.narrow_to(standard, deadline).await? {
             self.narrowed_to = Some(standard);
         }
@@ -409,7 +420,8 @@ impl Shipper {
             );
         }
         let failure = Some(BackupFailure::new(since, kind, reason, self.client().machine_version()));
-        BackupProgress { hold: before.hold.filter(|_| !releases), failure, upload: None, ..*before }
+        let hold = if releases { None } else { before.hold };
+        BackupProgress { hold, failure, upload: None, ..*before }
     }
 
     /// Commits the progress, unless the row has it already.

@@ -1,4 +1,4 @@
-//! Keeps the data of excluded buckets out of the packs (ADR 0148).
+//! Keeps the data of excluded buckets out of the packs.
 //!
 //! An extent is skipped if its stripe's table of contents shows that it was written to an excluded bucket. Another bucket may
 //! share the extent from before the exclusion, so the uploader's sweep ends with a walk of the other buckets' versions. Objects
@@ -57,9 +57,12 @@ impl Offsite {
     /// Removes the extents that were written to excluded buckets from the list, and returns them.
     pub(crate) async fn take_excluded(&self, extents: &mut Vec<(ExtentId, u32)>) -> Result<Vec<ExtentId>, BackupError> {
         let buckets = BucketBackup::Excluded.buckets(&self.client().read_stale())?;
+        if buckets.is_empty() {
+            return Ok(Vec::new());
+        }
         let mut stripes = BTreeSet::new();
         let mut excluded = BTreeSet::new();
-        for (id, _) in extents.iter().filter(|_| !buckets.is_empty()) {
+        for (id, _) in extents.iter() {
             let view = self.client().read_stale();
             let Some(extent @ ExtentRow { place: ExtentPlace::Stripe { stripe, .. }, .. }) = ExtentRow::get(&view, id)?
             else {
@@ -73,11 +76,19 @@ impl Offsite {
                     tokio::time::timeout(READ_TIMEOUT, Box::pin(self.context.stripes.reader.read_toc(&placement)))
                         .await;
                 // Ignore a stripe that cannot be read here, because the upload will report it.
-                for entry in read.into_iter().flatten().flatten().filter(|entry| buckets.contains_key(&entry.bucket)) {
+                let Ok(Ok(entries)) = read else { continue };
+                for entry in entries {
+                    if !buckets.contains_key(&entry.bucket) {
+                        continue;
+                    }
                     // Do not skip an extent whose pack is lost: only a new upload clears that loss. Do not skip a small one
                     // either: another bucket may share it, and the walk of that bucket ignored it if it was still inline.
-                    let is_skipped = |row: &ExtentRow| row.packed().is_none() && row.length > INLINE_BYTES_MAX;
-                    excluded.extend(ExtentRow::get(&view, &entry.extent)?.filter(is_skipped).map(|_| entry.extent));
+                    if let Some(row) = ExtentRow::get(&view, &entry.extent)?
+                        && row.packed().is_none()
+                        && row.length > INLINE_BYTES_MAX
+                    {
+                        excluded.insert(entry.extent);
+                    }
                 }
             }
         }
@@ -91,7 +102,8 @@ impl Offsite {
     pub(crate) async fn upload_shared(&self, copies: &Copies) -> Result<bool, BackupError> {
         let view = &copies.view().await?.into_rows_only();
         let excluded = BucketBackup::Excluded.buckets(view)?;
-        let mut next = (!excluded.is_empty()).then(Vec::new);
+        // Where the walk continues. Without an excluded bucket there is no walk.
+        let mut next = if excluded.is_empty() { None } else { Some(Vec::new()) };
         let mut is_complete = !is_excluded_bucket_forked(view)?;
         let written = self.client().last_change();
         while next.is_some() && self.open()?.is_some_and(|current| !current.has_shipped(written)) {
@@ -109,17 +121,19 @@ impl Offsite {
                     PartRow::decode(key, value).map(|part| Some((part.size, part.content)))?
                 } else {
                     let StoredVersion { bucket, row, .. } = StoredVersion::decode(table, key, value)?;
-                    row.object()
-                        .filter(|_| !excluded.contains_key(&bucket))
-                        .map(|(attributes, content)| (attributes.size, content.clone()))
+                    if excluded.contains_key(&bucket) {
+                        return Ok(ControlFlow::Continue(()));
+                    }
+                    row.object().map(|(attributes, content)| (attributes.size, content.clone()))
                 };
                 let Some((size, content)) = object else { return Ok(ControlFlow::Continue(())) };
                 let mut offset = 0;
                 while offset < size {
                     for range in query::locate(view, &content, offset..size, ROWS_PER_PAGE)? {
                         let extent = ExtentRow::require(view, &range.extent)?;
-                        let is_needed = lacks_copy(view, &extent)? && !was_lost_with_the_site(view, &extent)?;
-                        extents.extend(is_needed.then_some((range.extent, extent.length)));
+                        if lacks_copy(view, &extent)? && !was_lost_with_the_site(view, &extent)? {
+                            extents.insert(range.extent, extent.length);
+                        }
                         offset += u64::from(range.length);
                         lookups += 1;
                     }

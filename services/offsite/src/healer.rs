@@ -142,7 +142,12 @@ impl Healer {
         if ledger.totals.packs > 0 {
             let configured = self.offsite.open()?.map_or(LogIndex(0), |copies| copies.backup.configured);
             let now = (configured, ledger.totals.lost_bytes);
-            if self.scanned_with.replace(now).map_or(now.1 > 0, |before| before != now) {
+            let has_changed = match self.scanned_with {
+                Some(before) => before != now,
+                None => ledger.totals.lost_bytes > 0,
+            };
+            self.scanned_with = Some(now);
+            if has_changed {
                 self.offsite.context.status.request_scan();
             }
         }

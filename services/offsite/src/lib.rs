@@ -1,4 +1,4 @@
-//! Object data at the location of the external backup (ADR 0130).
+//! Object data at the location of the external backup (`docs/design/backup.md#objects`).
 //!
 //! ```text
 //! queue of new extents --+                            +--> reads, when a stripe fails or an extent is remote

@@ -125,8 +125,10 @@ impl Copies {
                 self.commit(vec![PackChange::SetLost(pack.file.id, false)]).await?;
             }
         }
-        for file in if adds_unknown { page.unknown } else { Vec::new() } {
-            self.commit(vec![PackChange::Add { file, timeline: None }]).await?;
+        if adds_unknown {
+            for file in page.unknown {
+                self.commit(vec![PackChange::Add { file, timeline: None }]).await?;
+            }
         }
         Ok(page.next)
     }

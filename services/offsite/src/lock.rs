@@ -51,13 +51,18 @@ impl Job for LockRenewal {
 
 /// Renews the locks on all files. If one fails, the others are still renewed.
 async fn renew_all(copies: &Copies, until: WallTime) -> Result<(), BackupError> {
-    let mut result = renew(copies, copies.repository.lockable_files().await?, until).await;
+    let mut first_error = renew(copies, copies.repository.lockable_files().await?, until).await.err();
     let mut packs = copies.next_packs(&[]).await?;
     while !packs.is_empty() {
-        result = result.and(renew(copies, packs.iter().map(|pack| pack_name(&pack.file)).collect(), until).await);
+        let names = packs.iter().map(|pack| pack_name(&pack.file)).collect();
+        if let Err(error) = renew(copies, names, until).await {
+            first_error.get_or_insert(error);
+        }
         packs = copies.next_packs(&packs).await?;
     }
-    result?;
+    if let Some(error) = first_error {
+        return Err(error);
+    }
     copies.commit(vec![PackChange::SetLockedUntil(until)]).await
 }
 
@@ -67,5 +72,9 @@ async fn renew(copies: &Copies, names: Vec<String>, until: WallTime) -> Result<(
         .map(renew)
         .buffered(REQUESTS_IN_FLIGHT)
         .filter_map(|result| std::future::ready(result.err()));
-    errors.take(FAILURES_MAX).collect::<Vec<_>>().await.pop().map_or(Ok(()), Err)
+    let mut failures: Vec<_> = errors.take(FAILURES_MAX).collect().await;
+    match failures.pop() {
+        Some(last_error) => Err(last_error),
+        None => Ok(()),
+    }
 }

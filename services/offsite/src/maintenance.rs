@@ -66,9 +66,9 @@ impl Retention {
     fn read(view: &View) -> Result<Option<Self>, RowError> {
         let points = BackupRow::of(view, BackupTarget::External)?.progress.points;
         let due = due_until(view)?;
-        Ok(horizon(view)?
-            .zip(points)
-            .map(|(horizon, points)| Self { dead_before: due.min(LogIndex(horizon.0 + 1)), points }))
+        let Some(horizon) = horizon(view)? else { return Ok(None) };
+        let Some(points) = points else { return Ok(None) };
+        Ok(Some(Self { dead_before: due.min(LogIndex(horizon.0 + 1)), points }))
     }
 
     /// Whether the packs of this restore point are kept.
@@ -151,13 +151,15 @@ impl Maintenance {
             let view = copies.view().await?;
             let mut extents = Vec::new();
             after = Offsite::walk_extents(&view, after, |id, row| {
-                extents
-                    .extend((row.place == ExtentPlace::Remote && lacks_copy(&view, &row)?).then_some((id, row.length)));
+                if row.place == ExtentPlace::Remote && lacks_copy(&view, &row)? {
+                    extents.push((id, row.length));
+                }
                 Ok(ControlFlow::Continue(()))
             })?;
             drop(view);
             self.offsite.upload(copies, extents).await?;
-            self.evacuated = ledger.last_loss.filter(|_| after.is_none());
+            // The loss counts as handled only when the walk has reached the end of the table.
+            self.evacuated = if after.is_none() { ledger.last_loss } else { None };
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -173,8 +175,10 @@ impl Maintenance {
     }
 
     async fn collect(&mut self, copies: &Copies) -> Result<(), BackupError> {
-        let retention = Retention::read(&copies.client.read_stale())?;
-        let Some(retention) = retention.filter(|_| retention != self.collected) else { return Ok(()) };
+        let Some(retention) = Retention::read(&copies.client.read_stale())? else { return Ok(()) };
+        if self.collected == Some(retention) {
+            return Ok(());
+        }
         let found_before = self.older_than(UNKNOWN_DAYS)?;
         let mut packs = copies.next_packs(&[]).await?;
         while !packs.is_empty() {
@@ -215,7 +219,9 @@ impl Maintenance {
                 if is_mostly_dead || (due.len() > 1 && toc.entries.len() < cairn_backup::PACK_EXTENTS_MAX / 2) {
                     let view = copies.client.read_stale();
                     for entry in &toc.entries {
-                        extents.extend(row_in_pack(&view, pack.file.id, entry)?.map(|row| (entry.extent, row.length)));
+                        if let Some(row) = row_in_pack(&view, pack.file.id, entry)? {
+                            extents.push((entry.extent, row.length));
+                        }
                     }
                 }
                 if extents.len() >= ROWS_PER_PAGE {

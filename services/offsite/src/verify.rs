@@ -33,15 +33,17 @@ impl Copies {
     /// Deletes the damaged files of the metadata backup, and requests that they and the missing ones be written again. Returns
     /// false if there is nothing to replace, or if this cluster may not write to the location.
     pub async fn replace_metadata(&self, found: &Verification, entropy: &dyn Entropy) -> Result<bool, BackupError> {
-        // `points` is `None` after a recovery, until the metadata backup has listed the location again.
-        let Some(points) = self.backup.progress.points.filter(|_| found.has_files_to_replace()) else {
+        if !found.has_files_to_replace() {
             return Ok(false);
-        };
+        }
+        // `points` is `None` after a recovery, until the metadata backup has listed the location again.
+        let Some(points) = self.backup.progress.points else { return Ok(false) };
         if !self.is_owner(&self.repository.ownership().await?, points.timeline).await? {
             return Ok(false);
         }
         self.repository.delete_damaged(found, entropy).await?;
-        self.commit(vec![PackChange::MetadataLost]).await.map(|()| true)
+        self.commit(vec![PackChange::MetadataLost]).await?;
+        Ok(true)
     }
 
     /// `sample` is in parts per million. Unless it is zero, at least one pack is read. `seed` chooses which.

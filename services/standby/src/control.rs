@@ -72,31 +72,35 @@ pub struct FollowPlan {
 /// Refuses to pair a site whose features cannot be combined with a standby. After pairing, the state machine refuses those
 /// features.
 fn check_pairable(view: &View) -> Result<()> {
-    let obstacles = [
-        (
-            Site::read(view)?.is_some_and(|site| site.pairing == Pairing::Paired),
-            "it is paired already, and a site can have only one peer; a primary can run `cairn standby rm`, and any other site must start empty",
-        ),
-        (ClusterRow::version(view)? < RELEASE_0_3_VERSION, "its upgrade is not final; run `cairn upgrade finalize`"),
-        (RecoveryRow::unfinished(view)?.is_some(), "a recovery or restore is unfinished; see `cairn recover status`"),
-        (
-            MigrationRow::all(view)?.iter().any(|(_, row)| !row.state.has_ended()),
-            "a migration is running; see `cairn migrate finish`",
-        ),
-        (ProfileRow::all(view)?.iter().any(|(_, row)| row.is_remote()), "it has a remote storage class"),
-        (
-            !BucketBackup::Excluded.buckets(view)?.is_empty(),
-            "a bucket is excluded from its backup; see `cairn backup include`",
-        ),
-    ];
-    let obstacle = obstacles.into_iter().find(|(applies, _)| *applies);
-    obstacle.map_or(Ok(()), |(_, reason)| Err(refused(format_args!("this site cannot be paired, because {reason}"))))
+    let is_paired = Site::read(view)?.is_some_and(|site| site.pairing == Pairing::Paired);
+    let is_upgrading = ClusterRow::version(view)? < RELEASE_0_3_VERSION;
+    let is_recovering = RecoveryRow::unfinished(view)?.is_some();
+    let is_migrating = MigrationRow::all(view)?.iter().any(|(_, row)| !row.state.has_ended());
+    let has_remote_class = ProfileRow::all(view)?.iter().any(|(_, row)| row.is_remote());
+    let has_excluded_bucket = !BucketBackup::Excluded.buckets(view)?.is_empty();
+    let reason = if is_paired {
+        "it is paired already, and a site can have only one peer; a primary can run `cairn standby rm`, and any other site must start empty"
+    } else if is_upgrading {
+        "its upgrade is not final; run `cairn upgrade finalize`"
+    } else if is_recovering {
+        "a recovery or restore is unfinished; see `cairn recover status`"
+    } else if is_migrating {
+        "a migration is running; see `cairn migrate finish`"
+    } else if has_remote_class {
+        "it has a remote storage class"
+    } else if has_excluded_bucket {
+        "a bucket is excluded from its backup; see `cairn backup include`"
+    } else {
+        return Ok(());
+    };
+    Err(refused(format_args!("this site cannot be paired, because {reason}")))
 }
 
 impl Standby {
     fn new_pair(&self, role: SiteRole, address: PeerAddress, secret: &[u8; 32], keep: u64) -> Result<(Site, PeerRow)> {
         self.connections(&address)?;
-        let (is_primary, entropy) = (role == SiteRole::Primary, &self.deps.entropy);
+        let is_primary = role == SiteRole::Primary;
+        let entropy = &self.deps.entropy;
         let site = Site {
             pairing: if is_primary { Pairing::Invited } else { Pairing::Paired },
             state: RoleState { role, term: 1 },
@@ -170,10 +174,13 @@ impl Standby {
         let (site, peer) =
             self.new_pair(SiteRole::Standby, PeerAddress { url: invitation.url, ca_pem }, &secret, keep)?;
         let mut link = self.link_of(&site, peer.clone())?;
-        let (mut described, mut is_accepted) = (self.exchange(&link, &Request::Describe).await, true);
+        // Try the pair's key first, which works if the primary has accepted an earlier attempt. Otherwise use the token's.
+        let mut described = self.exchange(&link, &Request::Describe).await;
+        let mut is_accepted = true;
         if let Err(StandbyError::Refused(_)) = described {
             *link.key.secret = invitation.secret.into();
-            (described, is_accepted) = (self.exchange(&link, &Request::Describe).await, false);
+            described = self.exchange(&link, &Request::Describe).await;
+            is_accepted = false;
         }
         let (header, overview) = match described {
             Ok((header, Response::Overview(overview), _)) if header.state.term == site.state.term => (header, overview),
@@ -235,14 +242,19 @@ impl Standby {
         let mut plan = self.plan(&overview);
         for (id, row) in BucketRow::all(&view)? {
             let tracking = HistoryRow::get(&view, &id)?.and_then(|history| history.tracking).unwrap_or_default();
-            let base = newest_base(&site, &tracking, overview.bases.get(&id)).filter(|_| tokens_agree);
+            let base = if tokens_agree { newest_base(&site, &tracking, overview.bases.get(&id)) } else { None };
             if (!tokens_agree || tracking.may_have_unsent(site.tokens.epoch, base))
                 && BucketLedgerRow::require(&view, &id)?.versions > 0
             {
-                let changes =
-                    base.map(|base| versions::changes(&view, id, end_of(base.local), tracking.changed)).transpose()?;
-                let keys = changes.flatten().into_iter().flatten().map(|(_, change)| change.key.as_str().to_owned());
-                plan.unsent.insert(row.name.to_string(), keys.take(SAMPLE_KEYS).collect());
+                let mut sample = BTreeSet::new();
+                if let Some(base) = base
+                    && let Some(changes) = versions::changes(&view, id, end_of(base.local), tracking.changed)?
+                {
+                    for (_, change) in changes.into_iter().take(SAMPLE_KEYS) {
+                        sample.insert(change.key.as_str().to_owned());
+                    }
+                }
+                plan.unsent.insert(row.name.to_string(), sample);
             }
         }
         if is_dry_run {
@@ -256,7 +268,8 @@ impl Standby {
         }
         let tokens = Tokens { previous: None, ..header.tokens };
         let follow = StandbyChange::Role(Some(Site { tokens, ..site }.fence()), RoleEvent::Follow);
-        self.change([StandbyChange::SetTokens(site.fence(), tokens), follow]).await.map(|()| plan)
+        self.change([StandbyChange::SetTokens(site.fence(), tokens), follow]).await?;
+        Ok(plan)
     }
 
     pub async fn configure(&self, url: Option<String>, ca_pem: Option<String>, keep: Option<u64>) -> Result<()> {
@@ -265,15 +278,26 @@ impl Standby {
         let before = PeerRow::require(&view, &())?.address;
         let address = PeerAddress { url: url.unwrap_or(before.url), ca_pem: ca_pem.or(before.ca_pem) };
         self.connections(&address)?;
-        self.change([StandbyChange::SetAddress(address)].into_iter().chain(keep.map(StandbyChange::SetKeep))).await
+        let mut changes = vec![StandbyChange::SetAddress(address)];
+        if let Some(keep) = keep {
+            changes.push(StandbyChange::SetKeep(keep));
+        }
+        self.change(changes).await
     }
 
     /// Ends the pairing. A forced promotion goes into the same log entry, because the other site could otherwise fence this one again.
     pub async fn remove(&self, is_forced: bool) -> Result<()> {
         let is_paired = Site::read(&self.view().await?)?.is_some_and(|site| site.pairing == Pairing::Paired);
         let [pause, force] = forced_promotion();
-        let promotion = [is_forced.then_some(pause), (is_forced && is_paired).then_some(force)].into_iter().flatten();
-        self.commit(Vec::from_iter(promotion.chain([Operation::Standby(Box::new(StandbyChange::Remove))]))).await
+        let mut operations = Vec::new();
+        if is_forced {
+            operations.push(pause);
+            if is_paired {
+                operations.push(force);
+            }
+        }
+        operations.push(Operation::Standby(Box::new(StandbyChange::Remove)));
+        self.commit(operations).await
     }
 
     /// Returns when this site is the primary.

@@ -67,7 +67,8 @@ impl Follower {
             if !catalog.buckets.keys().eq(heads.keys()) {
                 return Err(unavailable("a bucket of the primary has no history yet"));
             }
-            (self.catalog, self.is_catalog_applied) = (catalog, false);
+            self.catalog = catalog;
+            self.is_catalog_applied = false;
             self.pending.clear();
         }
         self.since = Some(index);
@@ -82,9 +83,11 @@ impl Follower {
 
         let synced = WallTime(clock.wall().0.saturating_sub(clock.elapsed().since(started).as_millis() as u64));
         let report = StandbyChange::Report(SyncReport { synced, is_first_copy: false, problem: None });
-        let may_switch = self.site.state.role == SiteRole::Candidate && obstacle.is_none();
-        let switch = may_switch.then_some(StandbyChange::Role(Some(self.site.fence()), RoleEvent::Equal(state)));
-        self.standby.change([report].into_iter().chain(switch)).await?;
+        let mut changes = vec![report];
+        if self.site.state.role == SiteRole::Candidate && obstacle.is_none() {
+            changes.push(StandbyChange::Role(Some(self.site.fence()), RoleEvent::Equal(state)));
+        }
+        self.standby.change(changes).await?;
         self.standby.abandon_manifests().await
     }
 
@@ -97,11 +100,8 @@ impl Follower {
         let (token, update) =
             match self.standby.call(&Request::Poll { since: self.since, synced: self.synced }).await?.1 {
                 Response::Diverged => {
-                    return self
-                        .standby
-                        .change([StandbyChange::Role(Some(site.fence()), RoleEvent::TokenRefused)])
-                        .await
-                        .map(|()| None);
+                    self.standby.change([StandbyChange::Role(Some(site.fence()), RoleEvent::TokenRefused)]).await?;
+                    return Ok(None);
                 }
                 Response::Token(token) => (token, None),
                 Response::Update(update) if update.catalog.is_some() || self.since.is_some() => {
@@ -110,7 +110,9 @@ impl Follower {
                 _ => return Err(invalid_response()),
             };
         let tokens = Tokens { current: token, previous: None, ..site.tokens };
-        self.standby.change((tokens != site.tokens).then_some(StandbyChange::SetTokens(site.fence(), tokens))).await?;
+        if tokens != site.tokens {
+            self.standby.change([StandbyChange::SetTokens(site.fence(), tokens)]).await?;
+        }
         self.site = Site { tokens, ..site };
         Ok(update)
     }
@@ -123,7 +125,8 @@ impl Follower {
 
     /// Copies the primary's identities, targets and pending buckets. A bucket that fails does not stop the others.
     async fn apply(&mut self) -> Result<()> {
-        let (mut result, mut old_targets) = (Ok(()), Vec::new());
+        let mut first_error = None;
+        let mut old_targets = Vec::new();
         if !self.is_catalog_applied {
             self.end_own_work().await?;
             let view = self.standby.view().await?;
@@ -132,14 +135,19 @@ impl Follower {
             let [new_targets, removals] = self.standby.plan_targets(&view, &own, &self.catalog)?;
             for id in self.catalog.keys.keys() {
                 if crate::settings::is_site_key(&view, id)? {
-                    result = Err(refused(format_args!(
+                    first_error = Some(refused(format_args!(
                         "{id} is the site key of the standby; remove the primary's key with this id"
                     )));
                 }
             }
             drop((view, own));
             self.receive(identities).await?;
-            result = result.and(self.receive(new_targets).await).and(self.replace_buckets().await);
+            if let Err(error) = self.receive(new_targets).await {
+                first_error.get_or_insert(error);
+            }
+            if let Err(error) = self.replace_buckets().await {
+                first_error.get_or_insert(error);
+            }
             old_targets = removals;
         }
         let follower = &*self;
@@ -147,12 +155,18 @@ impl Follower {
             .map(|(id, head)| async move { (id, follower.follow_bucket(id, head).await) });
         let ended: Vec<_> = rounds.buffer_unordered(ROUNDS_MAX).collect().await;
         for (id, outcome) in ended {
-            if outcome.is_ok() {
-                self.pending.remove(&id);
+            match outcome {
+                Ok(()) => {
+                    self.pending.remove(&id);
+                }
+                Err(error) => {
+                    first_error.get_or_insert(error);
+                }
             }
-            result = result.and(outcome);
         }
-        result?;
+        if let Some(error) = first_error {
+            return Err(error);
+        }
         self.receive(old_targets).await?;
         self.is_catalog_applied = true;
         Ok(())
@@ -182,7 +196,7 @@ impl Follower {
     async fn replace_buckets(&self) -> Result<()> {
         let mut missing: BTreeMap<_, _> =
             self.catalog.buckets.values().map(|settings| (&settings.name, settings)).collect();
-        let mut result = Ok(());
+        let mut first_error = None;
         let buckets = BucketRow::all(&self.standby.view().await?)?;
         for (id, row) in buckets {
             if missing.get(&row.name).is_some_and(|settings| is_same_bucket(settings, &row)) {
@@ -192,12 +206,21 @@ impl Follower {
             let base =
                 newest_base(&self.site, &tracking(&self.standby.view().await?, id)?, self.catalog.bases.get(&id));
             let deleted = Round::run(&self.standby, self.site, (id, base), Source::Empty, RoundStep::Delete).await;
-            result = result.and(in_bucket(&row.name, deleted));
+            if let Err(error) = in_bucket(&row.name, deleted) {
+                first_error.get_or_insert(error);
+            }
         }
         let view = self.standby.view().await?;
-        let created: Result<_> =
-            missing.into_values().map(|settings| self.localize(&view, settings).map(Received::Bucket)).collect();
-        result.and(self.receive(created?).await)
+        let mut new_buckets = Vec::new();
+        for settings in missing.into_values() {
+            new_buckets.push(Received::Bucket(self.localize(&view, settings)?));
+        }
+        // Create the missing buckets even if a deletion has failed.
+        let created = self.receive(new_buckets).await;
+        match first_error {
+            Some(error) => Err(error),
+            None => created,
+        }
     }
 
     /// Translates the primary's id of the bucket that receives access logs into this site's id for it.
@@ -205,13 +228,11 @@ impl Follower {
         let mut settings = Box::new(settings.clone());
         for config in &mut settings.configs {
             if let BucketConfig::Logging(logging) = config {
-                let target = self
-                    .catalog
-                    .buckets
-                    .get(&logging.target)
-                    .map(|it| query::bucket_by_name(view, &it.name))
-                    .transpose()?;
-                logging.target = target.flatten().map_or(BucketId(0), |(id, _)| id);
+                let local_target = match self.catalog.buckets.get(&logging.target) {
+                    Some(target) => query::bucket_by_name(view, &target.name)?,
+                    None => None,
+                };
+                logging.target = local_target.map_or(BucketId(0), |(id, _)| id);
             }
         }
         Ok(settings)
@@ -224,14 +245,15 @@ impl Follower {
         let found = query::bucket_by_name(&view, &name)?.filter(|(_, row)| is_same_bucket(&wanted, row));
         let (id, row) = found.ok_or_else(|| unavailable(format_args!("bucket {name} could not be created")))?;
         let tracking = tracking(&view, id)?;
-        let settings = (settings::bucket(&view, id, row)? != *wanted).then_some(wanted);
+        let new_settings = if settings::bucket(&view, id, row)? == *wanted { None } else { Some(wanted) };
         drop(view);
         let equal = Base { local: tracking.changed, peer: head.changed, peer_bucket };
-        if newest_base(&self.site, &tracking, None) == Some(equal) && tracking.round.is_none() && settings.is_none() {
+        if newest_base(&self.site, &tracking, None) == Some(equal) && tracking.round.is_none() && new_settings.is_none()
+        {
             return Ok(());
         }
         let base = newest_base(&self.site, &tracking, self.catalog.bases.get(&id));
-        let last = RoundStep::Finish(peer_bucket, head.changed, settings);
+        let last = RoundStep::Finish(peer_bucket, head.changed, new_settings);
         in_bucket(
             &name,
             Box::pin(Round::run(&self.standby, self.site, (id, base), Source::Peer(peer_bucket, head), last)).await,
@@ -244,30 +266,45 @@ impl Standby {
     /// first copy is incomplete keeps what it has received.
     pub(crate) async fn undo_rounds(self: &Arc<Self>) -> Result<()> {
         let view = self.view().await?;
-        let (site, now, buckets) = (paired_site(&view)?, view.index(), BucketRow::all(&view)?);
+        let site = paired_site(&view)?;
+        let now = view.index();
+        let buckets = BucketRow::all(&view)?;
         drop(view);
-        let mut result = Ok(());
+        let mut first_error = None;
         for (id, row) in buckets {
-            let Some(index) = row.round.filter(|_| site.is_primary()) else { continue };
+            if !site.is_primary() {
+                continue;
+            }
+            let Some(index) = row.round else { continue };
             if row.is_incomplete(id) {
                 tracing::warn!(bucket = %row.name, "the bucket is incomplete, because this site was promoted during its first copy");
             }
             let source = Source::Past(if row.is_incomplete(id) { now } else { index });
-            result =
-                result.and(in_bucket(&row.name, Round::run(self, site, (id, None), source, RoundStep::Abandon).await));
+            let undone = Round::run(self, site, (id, None), source, RoundStep::Abandon).await;
+            if let Err(error) = in_bucket(&row.name, undone) {
+                first_error.get_or_insert(error);
+            }
         }
-        result.and(self.abandon_manifests().await)
+        // Abandon the manifests even if a bucket has failed.
+        let abandoned = self.abandon_manifests().await;
+        match first_error {
+            Some(error) => Err(error),
+            None => abandoned,
+        }
     }
 
     /// Abandons the manifests that interrupted rounds left unfinished, which frees the extents that were fetched for them.
     async fn abandon_manifests(&self) -> Result<()> {
-        let (view, session) = (self.view().await?, self.deps.client.session());
+        let view = self.view().await?;
+        let session = self.deps.client.session();
         let mut operations = Vec::new();
         let manifests = self.manifests.lock().clone();
         for manifest in manifests {
             let is_pending =
                 ManifestRow::get(&view, &manifest)?.is_some_and(|head| head.state == ManifestState::Pending(session));
-            operations.extend(is_pending.then_some(Operation::AbandonManifest { manifest, session }));
+            if is_pending {
+                operations.push(Operation::AbandonManifest { manifest, session });
+            }
         }
         self.commit(operations).await?;
         self.manifests.lock().clear();

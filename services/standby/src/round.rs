@@ -45,7 +45,7 @@ pub(crate) fn tracking(view: &View, bucket: BucketId) -> Result<Tracking> {
 
 /// Each site records the indexes at which the bucket was equal at both (a `Base`). Returns the newer record.
 pub(crate) fn newest_base(site: &Site, tracking: &Tracking, of_peer: Option<&Base>) -> Option<Base> {
-    let own = tracking.base.filter(|_| tracking.epoch == Some(site.tokens.epoch));
+    let own = if tracking.epoch == Some(site.tokens.epoch) { tracking.base } else { None };
     own.into_iter().chain(of_peer.copied()).max_by_key(|base| (base.local, base.peer))
 }
 
@@ -86,9 +86,14 @@ impl Round {
             {
                 // Undo this site's own changes first. The primary sends a changed key without its unchanged older versions, so
                 // those must already be equal at both sites.
-                Ok(self.compare_own_changes(base.local, tracking.changed).await?
-                    && (head.changed <= base.peer
-                        || self.compare(Selection::Changed(end_of(base.peer), base.peer)).await?))
+                if !self.compare_own_changes(base.local, tracking.changed).await? {
+                    return Ok(false);
+                }
+                // The primary has not changed the bucket since the base.
+                if head.changed <= base.peer {
+                    return Ok(true);
+                }
+                self.compare(Selection::Changed(end_of(base.peer), base.peer)).await
             }
             _ => Ok(false),
         }
@@ -137,10 +142,13 @@ impl Round {
 
     /// Removes the local keys that the source does not have, within the key range that `page` covers.
     async fn remove_others(&self, mut after: Option<ObjectKey>, page: &KeyPage) -> Result<()> {
-        let end = page.keys.keys().next_back().filter(|_| page.next.is_some());
+        // A page covers the keys up to its own last one, but the final page covers all remaining keys.
+        let end = if page.next.is_some() { page.keys.keys().next_back() } else { None };
         loop {
             let mut keys = Reader::new(&self.standby.view().await?, self.bucket, None)?.keys_after(after.as_ref())?;
-            keys.retain(|key| end.is_none_or(|end| key <= end));
+            if let Some(end) = end {
+                keys.retain(|key| key <= end);
+            }
             let Some(last) = keys.last() else { return Ok(()) };
             after = Some(last.clone());
             keys.retain(|key| !page.keys.contains_key(key));
@@ -152,9 +160,11 @@ impl Round {
         /// Bounds the memory if this site has many versions to remove.
         const STEPS_MAX: usize = 8192;
         let reader = Reader::new(&self.standby.view().await?.into_rows_only(), self.bucket, None)?;
-        let (mut steps, mut usable_keys) = (Vec::new(), BTreeSet::new());
+        let mut steps = Vec::new();
+        let mut usable_keys = BTreeSet::new();
         for (key, KeyVersions { versions: wanted, is_partial }) in keys {
-            let oldest = wanted.last().filter(|_| is_partial);
+            // If the source has sent only the newest versions, leave the local versions below the oldest of those alone.
+            let oldest = if is_partial { wanted.last() } else { None };
             let (local, _) =
                 reader.versions(&key, |_, version| oldest.is_some_and(|oldest| oldest.id == version.id))?;
             for step in plan::steps(&key, &local, wanted).ok_or_else(invalid_response)? {

@@ -97,8 +97,9 @@ impl Standby {
                     previous: None,
                     has_diverged: true,
                 };
-                self.change((epoch == site.tokens.epoch).then_some(StandbyChange::SetTokens(site.fence(), tokens)))
-                    .await?;
+                if epoch == site.tokens.epoch {
+                    self.change([StandbyChange::SetTokens(site.fence(), tokens)]).await?;
+                }
                 Ok(Response::Done)
             }
             _ if !site.tokens.agree_with(&peer.tokens) => Ok(Response::Diverged),
@@ -155,7 +156,9 @@ impl Standby {
         let mut changes = Vec::new();
         for (id, row) in BucketRow::all(view)? {
             let is_tracked = HistoryRow::get(view, &id)?.is_some_and(|history| history.tracking.is_some());
-            changes.extend((!is_tracked && row.filling.is_none()).then_some(StandbyChange::Track(id)));
+            if !is_tracked && row.filling.is_none() {
+                changes.push(StandbyChange::Track(id));
+            }
         }
         self.change(changes).await
     }
@@ -169,18 +172,22 @@ impl Standby {
             view = self.view().await?;
             site = paired_site(&view)?;
         }
-        let catalog = is_new(site.settings_changed).then(|| self.catalog(&view, &site)).transpose()?;
+        let catalog = if is_new(site.settings_changed) { Some(self.catalog(&view, &site)?) } else { None };
         let mut heads = heads(&view)?;
         heads.retain(|_, head| catalog.is_some() || is_new(head.changed));
 
-        let mut changes = Vec::from_iter(
-            synced.filter(|synced| *synced > site.hold).map(|synced| StandbyChange::Hold(fence, synced)),
-        );
+        let mut changes = Vec::new();
+        if let Some(synced) = synced
+            && synced > site.hold
+        {
+            changes.push(StandbyChange::Hold(fence, synced));
+        }
         // Commit a new random token before reporting a new index. If this site is later rolled back and reaches the same index
         // with other changes, the standby then notices that the tokens differ.
-        let unchanged = since.filter(|_| catalog.is_none() && heads.is_empty());
+        let has_changes = catalog.is_some() || !heads.is_empty();
+        let unchanged_since = if has_changes { None } else { since };
         let mut token = fence.token;
-        if unchanged.is_none() {
+        if unchanged_since.is_none() {
             token = self.deps.entropy.next_u64();
             changes.push(StandbyChange::SetTokens(
                 fence,
@@ -190,7 +197,7 @@ impl Standby {
         self.change(changes).await?;
         Ok(Update {
             state: site.state,
-            index: unchanged.unwrap_or(view.index()),
+            index: unchanged_since.unwrap_or(view.index()),
             token,
             catalog,
             heads,
@@ -233,7 +240,10 @@ fn heads(view: &View) -> Result<BTreeMap<BucketId, Head>> {
     let clock = ClockRow::read(view)?;
     let mut heads = BTreeMap::new();
     for (id, history) in HistoryRow::all(view)? {
-        let Some(tracking) = history.tracking.filter(|_| !history.deleted) else { continue };
+        if history.deleted {
+            continue;
+        }
+        let Some(tracking) = history.tracking else { continue };
         if tracking.round.is_some() {
             return Err(unavailable("it is still undoing the round that its promotion has interrupted"));
         }

@@ -146,7 +146,8 @@ impl Standby {
                 if is_site_key(view, id)? {
                     continue;
                 }
-                let (id, encrypted_secret) = (id.clone(), self.encrypt_secret(id, &key.secret)?);
+                let encrypted_secret = self.encrypt_secret(id, &key.secret)?;
+                let id = id.clone();
                 changes.push(match owner {
                     EntityId::DEFAULT_ACCOUNT => setting(Operation::PutRootKey { id, encrypted_secret }),
                     _ => setting(IdentityChange::AddKey {
@@ -159,21 +160,21 @@ impl Standby {
                     }),
                 });
             }
-            if kept.is_none_or(|own| own.active) != active {
+            // A key that has just been added is active.
+            let is_active_here = kept.is_none_or(|own| own.active);
+            if is_active_here != active {
                 changes.push(setting(IdentityChange::SetKeyActive(id.clone(), active)));
             }
         }
         for owner in own.bucket_limits.keys().chain(wanted.bucket_limits.keys()) {
             let limit = wanted.bucket_limits.get(owner);
-            changes.extend(
-                (own.bucket_limits.get(owner) != limit)
-                    .then(|| setting(Operation::SetBucketLimit(owner.clone(), limit.copied()))),
-            );
+            if own.bucket_limits.get(owner) != limit {
+                changes.push(setting(Operation::SetBucketLimit(owner.clone(), limit.copied())));
+            }
         }
-        changes.extend(
-            (own.default_history != wanted.default_history)
-                .then(|| setting(Operation::SetDefaultHistory(wanted.default_history))),
-        );
+        if own.default_history != wanted.default_history {
+            changes.push(setting(Operation::SetDefaultHistory(wanted.default_history)));
+        }
         Ok(changes)
     }
 
@@ -190,7 +191,8 @@ impl Standby {
         }
         for kind in CREATION_ORDER {
             for (&id, sent) in wanted.entities.iter().filter(|(_, sent)| sent.entity.kind() == kind) {
-                let (own, entity) = (own.entities.get(&id), || self.encrypt_entity((*sent.entity).clone()));
+                let own = own.entities.get(&id);
+                let entity = || self.encrypt_entity((*sent.entity).clone());
                 match own {
                     None => changes.push(setting(IdentityChange::Create(id, entity()?, sent.created))),
                     Some(own) if own.entity != sent.entity => {
@@ -198,9 +200,11 @@ impl Standby {
                     }
                     Some(_) => {}
                 }
-                let revoked =
-                    sent.sessions_revoked.filter(|time| own.is_none_or(|own| own.sessions_revoked != Some(*time)));
-                changes.extend(revoked.map(|time| Received::RevokeSessions(id, time)));
+                if let Some(time) = sent.sessions_revoked
+                    && own.is_none_or(|own| own.sessions_revoked != Some(time))
+                {
+                    changes.push(Received::RevokeSessions(id, time));
+                }
                 if own.map_or_else(LimitRow::default, |own| own.limits) != sent.limits {
                     changes.push(setting(Operation::SetLimits(LimitScope::Entity(id), sent.limits)));
                 }
@@ -243,8 +247,10 @@ impl Standby {
                     "the standby has an S3 target named {name}; give the primary's target another name"
                 )));
             }
-            let change = existing
-                .map_or(TargetChange::Add(row.clone()), |existing| TargetChange::Replace(existing.changed, row));
+            let change = match existing {
+                Some(existing) => TargetChange::Replace(existing.changed, row),
+                None => TargetChange::Add(row),
+            };
             additions.push(setting(Operation::Target(name.clone(), change)));
         }
         let removed = own.targets.keys().filter(|name| !wanted.targets.contains_key(*name));

@@ -36,8 +36,12 @@ pub(crate) fn expired() -> StandbyError {
 /// The index of the bucket's last change that is not in its change feed: a rewrap of a data key or, with Object Lock, a clock
 /// correction, which can extend retention periods.
 pub(crate) fn rewritten(clock: &ClockRow, bucket: &BucketRow, tracking: &Tracking) -> LogIndex {
-    let correction = clock.corrections.last().filter(|_| bucket.lock.is_some());
-    correction.map_or(tracking.rewrapped, |correction| correction.index.max(tracking.rewrapped))
+    if bucket.lock.is_some()
+        && let Some(correction) = clock.corrections.last()
+    {
+        return correction.index.max(tracking.rewrapped);
+    }
+    tracking.rewrapped
 }
 
 pub(crate) struct Reader {
@@ -87,9 +91,11 @@ impl Reader {
             versions.push((row.version, version));
             if is_partial || bytes > self.key_bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-        if query::newest(&self.view, self.bucket, key)?.is_some_and(|newest| visit(&newest).is_continue())
-            && self.has_older
-        {
+        let needs_older = match query::newest(&self.view, self.bucket, key)? {
+            Some(newest) => visit(&newest).is_continue(),
+            None => false,
+        };
+        if needs_older && self.has_older {
             OlderVersionRow::scan(&self.view, &OlderVersionRow::prefix(self.bucket, key), |_, row| visit(&row.0))?;
         }
         if bytes > self.key_bytes_max {
@@ -173,7 +179,11 @@ pub(crate) fn page(
             // A new null version removes the old null version, which can be at any position, so read the whole key.
             changes
                 .into_iter()
-                .map(|(_, it)| (it.key, (!it.subject.null).then_some(it.subject.version.min(end_of(*base)))))
+                .map(|(_, change)| {
+                    let floor =
+                        if change.subject.null { None } else { Some(change.subject.version.min(end_of(*base))) };
+                    (change.key, floor)
+                })
                 .collect()
         }
     };

@@ -1,7 +1,7 @@
 //! Aligned buffers for direct I/O.
 //!
 //! Write buffers use huge pages if available. With small pages, a 2 MiB write consists of 512 pieces of memory, each of which the
-//! kernel must pin and pass to the device. See ADR 0046.
+//! kernel must pin and pass to the device.
 
 use std::io;
 

@@ -1,7 +1,7 @@
 //! Probes the capabilities of a filesystem with a small temporary file.
 //!
 //! Hole punching depends on the kernel, the block size and the mount, so it is tried. A success is trusted only on types of
-//! filesystem that report a file's allocated size truthfully (ADR 0149). Cairn works without these capabilities, but less
+//! filesystem that report a file's allocated size truthfully. Cairn works without these capabilities, but less
 //! efficiently.
 
 use std::io;

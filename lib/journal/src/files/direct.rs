@@ -1,7 +1,7 @@
 //! Direct I/O, including the alignment that it requires.
 //!
 //! A large buffered write makes the kernel allocate pages and copy into them, which gains nothing for chunks that are
-//! rarely read back. A direct write copies once, into a recently used buffer. See ADR 0022.
+//! rarely read back. A direct write copies once, into a recently used buffer.
 
 use std::fs;
 use std::io::{self, IoSlice};
@@ -22,7 +22,7 @@ const SMALL_READ_BYTES_MAX: usize = 64 * 1024;
 const UNCOPIED_BYTES_MIN: usize = HUGE_PAGE_BYTES / 2;
 
 /// A long write is split so that its main part, the *bulk*, starts at a file offset that is a multiple of this. Virtual disks
-/// take a third longer for a piece of memory that is written at an unaligned offset. See ADR 0051.
+/// take a third longer for a piece of memory that is written at an unaligned offset.
 const BULK_ALIGNMENT: u64 = 64 * 1024;
 
 /// Whether a write's offset and length are aligned for direct I/O.

@@ -243,7 +243,9 @@ impl Worker {
         assert!(results.iter().flatten().all(is_durable), "only records before the durable end are acknowledged");
         // If the write poisoned the journal, publish that first, so that a caller that sees the error can also see its cause.
         self.publish_poison();
-        waiting.into_iter().zip(results).for_each(|(done, result)| done.complete(result));
+        for (done, result) in waiting.into_iter().zip(results) {
+            done.complete(result);
+        }
         for action in controls {
             action(&mut self.journal);
         }

@@ -135,7 +135,9 @@ pub(crate) fn open(
                 false
             }
         };
-        removed.extend(is_removed.then_some(ordinal));
+        if is_removed {
+            removed.push(ordinal);
+        }
         opener.handler.progress(done, 2 * count);
     }
     if !removed.is_empty() {
@@ -340,9 +342,12 @@ impl Opener<'_> {
         };
         let holes = self.holes(&*file, length, &path)?;
         let listed_live: Vec<bool> = footer.entries.iter().map(|entry| entry.kind == EntryKind::Record).collect();
-        let (key, mut checker) = (footer.trailer.key, PresenceChecker::new(&*file));
-        let findings: Vec<Finding> =
-            footer.entries.iter_mut().map(|entry| check_footer_entry(&mut checker, &key, entry, holes)).collect();
+        let key = footer.trailer.key;
+        let mut checker = PresenceChecker::new(&*file);
+        let mut findings = Vec::with_capacity(footer.entries.len());
+        for entry in &mut footer.entries {
+            findings.push(check_footer_entry(&mut checker, &key, entry, holes));
+        }
         if !findings.is_empty() && findings.iter().all(|findings| *findings == Finding::Gone) {
             self.recovery.records_deleted += findings.len() as u64;
             return self.remove(ordinal);
@@ -411,15 +416,16 @@ impl Opener<'_> {
         }
         // A footer must not list a record as deleted unless that is durable, so repeat the deletes first. If that fails, the
         // segment stays unsealed, and the next start scans it again.
-        let not_redone = |error: &io::Error| tracing::warn!(path = %path.display(), %error, "failed to repeat deletes during recovery; the segment stays unsealed until the next start");
-        let in_doubt =
-            plan.unreadable || redo_deletes::redo(&*file, &key, &plan.entries).inspect_err(not_redone).is_err();
+        let mut in_doubt = plan.unreadable;
+        if !in_doubt && let Err(error) = redo_deletes::redo(&*file, &key, &plan.entries) {
+            tracing::warn!(path = %path.display(), %error, "failed to repeat deletes during recovery; the segment stays unsealed until the next start");
+            in_doubt = true;
+        }
         sync_kept(&*file, &path)?;
         let sealed = if in_doubt {
             None
         } else {
-            let (end, entries) = (plan.end, &plan.entries);
-            match seal(&*file, key, self.options.owner, end, plan.next_sequence, entries) {
+            match seal(&*file, key, self.options.owner, plan.end, plan.next_sequence, &plan.entries) {
                 Ok(length) => Some(length),
                 Err(source) if is_full(&source) => None,
                 Err(source) => return Err(JournalError::io("seal", &path, source)),

@@ -193,7 +193,10 @@ impl<'a> Scanner<'a> {
             found.push((at + begin as u64, header));
         }
         let any_intact = found.iter().any(|(_, header)| header.is_some());
-        for (offset, header) in found.into_iter().filter(|_| any_intact) {
+        if !any_intact {
+            return Ok(false);
+        }
+        for (offset, header) in found {
             match header {
                 Some(header) => {
                     let state = self.verify(&header)?;
@@ -204,7 +207,7 @@ impl<'a> Scanner<'a> {
                 }
             }
         }
-        Ok(any_intact)
+        Ok(true)
     }
 
     fn scan_group(&mut self, group: &Group) -> Result<u64, ScanError> {

@@ -44,8 +44,10 @@ pub(super) fn plan_next_epoch(
     // A drive that was declared lost but is present may still be written to satisfy the old quorum.
     let present = |drive: DriveId| position_of.contains_key(&drive);
     let (prior_quorums, forced) = plan_prior_quorums(lineage, params, present)?;
-    let unmet = prior_quorums.iter().find(|prior_quorum| !prior_quorum.is_met(present));
-    let unmet = unmet.or_else(|| (!quorum.is_met(is_available)).then_some(&quorum));
+    let mut unmet = prior_quorums.iter().find(|prior_quorum| !prior_quorum.is_met(present));
+    if unmet.is_none() && !quorum.is_met(is_available) {
+        unmet = Some(&quorum);
+    }
     let missing_of = |unmet: &Quorum| {
         let missing: Vec<_> = unmet.drive_set.iter().copied().filter(|&drive| !is_available(drive)).collect();
         // If no member is missing, report the failing drives: even outside the drive set, they count toward the number of copies.

@@ -72,7 +72,10 @@ impl Lists {
     /// If the set of unavailable chunks has changed, queues the waiting stripes to be examined again.
     pub fn set_unavailable(&mut self, unavailable: Arc<Unavailable>) {
         if self.unavailable != unavailable {
-            std::mem::take(self.get(List::Waiting)).into_iter().for_each(|stripe| self.add(List::Changed, stripe));
+            let waiting = std::mem::take(self.get(List::Waiting));
+            for stripe in waiting {
+                self.add(List::Changed, stripe);
+            }
         }
         self.unavailable = unavailable;
     }

@@ -43,7 +43,7 @@ impl Catalog {
         }
         // Offer the end of the log as an incomplete point. A backup without `--data` makes no new points, but still has the log
         // and the data of remote storage classes.
-        if let Some(range) = self.ranges().last().filter(|_| accepts_incomplete) {
+        if accepts_incomplete && let Some(range) = self.ranges().last() {
             let LogPoint { index, time } = range.last;
             let is_named = target == RestoreTarget::Index(index) && points.iter().all(|point| point.index < index);
             if is_named || (target == RestoreTarget::Latest && points.is_empty()) {
@@ -103,16 +103,24 @@ impl Catalog {
     ) -> Vec<(DataPoint, DataPoint)> {
         let offered = self.points();
         let files: Vec<_> = self.point_files().filter(|point| point.timeline == timeline).collect();
-        let (mut next, mut next_complete, mut expired) = (None, None, Vec::new());
+        let mut next: Option<DataPoint> = None;
+        let mut next_complete = None;
+        let mut expired = Vec::new();
         for point in files.into_iter().rev() {
             let later = if point.is_complete { next_complete } else { next };
             let replacement = if is_continued { later } else { Some(point) };
-            expired.extend(replacement.filter(|it| it.time <= start).map(|replacement| (point, replacement)));
+            if let Some(replacement) = replacement
+                && replacement.time <= start
+            {
+                expired.push((point, replacement));
+            }
             // Only a point that is dated at or before `start` can supersede earlier ones. Skipping the others ensures that a
             // point with a wrong date in the future does not keep its predecessor from expiring.
             if point.time <= start && offered.binary_search(&point).is_ok() {
                 next = Some(point);
-                next_complete = next.filter(|_| point.is_complete).or(next_complete);
+                if point.is_complete {
+                    next_complete = Some(point);
+                }
             }
         }
         expired.reverse();

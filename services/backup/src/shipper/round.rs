@@ -110,7 +110,8 @@ impl<'a> Round<'a> {
             Some(known)
                 if !round.is_external() || known.is_confirmed(&round.repository, round.assignment.timeline).await =>
             {
-                (round.catalog, round.listed) = (known.catalog, known.listed);
+                round.catalog = known.catalog;
+                round.listed = known.listed;
             }
             _ => {
                 round.list().await?;
@@ -135,11 +136,13 @@ impl<'a> Round<'a> {
         self.ownership = ownership;
         let current = self.shipper.current_assignment().await?;
         let current = current.ok_or_else(|| BackupError::metadata("this node is no longer the repair leader"))?;
-        match self.ownership.admits(&current.row, current.generation) {
-            true if has_lost_claim => Err(BackupError::FilesLost),
-            true => Ok(()),
-            false => Err(BackupError::Displaced("its owner token is not known here".to_owned())),
+        if !self.ownership.admits(&current.row, current.generation) {
+            return Err(BackupError::Displaced("its owner token is not known here".to_owned()));
         }
+        if has_lost_claim {
+            return Err(BackupError::FilesLost);
+        }
+        Ok(())
     }
 
     /// Writes a new claim file. It permits shipping the log entries that this node has applied so far, and no later ones. The
@@ -151,7 +154,8 @@ impl<'a> Round<'a> {
         // Check the owner again first. If another copy of the cluster has written a claim meanwhile, ours would get the same
         // sequence number, and both copies would stop.
         self.check_owner().await?;
-        let (entropy, configured) = (self.shipper.deps.entropy.clone(), self.assignment.row.configured);
+        let entropy = self.shipper.deps.entropy.clone();
+        let configured = self.assignment.row.configured;
         let claim = self.ownership.next_claim(self.assignment.timeline, entropy.next_u64(), hold.unwrap_or_default());
         let follows = self.ownership.newest().map(|claim| claim.token).take(OWNER_TOKENS_MAX).collect();
         self.shipper
@@ -173,7 +177,9 @@ impl<'a> Round<'a> {
 
     async fn list(&mut self) -> Result<(), BackupError> {
         let mut catalog = self.repository.catalog_without(&self.shipper.lost).await?;
-        self.shipper.unverified.iter().for_each(|name| catalog.remove(name));
+        if let Some(name) = &self.shipper.unverified {
+            catalog.remove(name);
+        }
         if self.is_external() && catalog.is_blank() && self.assignment.row.progress.last.is_some() {
             return Err(BackupError::Emptied);
         }
@@ -193,7 +199,8 @@ impl<'a> Round<'a> {
         for name in &catalog.unread_bases {
             self.confirm_damage(&catalog, *name).await?;
         }
-        (self.catalog, self.listed) = (catalog, Instant::now());
+        self.catalog = catalog;
+        self.listed = Instant::now();
         Ok(())
     }
 
@@ -223,13 +230,17 @@ impl<'a> Round<'a> {
 
     /// Confirms that a file in an external location is really damaged. The drives need no such check: they verify every read.
     async fn confirm_damage(&self, catalog: &Catalog, name: FileName) -> Result<(), BackupError> {
-        let Some(&bytes) = catalog.files.get(&name).filter(|_| self.is_external()) else { return Ok(()) };
+        if !self.is_external() {
+            return Ok(());
+        }
+        let Some(&bytes) = catalog.files.get(&name) else { return Ok(()) };
         self.repository.confirm_damage(name, bytes, &*self.shipper.deps.entropy).await
     }
 
     /// Checks that the backup ends with an intact entry of this cluster's log, so that two histories are never joined.
     async fn check_end(&mut self) -> Result<(), BackupError> {
-        let (node, timeline) = (self.shipper.deps.node.clone(), self.assignment.timeline);
+        let node = self.shipper.deps.node.clone();
+        let timeline = self.assignment.timeline;
         let mut end = None;
         while end.is_none()
             && let Some(last) = self.catalog.segments(timeline).max_by_key(|segment| segment.last)
@@ -274,7 +285,8 @@ impl<'a> Round<'a> {
     }
 
     pub(super) async fn run(mut self) -> Result<Listing, BackupError> {
-        let (shipped, (window, start)) = (self.ship().await, self.window());
+        let shipped = self.ship().await;
+        let (window, start) = self.window();
         // Delete nothing after files were lost, because the catalog is outdated.
         if let Err(error @ BackupError::FilesLost) = shipped {
             return Err(error);
@@ -290,7 +302,11 @@ impl<'a> Round<'a> {
         if shipped.is_ok() {
             obsolete.extend(self.shipper.lost.iter().copied());
         }
-        shipped.and(expired).and(self.prune(&obsolete).await)?;
+        let pruned = self.prune(&obsolete).await;
+        // All three steps have run. Return the first error.
+        shipped?;
+        expired?;
+        pruned?;
         Ok(Listing {
             catalog: self.catalog,
             listed: self.listed,
@@ -319,7 +335,7 @@ impl<'a> Round<'a> {
                 self.ship_log(base, LogIndex(0)).await?;
                 let after_settings = LogIndex(self.assignment.row.configured.max(base.next).0 + 1);
                 let is_unusable = self.has_other_secret(base) || self.may_be_outdated(base);
-                is_unusable.then_some(after_settings).or(self.base_due_beyond(base))
+                if is_unusable { Some(after_settings) } else { self.base_due_beyond(base) }
             }
             None if newest.is_some_and(|base| self.may_be_outdated(&base)) => Some(LogIndex(0)),
             // The log has been purged, but the backup already has every change, so write no new base yet. Replacing a base
@@ -337,10 +353,12 @@ impl<'a> Round<'a> {
                 None => false,
             };
             self.waits_for_peer = is_left_to_peer;
-            if !is_left_to_peer && export.base().next >= beyond {
-                self.ship_base(&export, current).await?;
-            } else if !is_left_to_peer {
-                node.request_checkpoint();
+            if !is_left_to_peer {
+                if export.base().next >= beyond {
+                    self.ship_base(&export, current).await?;
+                } else {
+                    node.request_checkpoint();
+                }
             }
         }
         self.publish_point().await?;
@@ -436,17 +454,23 @@ impl<'a> Round<'a> {
     /// If a new base is due, the log index that its checkpoint must reach: far enough to replace half of the segments after
     /// `base`.
     fn base_due_beyond(&self, base: &BaseName) -> Option<LogIndex> {
-        let (segments, config) = (self.catalog.log_after(base), &self.shipper.config);
+        let segments = self.catalog.log_after(base);
+        let config = &self.shipper.config;
         let bytes = self.bytes_of(&segments);
         let is_due = bytes >= config.base_after_bytes || segments.len() >= config.base_after_segments;
-        segments.get(segments.len() / 2).filter(|_| is_due).map(|middle| LogIndex(middle.last.0 + 1))
+        if !is_due {
+            return None;
+        }
+        let middle = segments.get(segments.len() / 2)?;
+        Some(LogIndex(middle.last.0 + 1))
     }
 
     /// Ships the log entries that follow `base` and its segments. Does nothing if none of them changes the metadata and the
     /// backup already reaches `until`.
     async fn ship_log(&mut self, base: &BaseName, until: LogIndex) -> Result<(), BackupError> {
         let node = self.shipper.deps.node.clone();
-        let (applied, mut first) = (node.applied_point(), self.catalog.next_index(base));
+        let applied = node.applied_point();
+        let mut first = self.catalog.next_index(base);
         if first > applied.last_change && first >= until {
             return Ok(());
         }
@@ -557,13 +581,16 @@ impl<'a> Round<'a> {
         let window_start = self.catalog.index_at(*timeline, self.window().1).max(self.covered_by_points());
         let was_released = row.progress.last.is_some() && row.progress.hold.is_none();
         let is_shortened = self.shipper.client().is_reclaim_urgent() || was_released;
-        let shortened_to = last.filter(|_| is_shortened).map(|last| last.index).or(row.progress.shortened_to);
+        let shortened_to = match last {
+            Some(last) if is_shortened => Some(last.index),
+            _ => row.progress.shortened_to,
+        };
         BackupProgress {
             last,
             hold: Some(window_start).max(shortened_to).max(row.progress.hold),
             failure: None,
             upload: None,
-            rival: self.ownership.rival(*timeline).filter(|_| self.is_external()),
+            rival: if self.is_external() { self.ownership.rival(*timeline) } else { None },
             shortened_to: shortened_to.filter(|index| *index > window_start && self.is_external()),
             points: self.kept_points(),
         }
@@ -586,7 +613,9 @@ impl<'a> Round<'a> {
                 break;
             }
             self.repository.delete(batch).await?;
-            batch.iter().for_each(|name| self.catalog.remove(name));
+            for name in batch {
+                self.catalog.remove(name);
+            }
         }
         Ok(())
     }

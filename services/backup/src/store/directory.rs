@@ -215,7 +215,10 @@ impl DirectoryStore {
     /// An I/O error does not count as damage to the file, because a network filesystem may have caused it.
     fn read_range(&self, files: &dyn FileSystem, name: String, range: Range<u64>) -> Result<Bytes, StoreError> {
         let file = match files.open_read_only(&self.path.join(&name)) {
-            Err(error) if is_missing(&error) => return self.require_label(files).and(Err(StoreError::NotFound(name))),
+            Err(error) if is_missing(&error) => {
+                self.require_label(files)?;
+                return Err(StoreError::NotFound(name));
+            }
             file => file.map_err(self.failed("open a file"))?,
         };
         let end = file.len().map_err(self.failed("read a file"))?.min(range.end);

@@ -84,7 +84,11 @@ impl Offsite {
                 return Ok(ids);
             }
             self.bandwidth(copies).acquire(bytes).await;
-            self.upload_pack(copies, &ids).await.inspect_err(|_| has_failed.store(true, Ordering::Relaxed))
+            let uploaded = self.upload_pack(copies, &ids).await;
+            if uploaded.is_err() {
+                has_failed.store(true, Ordering::Relaxed);
+            }
+            uploaded
         };
         let results: Vec<_> = stream::iter(packs).map(upload).buffer_unordered(TRANSFERS_MAX as usize).collect().await;
         Ok(results.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
@@ -110,7 +114,9 @@ impl Offsite {
             let mut entries = read_entries(copies, file, packed).await?;
             entries.retain(|entry| packed.contains(&entry.extent) && unread.contains(&entry.extent));
             for (entry, data) in read_packed(copies, file, &entries).await? {
-                extents.extend(unread.remove(&entry.extent).then_some((entry, data)));
+                if unread.remove(&entry.extent) {
+                    extents.push((entry, data));
+                }
             }
         }
         if !extents.is_empty() {
@@ -125,7 +131,9 @@ impl Offsite {
         let timeline = current_timeline(&self.client().read_stale(), &copies.backup)?;
         // While the ticket is held, the comparison of listed packs with rows does not treat the new pack as unknown.
         let ticket = self.client().begin_write();
-        let (codec, id, owner_timeline) = (repository.pack_codec()?, ticket.id(), copies.owner_timeline());
+        let codec = repository.pack_codec()?;
+        let id = ticket.id();
+        let owner_timeline = copies.owner_timeline();
         let work_bytes = extents.iter().map(|(_, data)| data.len()).sum();
         let EncodedPack { file, toc, bytes } =
             self.context.stripes.pool.run(work_bytes, move || codec.encode(id, owner_timeline, extents)).await;
@@ -133,7 +141,8 @@ impl Offsite {
         let read = if reads_back { repository.verify_pack(&file).await } else { repository.read_toc(&file).await };
         if let Err(error) = read {
             // Delete the pack that failed its check. Otherwise each retry would leave another file.
-            return repository.delete_packs(&[file]).await.and(Err(error));
+            repository.delete_packs(&[file]).await?;
+            return Err(error);
         }
         copies.commit(addition(file, &toc, Some(timeline), reads_back)).await?;
         self.mark_nested_backups(&toc.entries).await
@@ -169,8 +178,9 @@ impl Offsite {
         };
         let mut extents: Extents = stream::iter(stripes).map(read).buffered(STRIPES_IN_FLIGHT).concat().await;
         let mut unread: BTreeSet<ExtentId> = rows.keys().copied().collect();
+        extents.retain(|(entry, _)| unread.remove(&entry.extent));
         // Omit the extents of the metadata backup that is stored in the cluster's own stripes: they are not object data.
-        extents.retain(|(entry, _)| unread.remove(&entry.extent) && entry.bucket != BACKUP_BUCKET);
+        extents.retain(|(entry, _)| entry.bucket != BACKUP_BUCKET);
         Ok((extents, unread))
     }
 

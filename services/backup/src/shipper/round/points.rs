@@ -17,7 +17,10 @@ const POINT_PACKS_MAX: usize = 250_000;
 
 impl Round<'_> {
     fn unpublished_cut(&self) -> Option<Cut> {
-        self.assignment.copies.unpublished_cut(&self.assignment.row).filter(|_| self.is_external())
+        if !self.is_external() {
+            return None;
+        }
+        self.assignment.copies.unpublished_cut(&self.assignment.row)
     }
 
     /// Writes the restore point file for a cut whose object data is uploaded. The log must have been shipped.
@@ -47,10 +50,13 @@ impl Round<'_> {
     }
 
     pub(super) fn kept_points(&self) -> Option<KeptPoints> {
+        if !self.is_external() {
+            return None;
+        }
         let timeline = self.assignment.timeline;
         let newest = self.catalog.points().into_iter().rfind(|point| point.timeline == timeline && point.is_complete);
         let reported = self.assignment.row.progress.points.map_or(LogIndex(0), |points| points.published);
-        self.is_external().then(|| KeptPoints {
+        Some(KeptPoints {
             timeline,
             oldest: self.catalog.point_files().find(|point| point.timeline == timeline).map(|point| point.index),
             newest_complete: newest.map(|DataPoint { index, time, .. }| LogPoint { index, time }),
@@ -120,7 +126,9 @@ fn packs_of(rows: &impl RowSource, cut: &Cut) -> Result<Vec<PackFile>, RowError>
         if id > high || packs.len() > POINT_PACKS_MAX {
             return ControlFlow::Break(());
         }
-        packs.extend((pack.created.index > cut.point.index && pack.timeline.is_some()).then_some(pack.file));
+        if pack.created.index > cut.point.index && pack.timeline.is_some() {
+            packs.push(pack.file);
+        }
         ControlFlow::Continue(())
     })?;
     Ok(packs)

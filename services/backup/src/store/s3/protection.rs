@@ -118,9 +118,10 @@ impl S3Store {
 
     /// The headers that lock a new file. Claims get none: every round replaces them, and a restore does not need them.
     pub(super) async fn lock_headers(&self, name: &str) -> Result<Vec<(&'static str, String)>, StoreError> {
-        let Some(retention) = self.new_retention().await?.filter(|_| !name.starts_with(OWNER_PREFIX)) else {
+        let Some(retention) = self.new_retention().await? else { return Ok(Vec::new()) };
+        if name.starts_with(OWNER_PREFIX) {
             return Ok(Vec::new());
-        };
+        }
         let (mode, until) = retention.format().map_err(|error| self.unavailable(error))?;
         Ok(vec![(MODE, mode.to_owned()), (RETAIN_UNTIL, until)])
     }
@@ -155,9 +156,10 @@ impl S3Store {
 
     pub(super) async fn extend_retention(&self, name: &str, until: WallTime) -> Result<(), StoreError> {
         let headers = self.headers_of(name).await?;
-        let Some(retention) = self.new_retention().await?.filter(|_| locked_until(&headers) < Some(until)) else {
+        let Some(retention) = self.new_retention().await? else { return Ok(()) };
+        if locked_until(&headers) >= Some(until) {
             return Ok(());
-        };
+        }
         let version = text(&headers, "x-amz-version-id").unwrap_or("null");
         self.bucket.put_retention(&self.key(name), version, retention).await.map_err(|error| self.unavailable(error))
     }
