@@ -9,7 +9,7 @@ use cairn::commands::Cli;
 use cairn::commands::pasteable::with_connection;
 use cairn_node::peers::duplicate::{AlreadyRunning, RefusedEarlier};
 
-// Linux only: on macOS, jemalloc has no background thread to return memory (ADR 0122).
+// Linux only: on macOS, jemalloc has no background thread to return memory.
 #[cfg(all(target_os = "linux", feature = "jemalloc"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -1,4 +1,4 @@
-//! The web console: pages that are rendered on the server from the responses of the admin API and the S3 API (ADR 0067).
+//! The web console: pages that are rendered on the server from the responses of the admin API and the S3 API.
 //!
 //! Each module may import only those below it.
 //!

@@ -118,7 +118,7 @@ async fn serve(visit: &mut Visit) -> Result<Response<Body>> {
 }
 
 /// Responds while there is no quorum. The login was checked against rows that may be stale, so this may reveal only what
-/// `cairn status` reveals without a quorum (ADR 0060).
+/// `cairn status` reveals without a quorum.
 fn without_quorum(context: &Context<'_>, report: &[u8]) -> Result<Reply> {
     let status = StatusCode::SERVICE_UNAVAILABLE;
     if !context.may("cairn:GetStatus") {

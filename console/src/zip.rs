@@ -1,4 +1,4 @@
-//! Writes a ZIP archive as a stream, with little memory for its central directory (ADR 0119). No I/O.
+//! Writes a ZIP archive as a stream, with little memory for its central directory. No I/O.
 //!
 //! ```text
 //! Writer:    header, data, descriptor | header, data, descriptor | ... | report

@@ -70,7 +70,7 @@ pub struct Authorizer {
     pub sources: Sources,
 }
 
-/// The warehouse to read from, if the request's credentials were vended for a table of a fork or an alias (ADR 0133).
+/// The warehouse to read from, if the request's credentials were vended for a table of a fork or an alias.
 fn redirect(principal: &Principal, operation: &str) -> Result<Option<String>, GatewayError> {
     let Some(warehouse) = principal.session().and_then(|session| session.redirect.as_ref()) else { return Ok(None) };
     match operation {
@@ -169,7 +169,7 @@ impl Authorizer {
         }
     }
 
-    /// Authorizes a small PutObject from the possibly stale local rows, which saves a Raft ReadIndex (ADR 0126). It never denies
+    /// Authorizes a small PutObject from the possibly stale local rows, which saves a Raft ReadIndex. It never denies
     /// a request: `None` means that the caller must decide in a linearizable view.
     fn decide_provisionally(
         &self,

@@ -1,4 +1,4 @@
-//! The table of S3 operations (ADR 0112). An operation or a header that is not listed is rejected, and so are most parameters.
+//! The table of S3 operations (`docs/design/gateway.md#routes`). An operation or a header that is not listed is rejected, and so are most parameters.
 //!
 //! ```text
 //! Name: requires(IAM action and ACL permission).subresource(..).headers(..).body(..) => {

@@ -1,4 +1,4 @@
-//! Request records and their consumers (ADR 0065).
+//! Request records and their consumers.
 //!
 //! ```text
 //! request -> notes -> last byte sent, or aborted -> RequestRecord -+-> observers (the node's trace and access log)

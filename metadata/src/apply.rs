@@ -4,7 +4,7 @@
 //! entry -> evaluate against the previous index (now, or speculatively) -> effects -> rows -> publish the index
 //! ```
 //! An error leaves the rows unchanged and stops the node: skipping an entry would make this member diverge from the
-//! others. A panic stops it too, but not the process (ADR 0105).
+//! others. A panic stops it too, but not the process (`docs/design/metadata.md#failures`).
 
 pub mod bucket_changes;
 pub(crate) mod change_watchers;

@@ -57,7 +57,7 @@ const STOP_REPAIR_INTERVAL: Duration = Duration::from_millis(250);
 const STOP_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const STOP_FLUSH_INTERVAL: Duration = Duration::from_millis(10);
 
-/// If the log has only one copy, writes a checkpoint, so that the next start does not depend on the entries so far (ADR 0146).
+/// If the log has only one copy, writes a checkpoint, so that the next start does not depend on the entries so far.
 pub(crate) async fn flush_before_stop(
     log: &OpLog,
     checkpoint: &LatestCheckpoint,

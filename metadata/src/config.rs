@@ -60,7 +60,7 @@ pub struct MetadataConfig {
     pub version_max: u8,
     /// Whether there has never been another member, so that the whole log is committed and is replayed during the start.
     pub is_log_committed: bool,
-    /// Whether a stop writes a checkpoint if the log has only one copy (ADR 0146).
+    /// Whether a stop writes a checkpoint if the log has only one copy.
     pub checkpoints_at_stop: bool,
     /// Whether this is a standalone server. Such a server receives no Raft snapshots. If it has too few drives left for a
     /// profile's geometry, it stores a full copy of new data on each active drive instead (ADR 0115).

@@ -1,4 +1,4 @@
-//! Compares this member's committed history with those of the others (ADR 0100).
+//! Compares this member's committed history with those of the others (`docs/design/cluster.md#members-and-voters`).
 //!
 //! Raft assumes that no disk loses synced data. If a majority is restored from older copies, the same terms and indexes are used
 //! again for different entries. Members therefore compare contents, at the last index that both have applied.

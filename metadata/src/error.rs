@@ -115,7 +115,7 @@ fn list(ids: &[impl ToString]) -> String {
     ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// A panic while applying a committed entry. It is a bug, and probably recurs on every member and at every start (ADR 0105).
+/// A panic while applying a committed entry. It is a bug, and probably recurs on every member and at every start.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("applying log entry {} panicked: {message}", index.0)]
 pub struct ApplyPanic {

@@ -1,4 +1,4 @@
-//! Watches the verdict and the security events, and sends messages and heartbeats (ADR 0147).
+//! Watches the verdict and the security events, and sends messages and heartbeats (`docs/design/administration.md#the-verdict-and-alerts`).
 //!
 //! ```text
 //! each check: update the delays -> exchange what was sent with the other members -> decide -> send, if no lower node does -> save

@@ -1,4 +1,4 @@
-//! A node's evidence of faults: the error counts of its drives, and the damaged chunks that it knows of (ADR 0144).
+//! A node's evidence of faults: the error counts of its drives, and the damaged chunks that it knows of (`docs/design/repair.md#the-condition-of-a-drive`).
 //!
 //! A drive that fails cannot record that itself, so every data drive has a copy of the whole record, and the newest copy is used.
 //! The record in memory survives an in-process restart, so errors are kept even if a start fails before it can store them.

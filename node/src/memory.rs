@@ -1,4 +1,4 @@
-//! Divides the memory budget of a process among its caches and buffers (ADR 0077). No I/O.
+//! Divides the memory budget of a process among its caches and buffers. No I/O.
 //!
 //! Every part is a limit, and nothing is allocated until it is used.
 

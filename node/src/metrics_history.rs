@@ -1,4 +1,4 @@
-//! This node's metrics history (ADR 0068).
+//! This node's metrics history.
 //!
 //! ```text
 //! gateway -> counters -> a sample every five seconds -> store thread -> sled

@@ -1,4 +1,4 @@
-//! Exports OpenTelemetry traces of requests over OTLP/HTTP (ADR 0072).
+//! Exports OpenTelemetry traces of requests over OTLP/HTTP.
 //!
 //! ```text
 //! request's task:    sampler (traceparent, percentage) -> spans -> bounded queue

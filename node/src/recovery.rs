@@ -1,5 +1,5 @@
 //! Offline disaster recovery on one stopped node: `cairn recover`, `cairn recover --scan`, `cairn restore` and `cairn recover
-//! rejoin` (ADR 0082).
+//! rejoin` (`docs/design/backup.md#recovery`).
 //!
 //! ```text
 //! prepare   lock the drives -> ask the peers -> rebuild the rows in the new generation's directories -> the plan

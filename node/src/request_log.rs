@@ -1,4 +1,4 @@
-//! The node's consumers of request records: the buffer that `cairn trace` reads, and the JSON access log (ADR 0065).
+//! The node's consumers of request records: the buffer that `cairn trace` reads, and the JSON access log.
 
 pub mod access_log;
 pub(crate) mod trace_buffer;

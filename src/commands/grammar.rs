@@ -1,4 +1,4 @@
-//! The rules that all commands share (ADR 0118). They are applied to the whole command tree, so no command declares them itself.
+//! The rules that all commands share. They are applied to the whole command tree, so no command declares them itself.
 
 #[cfg(test)]
 mod tests;

@@ -160,7 +160,7 @@ mod tests {
                     || [" see ", " of ", " that ", " for "].iter().any(|word| code[..start].ends_with(word));
                 let problem = problem(&mut cairn, command, is_name).or_else(|| {
                     let word = unexplained_placeholder(command, rest)?;
-                    Some(format!("print the value of {word}, or add \"{word} is ...\" (ADR 0117)"))
+                    Some(format!("print the value of {word}, or add \"{word} is ...\""))
                 });
                 wrong.extend(problem.map(|problem| format!("{}: `{command}`\n{problem}", path.display())));
                 count += 1;

@@ -1,4 +1,4 @@
-//! The files of one drive, reached through the descriptors of its directories (ADR 0099).
+//! The files of one drive, reached through the descriptors of its directories.
 //!
 //! A descriptor keeps working when its file is unlinked, moved or hidden by a mount, but the next start finds files by path.
 //! A write is therefore durable only if the path still names the file:

@@ -1,4 +1,4 @@
-//! Where each generation of the cluster keeps its log and its runs on a drive (ADR 0082).
+//! Where each generation of the cluster keeps its log and its runs on a drive (`docs/design/backup.md#recovery`).
 //!
 //! ```text
 //! DIR/log/, DIR/runs/                              generation 0: the cluster was never recovered

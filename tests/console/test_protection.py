@@ -1,4 +1,4 @@
-"""Breaks each protection in turn, checks everything that must report it, and follows the remedy (ADR 0147)."""
+"""Breaks each protection in turn, checks everything that must report it, and follows the remedy."""
 import dataclasses
 import http.server
 import json

@@ -1,4 +1,4 @@
-//! Cairn on the drives of a real MinIO (ADR 0132). Cairn must serve what MinIO served: before it copies the objects, afterwards,
+//! Cairn on the drives of a real MinIO (`docs/design/events.md#taking-over-minios-drives`). Cairn must serve what MinIO served: before it copies the objects, afterwards,
 //! and after it prunes MinIO's files.
 
 mod content;

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod build;
+mod citations;
 mod platform;
 
 use std::collections::BTreeMap;
@@ -349,7 +350,7 @@ fn files_have_a_header() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// ADR 0106: only `document.rs` may read a request body into memory, because it charges that memory to the budget.
+/// Only `document.rs` may read a request body into memory, because it charges that memory to the budget.
 #[test]
 fn bodies_are_read_in_one_place() {
     const DOCUMENT: &str = "gateway/src/http/body/document.rs";
@@ -428,7 +429,7 @@ fn no_decision_searches_a_message() {
     assert!(wrong.is_empty(), "add a variant or a field to the error instead: {wrong:#?}");
 }
 
-/// ADR 0107: only `HttpClient` with `Reach::Public` checks addresses. Any other code that connects needs a row in
+/// Only `HttpClient` with `Reach::Public` checks addresses. Any other code that connects needs a row in
 /// `outgoing-connections.md` that says who chooses its addresses.
 #[test]
 fn unchecked_outgoing_connections_are_documented() {

@@ -1,4 +1,4 @@
-//! Keeps the program portable, although it is tested only on Linux (ADR 0122).
+//! Keeps the program portable, although it is tested only on Linux (`docs/reference/platforms.md`).
 
 use std::fs;
 

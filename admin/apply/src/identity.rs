@@ -2,7 +2,7 @@
 //!
 //! The name of an identity that is imported from MinIO may collide with an unrelated identity on the server. An import therefore
 //! marks the identities that it creates, and an existing identity counts as the wanted one only if both the name and the mark
-//! match (ADR 0137).
+//! match.
 
 mod parse;
 

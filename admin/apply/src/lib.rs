@@ -1,4 +1,4 @@
-//! Declarative setup: makes buckets, identities and keys match a file, and writes such a file (ADR 0070).
+//! Declarative setup: makes buckets, identities and keys match a file, and writes such a file.
 //!
 //! ```text
 //! file -> parse and validate -> read the server and plan -> execute the steps

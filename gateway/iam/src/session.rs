@@ -60,7 +60,7 @@ pub struct Session {
     /// allow more than the session policies do.
     #[n(10)]
     pub chained: bool,
-    /// The bucket or alias that serves this session's GetObject and HeadObject requests, whichever bucket they name (ADR 0133).
+    /// The bucket or alias that serves this session's GetObject and HeadObject requests, whichever bucket they name.
     #[n(11)]
     pub redirect: Option<String>,
     /// If the first session of this chain was issued to a user of an identity provider, the provider's name for that user.

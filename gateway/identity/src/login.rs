@@ -1,4 +1,4 @@
-//! Logins to the console (ADR 0067), and the OAuth tokens of the Iceberg catalog.
+//! Logins to the console, and the OAuth tokens of the Iceberg catalog.
 //!
 //! ```text
 //! access key and secret --+

@@ -1,4 +1,4 @@
-//! Single sign-on: exchanges an OpenID Connect token or an LDAP password for temporary credentials (ADR 0063).
+//! Single sign-on: exchanges an OpenID Connect token or an LDAP password for temporary credentials (`docs/design/identity.md#temporary-credentials`).
 //!
 //! ```text
 //! read the provider -> verify the login, which may contact the provider -> issue a session if the provider is unchanged

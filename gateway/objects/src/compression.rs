@@ -1,4 +1,4 @@
-//! Compresses extents into zstd frames, and decodes ranges of them (ADR 0125).
+//! Compresses extents into zstd frames, and decodes ranges of them (`docs/design/objects.md#compression-and-encryption`).
 //!
 //! Only frames that Cairn wrote are decoded, each into a buffer of its known length. The bytes of a client are never parsed.
 

@@ -47,7 +47,7 @@ pub trait Reauthorize: Send {
     fn reauthorize<'a>(&'a mut self, plan: &'a mut WritePlan) -> BoxFuture<'a, Result<(), ObjectError>>;
     /// Returns a copy for a commit that may outlive its caller.
     fn to_boxed(&self) -> Box<dyn Reauthorize>;
-    /// Whether the `WritePlan` comes from rows that may be stale (ADR 0126). If so, the body must not exceed
+    /// Whether the `WritePlan` comes from rows that may be stale. If so, the body must not exceed
     /// [`BATCHED_BYTES_MAX`](crate::BATCHED_BYTES_MAX), because it may have to be stored again.
     fn is_plan_provisional(&self) -> bool {
         false

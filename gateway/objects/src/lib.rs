@@ -7,7 +7,7 @@
 //! copy: commit the extents of the source again, or rewrite them if the profile or the encryption differs
 //! ```
 //!
-//! [`budget`], [`transfer`] and [`throttle`] limit the memory and time that each client may use (ADR 0056).
+//! [`budget`], [`transfer`] and [`throttle`] limit the memory and time that each client may use (`docs/design/gateway.md#admission`).
 
 mod batcher;
 pub mod budget;

@@ -5,7 +5,7 @@
 //!
 //! A partitioned node applies nothing, so local rows are trusted for only [`KEY_CACHE_TTL`] after the last linearizable read. If
 //! the next such read fails, no key is accepted. A key or a signature is rejected only after a linearizable read, never on the
-//! basis of possibly stale rows (ADR 0135).
+//! basis of possibly stale rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

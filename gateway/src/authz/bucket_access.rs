@@ -301,7 +301,7 @@ impl BucketAccess {
     }
 
     /// Called after a request was allowed as sent. Checks that the caller could also read the same version by its id and with its
-    /// later attributes, so that an alias cannot bypass a policy (ADR 0109).
+    /// later attributes, so that an alias cannot bypass a policy.
     fn require_equivalents(
         &self,
         requirement: &Requirement,

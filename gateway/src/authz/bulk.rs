@@ -1,4 +1,4 @@
-//! Applies `Deny` statements to forks and rewinds, which reach many objects without a request for each (ADR 0109).
+//! Applies `Deny` statements to forks and rewinds, which reach many objects without a request for each (`docs/design/identity.md#indirect-access`).
 //!
 //! These jobs need their `cairn:` action instead of an `Allow` for each object. They are refused if a `Deny` could apply to any
 //! object that they could reach, whether or not such an object exists.

@@ -1,4 +1,4 @@
-//! Authorizes requests for keys that a migration has not copied yet (ADR 0095).
+//! Authorizes requests for keys that a migration has not copied yet (`docs/design/events.md#migration`).
 //!
 //! ```text
 //! GET and HEAD:                      look the key up at the source -> authorize with its attributes -> read from the source

@@ -1,4 +1,4 @@
-//! Token buckets for the request and byte rates of users, roles, accounts and buckets (ADR 0064).
+//! Token buckets for the request and byte rates of users, roles, accounts and buckets (`docs/design/gateway.md#admission`).
 //!
 //! ```text
 //! request  takes one token from each of its scopes, or from none if one of them is exhausted

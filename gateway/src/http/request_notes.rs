@@ -1,4 +1,4 @@
-//! Collects what the layers of the gateway learn about the current request, for its log record (ADR 0065).
+//! Collects what the layers of the gateway learn about the current request, for its log record.
 //!
 //! The notes are part of the [`RequestScope`]. Outside a request, the functions of this module do nothing.
 

@@ -1,4 +1,4 @@
-//! Batches the sending of responses under high concurrency (ADR 0054).
+//! Batches the sending of responses under high concurrency.
 //!
 //! ```text
 //! low concurrency:   read, work, send

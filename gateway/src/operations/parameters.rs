@@ -1,4 +1,4 @@
-//! Classifies query parameters (ADR 0138). Presigners move headers into the query, and links to objects gain parameters that mean
+//! Classifies query parameters (`docs/design/gateway.md#routes`). Presigners move headers into the query, and links to objects gain parameters that mean
 //! nothing to S3, such as `?v=2`.
 
 use cairn_objects::checksum::BodyHasher;

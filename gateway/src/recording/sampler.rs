@@ -1,4 +1,4 @@
-//! The interface to an exporter of distributed traces (ADR 0072).
+//! The interface to an exporter of distributed traces.
 
 use core::fmt::Debug;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 //! This shadows no S3 path: a bucket name cannot begin with a dot, and virtual-hosted requests never match. The node
 //! supplies the implementation as an [`AdminApi`].
 //!
-//! MinIO's admin API takes the same route. Its paths do shadow some keys of a bucket named `minio` (ADR 0071).
+//! MinIO's admin API takes the same route. Its paths do shadow some keys of a bucket named `minio`.
 
 pub mod diagnostics;
 pub mod signature;

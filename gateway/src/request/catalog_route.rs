@@ -1,4 +1,4 @@
-//! Routes `/_iceberg/` to the Iceberg REST catalog of `cairn-tables` (ADR 0133). No bucket can have this name.
+//! Routes `/_iceberg/` to the Iceberg REST catalog of `cairn-tables` (`docs/design/history.md#the-iceberg-catalog`). No bucket can have this name.
 //!
 //! ```text
 //! bearer token or SigV4 -> the caller and its secret -> rest::Call -> S3 subrequests, signed as the caller

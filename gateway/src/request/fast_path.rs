@@ -1,4 +1,4 @@
-//! The fast path for GetObject and HeadObject without query parameters, which bypasses the s3s dispatcher (ADR 0047).
+//! The fast path for GetObject and HeadObject without query parameters, which bypasses the s3s dispatcher (`docs/design/gateway.md#routes`).
 //!
 //! Such requests pass the same admission and run the same operation as all others.
 

@@ -1,4 +1,4 @@
-//! Recognizes health checks, under Cairn's paths and under those of MinIO (ADR 0071).
+//! Recognizes health checks, under Cairn's paths and under those of MinIO.
 
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use s3s::{Body, HttpResponse};

@@ -1,4 +1,4 @@
-//! An Iceberg REST catalog. Its state is ordinary objects of a bucket, which it reaches with S3 requests as its caller (ADR 0133).
+//! An Iceberg REST catalog. Its state is ordinary objects of a bucket, which it reaches with S3 requests as its caller (`docs/design/history.md#the-iceberg-catalog`).
 //!
 //! | module | responsibility |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Tests of requests that reach the gateway through the Iceberg catalog (ADR 0133).
+//! Tests of requests that reach the gateway through the Iceberg catalog (`docs/design/history.md#the-iceberg-catalog`).
 
 mod commits;
 pub mod documents;

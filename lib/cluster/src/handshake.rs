@@ -13,7 +13,7 @@
 //! does receive a welcome, but the attacker cannot produce the proof, whose key depends on the responder's new nonce.
 //! Replay protection therefore needs neither a clock nor a nonce cache.
 //!
-//! Both messages carry the sender's recovery generation, and nodes of different generations refuse each other (ADR 0082). A
+//! Both messages carry the sender's recovery generation, and nodes of different generations refuse each other (`docs/design/backup.md#recovery`). A
 //! process that belongs to no generation, such as `cairn join`, can connect to all of them.
 
 mod exchange;

@@ -1,4 +1,4 @@
-//! The layout of a compressed extent: independent frames, so that a read decodes only those that it overlaps (ADR 0125).
+//! The layout of a compressed extent: independent frames, so that a read decodes only those that it overlaps (`docs/design/objects.md#compression-and-encryption`).
 //!
 //! ```text
 //! logical   |--- 256 KiB ---|--- 256 KiB ---|- rest -|

@@ -1,4 +1,4 @@
-//! Tracks whether a standalone server has work, so that an idle one uses little CPU and lets its disks sleep (ADR 0121).
+//! Tracks whether a standalone server has work, so that an idle one uses little CPU and lets its disks sleep.
 //!
 //! ```text
 //! no wake-up for a second            all polling loops run together, once in ten seconds

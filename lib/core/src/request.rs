@@ -1,4 +1,4 @@
-//! What a request carries through all layers, in one task-local value (ADR 0112).
+//! What a request carries through all layers, in one task-local value (`docs/design/gateway.md#routes`).
 //!
 //! ```text
 //! gateway: RequestScope::run -> authorization -> object store -> erasure coder, metadata client

@@ -1,4 +1,4 @@
-//! Times the steps of a sampled request, for its OpenTelemetry trace (ADR 0072).
+//! Times the steps of a sampled request, for its OpenTelemetry trace.
 //!
 //! The span logs are part of the [`RequestScope`]. Work for several requests runs with their merged [`Traces`]. Outside a sampled
 //! request, a span costs one task-local lookup: it reads no clock and allocates nothing.

@@ -1,4 +1,4 @@
-//! Supervision of long-lived tasks (ADR 0102). A task that panics is either restarted and reported, or ends the process.
+//! Supervision of long-lived tasks. A task that panics is either restarted and reported, or ends the process.
 //!
 //! A task can be restarted if it derives its state from the rows or the drives. A task that owns a queue, or state that others
 //! depend on, cannot: it is *essential*. Panics are recorded for the whole process, not for each node.

@@ -1,4 +1,4 @@
-//! The policy for outgoing connections: a node connects to a private address only if an administrator has named it (ADR 0107).
+//! The policy for outgoing connections: a node connects to a private address only if an administrator has named it (`docs/design/gateway.md#admission`).
 //!
 //! The addresses are filtered at the moment of connecting. An earlier check could be evaded by a DNS name that later resolves to
 //! a private address.

@@ -1,4 +1,4 @@
-//! The runtime of all background work (ADR 0111).
+//! The runtime of all background work (`docs/design/administration.md#background-jobs`).
 //!
 //! ```text
 //! gate (lease, pause, recovery) -> step(cursor) -> status -> save the cursor, if due -> wait or back off -+

@@ -1,5 +1,5 @@
 //! Calls that differ between operating systems. Each has an implementation for Linux and a portable fallback, which macOS uses. A
-//! fallback may be slower or return less information, but it never reports success for something that it did not do (ADR 0122).
+//! fallback may be slower or return less information, but it never reports success for something that it did not do (`docs/reference/platforms.md`).
 
 #![cfg_attr(not(target_os = "linux"), allow(unused_variables, reason = "some fallbacks do nothing"))]
 

@@ -1,4 +1,4 @@
-//! Finalizes an upgrade: raises the state machine version, after which no member can run an earlier release (ADR 0097).
+//! Finalizes an upgrade: raises the state machine version, after which no member can run an earlier release.
 
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::{Operation, Outcome, Row};

@@ -1,4 +1,4 @@
-//! Stops a member before a leader replaces an entry that it knows to be committed (ADR 0100).
+//! Stops a member before a leader replaces an entry that it knows to be committed (`docs/design/cluster.md#members-and-voters`).
 //!
 //! In Raft, every later leader has every committed entry. That no longer holds if a majority of the voters was restored from
 //! older copies. openraft does not compare the entries up to its commit index, so messages are checked here before they reach it.

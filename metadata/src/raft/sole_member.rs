@@ -10,7 +10,7 @@
 //!
 //! No other member can acknowledge anything until this voter writes a vote or a membership. While it is the only voter,
 //! another leader needs its vote, and new voters need a membership that it writes. The proof is invalidated before
-//! either record is passed to the log, and so before it can take effect. See ADR 0039.
+//! either record is passed to the log, and so before it can take effect.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Bucket history: its settings and snapshots. Most handlers authorize their caller on the bucket, through [`scope`] (ADR 0091).
+//! Bucket history: its settings and snapshots. Most handlers authorize their caller on the bucket, through [`scope`].
 
 pub(super) mod deleted;
 pub(super) mod diff;

@@ -27,7 +27,7 @@ const PAGE_MAX: usize = 1000;
 
 const CHANGES_MAX: usize = 100;
 
-/// The key of the tag that marks what was imported from MinIO (ADR 0137).
+/// The key of the tag that marks what was imported from MinIO.
 const IMPORTED_TAG: &str = "cairn:imported";
 
 /// The result of one attempt within `Directory::run`.

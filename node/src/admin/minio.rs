@@ -1,4 +1,4 @@
-//! The part of MinIO's admin API that `mc admin info|user|group|policy|accesskey` and `mc quota` use (ADR 0071).
+//! The part of MinIO's admin API that `mc admin info|user|group|policy|accesskey` and `mc quota` use.
 //!
 //! ```text
 //! refuse -> gateway: signature, `cairn:` action -> may the caller have the action? -> decrypt -> handler -> encrypt

@@ -1,4 +1,4 @@
-//! Detects the machine or container in which the process runs, and mounts on which data would not be durable (ADR 0149).
+//! Detects the machine or container in which the process runs, and mounts on which data would not be durable.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Where a server keeps its files if it is started on MinIO's directories (ADR 0132).
+//! Where a server keeps its files if it is started on MinIO's directories (`docs/design/events.md#taking-over-minios-drives`).
 //!
 //! ```text
 //! DIR/.minio.sys, DIR/BUCKET    MinIO's files, which only pruning changes

@@ -1,4 +1,4 @@
-//! The generation of a node, as its drives record it (ADR 0082).
+//! The generation of a node, as its drives record it (`docs/design/backup.md#recovery`).
 //!
 //! ```text
 //! start      the highest generation on any drive is the node's -> raise the other drives -> delete abandoned attempts

@@ -1,5 +1,5 @@
 //! `drives.json` in the state directory: the drives that were added or retired while the node ran, so that its settings need not
-//! change (ADR 0116).
+//! change.
 //!
 //! A record is used only if the settings list one of its paths. A node that is started on copies of the drives at other paths
 //! therefore never opens the originals, even with a copy of the state directory. The file says only where to look: a drive is

@@ -1,4 +1,4 @@
-//! Chooses the state directory of a standalone server whose settings name none (ADR 0120).
+//! Chooses the state directory of a standalone server whose settings name none (`docs/reference/temporary-server.md`).
 //!
 //! For a user who cannot use `/var/lib/cairn`, each server gets a state directory of its own. It is found by the cluster id on
 //! the drives, so the drives can be moved. It also records their paths, so that a start can recognize a copy of a drive, or an

@@ -1,4 +1,4 @@
-//! Decides the condition of a drive (ADR 0144). `docs/design/repair.md` has the table that the test checks.
+//! Decides the condition of a drive (`docs/design/repair.md#the-condition-of-a-drive`). `docs/design/repair.md` has the table that the test checks.
 
 use cairn_admin_api::api::drive::DriveCondition;
 

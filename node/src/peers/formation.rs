@@ -1,4 +1,4 @@
-//! How nodes with empty drives find their cluster, or agree to create one (ADR 0069).
+//! How nodes with empty drives find their cluster, or agree to create one (`docs/design/cluster.md#formation`).
 //!
 //! ```text
 //! ask every listed peer -> one belongs to a cluster                           -> join that cluster

@@ -1,4 +1,4 @@
-//! The RPCs with which the repair leader has a node rebuild or copy chunks onto its own drives (ADR 0084), or rewrite a stripe (ADR 0127).
+//! The RPCs with which the repair leader has a node rebuild or copy chunks onto its own drives (`docs/design/repair.md#from-a-failure-to-full-redundancy`), or rewrite a stripe (`docs/design/repair.md#rewriting-intact-data`).
 
 use std::sync::Arc;
 use std::time::Duration;

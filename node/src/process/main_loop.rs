@@ -1,4 +1,4 @@
-//! The main loop of every server process (ADR 0113).
+//! The main loop of every server process (`docs/design/process.md#the-main-loop`).
 //!
 //! ```text
 //! start -> serve -> finish the running requests -> stop the components -> exit

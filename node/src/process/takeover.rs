@@ -1,4 +1,4 @@
-//! Imports the identities and buckets from MinIO's drives before the server reports ready (ADR 0132).
+//! Imports the identities and buckets from MinIO's drives before the server reports ready (`docs/design/events.md#taking-over-minios-drives`).
 //!
 //! The steps are safe to repeat, and each start repeats them until a row records completion. No client is served before that, so
 //! a repetition cannot undo a client's change.

@@ -1,4 +1,4 @@
-//! What `cairn dev --temp` adds to a development server (ADR 0120).
+//! What `cairn dev --temp` adds to a development server (`docs/reference/temporary-server.md`).
 
 mod directory;
 mod parent;

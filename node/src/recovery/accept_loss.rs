@@ -1,5 +1,5 @@
 //! `cairn server --accept-loss`: copies what is left of a standalone server's log into a new generation, so that the indexes of the
-//! lost entries, and with them version ids, are not issued again (ADR 0100). The old log is only read.
+//! lost entries, and with them version ids, are not issued again (`docs/design/cluster.md#members-and-voters`). The old log is only read.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The entries that `cairn recover --before` drops: whether one may have been acknowledged, and the files that keep them (ADR 0105).
+//! The entries that `cairn recover --before` drops: whether one may have been acknowledged, and the files that keep them (`docs/design/metadata.md#failures`).
 
 use std::fs::{self, OpenOptions};
 use std::io::{BufWriter, Write as _};

@@ -1,4 +1,4 @@
-//! What a node does at startup once it knows that the cluster was recovered (ADR 0082).
+//! What a node does at startup once it knows that the cluster was recovered (`docs/design/backup.md#recovery`).
 //!
 //! It adopts the new generation and joins as a new member, unless it has metadata that may be newer than what was recovered. In that
 //! case it exits, until `cairn recover rejoin` records consent.

@@ -1,4 +1,4 @@
-//! A restore onto new, empty drives, from a backup that has the object data (ADR 0130).
+//! A restore onto new, empty drives, from a backup that has the object data (`docs/design/backup.md#objects`).
 //!
 //! Only the metadata is copied. The old drives are recorded as lost drives of the new node. Reads therefore fall back to the
 //! backup, and repair fills the new drives from it, as it does for any lost stripe.

@@ -1,4 +1,4 @@
-//! Builds the metadata of a new generation on a node's drives, for an offline recovery or for `--accept-loss` (ADR 0082).
+//! Builds the metadata of a new generation on a node's drives, for an offline recovery or for `--accept-loss` (`docs/design/backup.md#recovery`).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! `cairn recover rejoin`: records an operator's consent that a stopped node sets its metadata aside and joins a recovered
-//! cluster. The node adopts the generation at its next start. A node that has diverged rejoins its own generation (ADR 0100).
+//! cluster. The node adopts the generation at its next start. A node that has diverged rejoins its own generation (`docs/design/cluster.md#members-and-voters`).
 
 use cairn_storage_node::MemberRecord;
 use futures::future::try_join_all;

@@ -1,4 +1,4 @@
-//! The steps of a start that deal with drives that were restored from a snapshot (ADR 0100).
+//! The steps of a start that deal with drives that were restored from a snapshot (`docs/design/cluster.md#members-and-voters`).
 //!
 //! A node that has diverged opens no log and serves no client. It stays in gossip, so that its chunks remain readable and every node can name it.
 

@@ -1,4 +1,4 @@
-//! A node that cannot apply a log entry, because that panics, stays up and names the entry (ADR 0105).
+//! A node that cannot apply a log entry, because that panics, stays up and names the entry (`docs/design/metadata.md#failures`).
 //!
 //! It responds with 503. A cluster node also keeps its log open for a recovery, and serves its chunks. Every start tries the entry again.
 

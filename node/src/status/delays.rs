@@ -1,4 +1,4 @@
-//! Measures how long each protection, such as a backup or a replica, has lagged while the node was running (ADR 0147). Pure.
+//! Measures how long each protection, such as a backup or a replica, has lagged while the node was running (`docs/design/administration.md#the-verdict-and-alerts`). Pure.
 //!
 //! A **mark** records that the changes up to some position were seen without protection. It ages while the node runs. The delay
 //! is the age of the oldest mark whose position is still unprotected. It therefore depends neither on the wall clock nor on what

@@ -1,4 +1,4 @@
-//! Finds the configured protections, such as backups, replicas and scrubs, that have passed their alert thresholds (ADR 0147).
+//! Finds the configured protections, such as backups, replicas and scrubs, that have passed their alert thresholds (`docs/design/administration.md#the-verdict-and-alerts`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Plans a change of STANDARD's geometry: which one the drives allow, what it gains, and whether the data fits (ADR 0116).
+//! Plans a change of STANDARD's geometry: which one the drives allow, what it gains, and whether the data fits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -1,4 +1,4 @@
-//! Which node replicates or migrates a bucket (ADR 0129). Every node computes the same owner from its rows and gossip.
+//! Which node replicates or migrates a bucket (`docs/design/replication.md`). Every node computes the same owner from its rows and gossip.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

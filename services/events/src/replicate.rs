@@ -1,4 +1,4 @@
-//! Replication of one bucket to an S3 target (ADRs 0094 and 0141). Changes are not replayed: a change only says which key to
+//! Replication of one bucket to an S3 target (`docs/design/replication.md`). Changes are not replayed: a change only says which key to
 //! examine, and the key's current state is sent.
 //!
 //! ```text

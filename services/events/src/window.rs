@@ -1,4 +1,4 @@
-//! How many keys of one bucket are transferred at a time (ADR 0129).
+//! How many keys of one bucket are transferred at a time (`docs/design/replication.md`).
 //!
 //! Each key in transfer takes one place in its bucket's window. A window has a fixed number of places for any object, and extra
 //! places for small objects, to hide the latency of a distant target. Extra places come from a pool that all windows of the node

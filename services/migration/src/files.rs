@@ -1,4 +1,4 @@
-//! MinIO's drives or a plain directory tree as a source (ADR 0132). The reader blocks, so it runs on a bounded number of threads.
+//! MinIO's drives or a plain directory tree as a source (`docs/design/events.md#taking-over-minios-drives`). The reader blocks, so it runs on a bounded number of threads.
 
 use core::fmt::Debug;
 use core::ops::Range;

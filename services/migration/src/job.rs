@@ -1,4 +1,4 @@
-//! The job that copies a bucket from its source and verifies the copy (ADR 0095).
+//! The job that copies a bucket from its source and verifies the copy (`docs/design/events.md#migration`).
 //!
 //! ```text
 //! source listing --+--> keys in order --> a task for each: compare, import --> results in order --> cursor, counters, report

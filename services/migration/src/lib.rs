@@ -1,4 +1,4 @@
-//! Migration: copies buckets from other S3 servers (ADR 0095), from MinIO's drives and from directory trees (ADR 0132).
+//! Migration: copies buckets from other S3 servers (`docs/design/events.md#migration`), from MinIO's drives and from directory trees (`docs/design/events.md#taking-over-minios-drives`).
 //!
 //! - `source`: either kind of source; `s3_keys`, `files` and `file_keys` read them, and `object` has what they return
 //! - `job`: walks the keys of the source and of the bucket, to copy and then to verify

@@ -1,4 +1,4 @@
-//! The job that deletes the source files of keys that were copied (ADR 0132). Nothing else modifies a source.
+//! The job that deletes the source files of keys that were copied (`docs/design/events.md#taking-over-minios-drives`). Nothing else modifies a source.
 //!
 //! ```text
 //! a round:  note how far the copy is -> wait until the metadata backups contain that -> batches up to there

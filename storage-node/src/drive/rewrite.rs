@@ -1,5 +1,5 @@
 //! Frees the space of deleted chunks on filesystems where hole punching may not free it, by copying the live chunks out of a
-//! partly deleted segment (ADR 0149).
+//! partly deleted segment.
 //!
 //! ```text
 //! lock name -> read and verify -> append the copy (write, sync) -> read it back -> index -> delete the old record

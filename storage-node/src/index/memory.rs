@@ -1,5 +1,5 @@
 //! The in-memory chunk index: a B-tree of compressed leaves, which uses under 32 bytes per chunk. It is the default and is
-//! also used in simulation. See ADR 0006 for measurements.
+//! also used in simulation.
 
 use std::collections::BTreeMap;
 use std::fmt;

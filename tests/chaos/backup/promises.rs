@@ -1,4 +1,4 @@
-//! What the backup reports must be true of its location and of its restore window (ADR 0148).
+//! What the backup reports must be true of its location and of its restore window.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! A cluster of six machines in three zones that are 40 ms apart (ADR 0126).
+//! A cluster of six machines in three zones that are 40 ms apart.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A standalone server that receives no requests for hours (ADR 0121).
+//! A standalone server that receives no requests for hours.
 
 use std::sync::Arc;
 use std::time::Duration;

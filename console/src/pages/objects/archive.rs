@@ -1,4 +1,4 @@
-//! Downloads a selection or a folder as a ZIP archive (ADR 0119).
+//! Downloads a selection or a folder as a ZIP archive.
 //!
 //! Each object is read with its own GetObject request. A failure aborts the response before the archive's end record, so that a
 //! partial archive cannot pass for a complete one.

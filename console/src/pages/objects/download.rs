@@ -1,5 +1,5 @@
 //! Streams the bytes of an object. A browser must never treat them as a document or a script of the console's origin, where they
-//! could act as the user (ADR 0067).
+//! could act as the user.
 
 use http::{HeaderValue, Response, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};

@@ -1,4 +1,4 @@
-//! Shows the content of an object without letting it run on the console's origin (ADR 0067).
+//! Shows the content of an object without letting it run on the console's origin.
 
 use cairn_admin_api::format::bytes;
 use http::Method;

@@ -1,4 +1,4 @@
-//! Copies, moves and renames a selection (ADR 0119).
+//! Copies, moves and renames a selection.
 //!
 //! The work is split into batches, each of which is one request from the browser. The position in the listing only advances, so
 //! an object that fails is not tried again.

@@ -3,7 +3,7 @@
 //! A closed-loop client sends its next object shortly after each response. If the first few of these objects were flushed at
 //! once, they would cost as many syncs as a full batch, and delay the rest. After a large batch, the next flush therefore waits
 //! until the same number of writers is back, for at most the duration of the previous flush. If they do not return in time, the
-//! batcher lingers exponentially less often. See ADR 0054.
+//! batcher lingers exponentially less often.
 
 use std::time::Duration;
 

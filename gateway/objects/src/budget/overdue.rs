@@ -1,4 +1,4 @@
-//! Decides when a waiting request is overdue, and which requests to cancel so that it does not time out (ADR 0136). Pure.
+//! Decides when a waiting request is overdue, and which requests to cancel so that it does not time out (`docs/design/gateway.md#bodies-and-memory`). Pure.
 //!
 //! Each account that holds little memory can have one waiting request in the **line**, a FIFO queue. When any request in the line
 //! risks missing its deadline, the first one gets a **turn**: the budget serves no other request, and evicts even requests that

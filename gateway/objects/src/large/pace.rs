@@ -1,4 +1,4 @@
-//! Decides how long an upload's extents are, and when a slow sender must give up its memory (ADR 0086). Pure.
+//! Decides how long an upload's extents are, and when a slow sender must give up its memory. Pure.
 //!
 //! Concurrent uploads do not get shorter extents; they wait for memory instead. If a sender is slow while others wait, the bytes
 //! received so far are written as a short extent. That sender's next extents start small and double.

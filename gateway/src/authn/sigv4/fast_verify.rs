@@ -1,4 +1,4 @@
-//! Fast path that verifies common SigV4 signatures without s3s (ADR 0047).
+//! Fast path that verifies common SigV4 signatures without s3s (`docs/design/gateway.md#routes`).
 //!
 //! ```text
 //! eligible and valid ---> signature removed ---> s3s receives the verified key

@@ -1,4 +1,4 @@
-//! The only code that reads a body into memory, and the accounting of that memory (ADR 0106).
+//! The only code that reads a body into memory, and the accounting of that memory (`docs/design/gateway.md#bodies-and-memory`).
 //!
 //! Every request body is a [`MaybeDocument`] before a handler or s3s sees it. It streams only if it has been declared an upload,
 //! which reserves its own memory. Otherwise it is a document, which is delivered whole.

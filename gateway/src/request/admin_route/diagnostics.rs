@@ -1,4 +1,4 @@
-//! The read-only diagnostic requests that are served without a quorum (ADR 0060).
+//! The read-only diagnostic requests that are served without a quorum.
 //!
 //! ```text
 //! GET status | nodes | raft -> root key in the local rows? -- yes -> quorum? -- yes -> the normal path, which authenticates again

@@ -1,4 +1,4 @@
-//! Keeps signatures that were made for S3 out of the admin APIs, whose clients also sign for the service `s3` (ADR 0109).
+//! Keeps signatures that were made for S3 out of the admin APIs, whose clients also sign for the service `s3` (`docs/design/identity.md#indirect-access`).
 
 use cairn_metadata::View;
 use http::{HeaderMap, header, request};

@@ -1,4 +1,4 @@
-//! Checks that the operation supports or may ignore every query parameter (ADR 0138). Otherwise, a request for a subresource that s3s
+//! Checks that the operation supports or may ignore every query parameter (`docs/design/gateway.md#routes`). Otherwise, a request for a subresource that s3s
 //! does not know would run the plain operation.
 
 use s3s::{S3Result, s3_error};

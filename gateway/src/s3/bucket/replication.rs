@@ -1,4 +1,4 @@
-//! The replication configuration of a bucket. The events daemon executes the rules (ADR 0094).
+//! The replication configuration of a bucket. The events daemon executes the rules (`docs/design/replication.md`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -73,7 +73,7 @@ fn new_targets<'r>(decision: &Decision, rules: &'r [ReplicationRule]) -> Result<
 }
 
 /// Refuses a target whose bucket is known to have a replication rule of its own, because a replica must not be a source. If such
-/// a rule is discovered only later, the replication worker stops (ADR 0141).
+/// a rule is discovered only later, the replication worker stops.
 async fn refuse_sources(context: &Context, targets: Vec<(&str, &str)>) -> Result<(), GatewayError> {
     let Some(remote) = context.sources.0.get() else { return Ok(()) };
     let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;

@@ -1,4 +1,4 @@
-//! The replication stamps that a source cluster on release 0.2.0 sends, and an object's replication status (ADR 0141).
+//! The replication stamps that a source cluster on release 0.2.0 sends, and an object's replication status (`docs/design/replication.md`).
 
 use cairn_metadata::query::{self, ReplicationStatus};
 use cairn_objects::ObjectVersion;

@@ -1,4 +1,4 @@
-//! Keeps the new files of a table in its directory, and moves that directory to the bucket name of a fork or alias (ADR 0133).
+//! Keeps the new files of a table in its directory, and moves that directory to the bucket name of a fork or alias (`docs/design/history.md#the-iceberg-catalog`).
 
 use super::json::Value;
 use super::{Body, Metadata};

@@ -1,4 +1,4 @@
-//! Several hostile accounts together do not block a memory budget (ADR 0136). The clients are simulated, in paused time.
+//! Several hostile accounts together do not block a memory budget (`docs/design/gateway.md#bodies-and-memory`). The clients are simulated, in paused time.
 
 use std::sync::Arc;
 use std::time::Duration;

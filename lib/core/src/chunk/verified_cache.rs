@@ -5,7 +5,7 @@
 //! mismatch falls back to the checksum. A block that is read once incurs no extra hashing.
 //!
 //! The table has a fixed size and evicts by overwriting. An entry's two words may come from different writers; such a
-//! torn entry matches nothing, because the fingerprint is mixed with the block's identity. See ADR 0049.
+//! torn entry matches nothing, because the fingerprint is mixed with the block's identity.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -7,7 +7,7 @@
 //!
 //! A drive with pending puts receives no more writes, because their buffers stay in memory, outside any budget, until
 //! it responds. A drive that is cooling down is used only as a last resort; otherwise a permanently slow drive would
-//! delay every other write. See ADR 0048.
+//! delay every other write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

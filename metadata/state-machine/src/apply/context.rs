@@ -73,8 +73,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Whether this entry still writes and compares the stamps of two-way replication. State machine version 12 dropped them (ADR
-    /// 0141).
+    /// Whether this entry still writes and compares the stamps of two-way replication. State machine version 12 dropped them.
     pub(crate) fn has_stamps(&self) -> bool {
         self.machine_version < RELEASE_0_3_VERSION
     }

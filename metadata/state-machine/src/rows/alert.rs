@@ -1,4 +1,4 @@
-//! Alert destinations, and the thresholds after which a protection of the data counts as lapsed (ADR 0147). The state machine
+//! Alert destinations, and the thresholds after which a protection of the data counts as lapsed (`docs/design/administration.md#the-verdict-and-alerts`). The state machine
 //! only stores them.
 
 use std::collections::BTreeMap;

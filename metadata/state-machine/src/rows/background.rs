@@ -1,4 +1,4 @@
-//! The pauses and cursors of background jobs (ADR 0111). The state machine interprets neither the names nor the cursors.
+//! The pauses and cursors of background jobs (`docs/design/administration.md#background-jobs`). The state machine interprets neither the names nor the cursors.
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};

@@ -97,7 +97,7 @@ pub struct BackupOptions {
     pub as_of: Option<WallTime>,
 }
 
-/// Whether the external backup copies the object data of a bucket (ADR 0148). A fork inherits this.
+/// Whether the external backup copies the object data of a bucket. A fork inherits this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum BucketBackup {

@@ -99,7 +99,7 @@ impl ConfigKind {
     pub const ACCESS: [Self; 5] = [Self::Acl, Self::Policy, Self::PublicAccess, Self::Ownership, Self::Logging];
 
     /// The kinds that PutObject reads besides [`Self::ACCESS`]. PutObject may read them from stale rows, because its guard
-    /// rejects the write if they have changed (ADR 0126).
+    /// rejects the write if they have changed.
     pub const NEW_OBJECTS: [Self; 4] = [Self::Encryption, Self::Profile, Self::Compression, Self::Lifecycle];
 
     /// The lowest state machine version that can store or remove this kind.

@@ -1,4 +1,4 @@
-//! Version ids that are not log positions (ADR 0131, invariant 33).
+//! Version ids that are not log positions (invariant 33).
 //!
 //! ```text
 //! version                              its id                    found through

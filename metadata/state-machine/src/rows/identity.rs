@@ -1,4 +1,4 @@
-//! Accounts, users, groups, roles, managed policies and identity providers, together called entities (ADR 0062).
+//! Accounts, users, groups, roles, managed policies and identity providers, together called entities.
 //!
 //! ```text
 //! EntityNameRow   (account, kind, lower-case name) -> id

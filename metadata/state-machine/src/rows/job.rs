@@ -99,7 +99,7 @@ pub struct JobRow {
 
 impl JobRow {
     /// Whether the job must wait because it began before a recovery that is not finished. The operator gets a chance to cancel
-    /// it: its next step may be what halted the cluster (ADR 0105), or the recovery may have lost its cancellation.
+    /// it: its next step may be what halted the cluster, or the recovery may have lost its cancellation.
     pub fn awaits_recovery(&self, rows: &impl RowSource) -> Result<bool, RowError> {
         Ok(self.state == JobState::Running
             && RecoveryRow::unfinished(rows)?.is_some_and(|recovery| self.id.index < recovery.generation))

@@ -1,4 +1,4 @@
-//! Rate limits and storage quotas of accounts, users and roles, and the usage that those quotas bound (ADR 0064).
+//! Rate limits and storage quotas of accounts, users and roles, and the usage that those quotas bound (`docs/design/gateway.md#admission`).
 //!
 //! Limits are separate from the entity, which IAM operations replace as a whole. The limits of a bucket are in its own row.
 

@@ -1,4 +1,4 @@
-//! Console logins that have ended before their expiry. A login that is still valid has no row (ADR 0067).
+//! Console logins that have ended before their expiry. A login that is still valid has no row.
 
 use cairn_core::WallTime;
 use minicbor::{Decode, Encode};

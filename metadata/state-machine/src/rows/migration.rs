@@ -1,4 +1,4 @@
-//! The migration of a bucket from another S3 server (ADR 0095).
+//! The migration of a bucket from another S3 server (`docs/design/events.md#migration`).
 //!
 //! ```text
 //!                +-- no difference, after a finish --v

@@ -1,4 +1,4 @@
-//! Copies of object data at the location of the external backup (ADR 0130).
+//! Copies of object data at the location of the external backup (`docs/design/backup.md#objects`).
 //!
 //! A **pack** is a file there that holds many extents. New extents wait in an upload queue. A **cut** is a log index.
 //! The extents queued at that index are kept until they are uploaded, even if deleted. The cut is then a restore point.

@@ -1,5 +1,5 @@
 //! Replica markers: tokens that a replication source of release 0.2.0 and its Cairn target both store, to detect a rollback of
-//! either (ADR 0102). This release writes none (ADR 0141), but applies old entries and respects an existing [`Mismatch`].
+//! either. This release writes none (`docs/design/replication.md`), but applies old entries and respects an existing [`Mismatch`].
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The takeover of MinIO's drives, and the deletion of source files that a migration has copied (ADR 0132).
+//! The takeover of MinIO's drives, and the deletion of source files that a migration has copied (`docs/design/events.md#taking-over-minios-drives`).
 
 use cairn_core::{BucketId, ObjectKey, VersionId};
 use minicbor::{Decode, Encode};

@@ -1,4 +1,4 @@
-//! Targets: the external systems that receive notifications and replicas, or from which buckets are migrated (ADR 0093).
+//! Targets: the external systems that receive notifications and replicas, or from which buckets are migrated (`docs/design/events.md#targets-and-consumers`).
 
 use cairn_core::{BucketName, LogIndex};
 use minicbor::bytes::ByteVec;

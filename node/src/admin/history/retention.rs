@@ -1,4 +1,4 @@
-//! Where a storage quota applies, only an administrator can make a bucket keep its past for longer (ADR 0108).
+//! Where a storage quota applies, only an administrator can make a bucket keep its past for longer (`docs/design/history.md#history`).
 //!
 //! This is checked before a change is proposed, so it holds for every version of the state machine.
 

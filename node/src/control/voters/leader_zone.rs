@@ -1,4 +1,4 @@
-//! Decides when the leader hands over to a voter in the preferred zone (ADR 0126). Pure.
+//! Decides when the leader hands over to a voter in the preferred zone. Pure.
 //!
 //! A handover pauses writes briefly, and a failed one causes an election. The successor must therefore have kept up for some time, and
 //! that time doubles with each attempt, in case the zone's links to the other voters are bad.

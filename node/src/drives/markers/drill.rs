@@ -1,4 +1,4 @@
-//! Keeps a recovery drill from contacting the production cluster, whose id, secret and addresses it shares (ADR 0101).
+//! Keeps a recovery drill from contacting the production cluster, whose id, secret and addresses it shares (`docs/design/backup.md#metadata`).
 //!
 //! The drill's drives are marked before the new generation exists. A node with a marked drive cannot reach other nodes.
 

@@ -1,4 +1,4 @@
-//! Facts about a member's log that cannot be stored in the log itself (ADR 0100).
+//! Facts about a member's log that cannot be stored in the log itself (`docs/design/cluster.md#members-and-voters`).
 //!
 //! A marker is an empty file `KIND-MEMBER-VALUE` in `runs/` on every data drive. It cannot be torn, and it is
 //! deleted with the log. One drive that has it is enough.

@@ -1,4 +1,4 @@
-//! Records in the state directory where the log ended, if the node stops while a drive is detached (ADR 0099).
+//! Records in the state directory where the log ended, if the node stops while a drive is detached.
 //!
 //! Such a drive cannot store that itself, and an outdated copy may take its place before the next start. The record is an empty file
 //! `log-end-NODE-GENERATION-MEMBER-GROUP`, which is removed once the log has been opened again.

@@ -1,4 +1,4 @@
-//! Compares a bucket with its replica, page by page (ADR 0129). A key counts as equal if its last change is known to be delivered
+//! Compares a bucket with its replica, page by page (`docs/design/replication.md`). A key counts as equal if its last change is known to be delivered
 //! and its size and ETag agree in both listings. Every other key is examined individually, in its current state, so writes during
 //! a comparison do no harm.
 

@@ -1,4 +1,4 @@
-//! Records multipart uploads in the consumer's row, so that a later attempt or worker sends only the missing parts (ADR 0129).
+//! Records multipart uploads in the consumer's row, so that a later attempt or worker sends only the missing parts (`docs/design/replication.md`).
 //!
 //! A recorded upload is aborted only after its removal from the row was committed. A worker that has been replaced cannot commit
 //! that, and so cannot abort an upload that its successor resumes.

@@ -322,7 +322,7 @@ impl ModelClient<'_> {
     }
 
     /// Whether late writes explain every difference. A delayed write still passes its condition if the key is absent again, or
-    /// has the same ETag again (ADR 0141).
+    /// has the same ETag again.
     fn differs_by_late_writes(&self, replica: &str, wanted: &[String], found: &[String]) -> bool {
         let late_writes = self.world.remote_site.late_writes.lock().unwrap();
         let mut keys = KEYS.into_iter().zip(wanted.chunks(2).zip(found.chunks(2)));

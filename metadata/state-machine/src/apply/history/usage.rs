@@ -1,4 +1,4 @@
-//! Counts past rows, change rows, snapshots and commit tokens against the byte quotas of accounts and users (ADR 0108).
+//! Counts past rows, change rows, snapshots and commit tokens against the byte quotas of accounts and users (`docs/design/history.md#history`).
 //!
 //! ```text
 //! a write of data            is rejected if it takes live data and history together beyond the quota   Totals

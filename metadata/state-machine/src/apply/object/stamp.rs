@@ -1,6 +1,6 @@
 //! Computes the replication stamps of object versions for log entries of state machine version 11. The results must not change,
 //! because logs are replayed and a node of release 0.2.0 may apply the same entries. From version 12, a version has a stamp only
-//! if a source on release 0.2.0 sent it, to tell it apart from a client's write (ADR 0141).
+//! if a source on release 0.2.0 sent it, to tell it apart from a client's write (`docs/design/replication.md`).
 
 use cairn_core::WallTime;
 

@@ -1,4 +1,4 @@
-//! The settings of external identity providers (ADR 0063). The state machine does not interpret them.
+//! The settings of external identity providers (`docs/design/identity.md#temporary-credentials`). The state machine does not interpret them.
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
@@ -41,7 +41,7 @@ pub struct OidcProvider {
     /// The secret of the first client id, with which the console redeems authorization codes. Encrypted like the bearer token.
     #[n(8)]
     pub encrypted_client_secret: Option<ByteVec>,
-    /// Whether the caller who set the issuer had `cairn:ManageSso` (ADR 0107). Absent if the issuer was set before version 11.
+    /// Whether the caller who set the issuer had `cairn:ManageSso`. Absent if the issuer was set before version 11.
     #[n(9)]
     pub named_by_administrator: Option<bool>,
 }

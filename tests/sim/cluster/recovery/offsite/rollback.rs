@@ -1,4 +1,4 @@
-//! A backup location that is rolled back or emptied, while the cluster writes, idles or is switched off (ADR 0148).
+//! A backup location that is rolled back or emptied, while the cluster writes, idles or is switched off.
 //!
 //! Every restore point that the backup ever offers as complete must restore exactly. Lost remote objects must be reported.
 
