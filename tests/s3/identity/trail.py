@@ -59,9 +59,13 @@ def wait_until(condition):
 
 @contextlib.contextmanager
 def recorded(request, words, principal=PRINCIPAL):
-    """Asserts that the block adds a record with these words, and that its records name the principal."""
     start = get("log?audit=true")["applied"] + 1
     yield
+    check(request, words, start, principal)
+
+
+def check(request, words, start, principal=PRINCIPAL):
+    """Asserts that a record from this index on has these words, and that those records name the principal."""
     records = get(f"log?audit=true&from={start}")["changes"]
     matching = [record for record in records if words in record["description"]]
     assert matching, (request, words, records)
@@ -275,7 +279,6 @@ def test_replication_and_migration():
 
 
 def test_history():
-    # With its job paused, the rewind below cannot finish before it is cancelled.
     post("jobs/pause", "paused the job history", name="history")
     post("buckets/default-history", "set the history of new buckets to 2d", window_seconds=2 * 86400)
     new_bucket("past")
@@ -285,9 +288,19 @@ def test_history():
     ROOT.s3.delete_object(Bucket="past", Key="0")
     post("buckets/purge-history", "purged the history of the key 0", bucket="past", key="0")
 
-    ROOT.s3.put_object(Bucket="past", Key="later")
-    post("history/rewind", "started a rewind", bucket="past", to="before")
-    post("history/job/cancel", "cancelled the rewind", bucket="past")
+    def cancels_a_rewind():
+        """A rewind can finish before it is cancelled, until the pause of its job has reached every node."""
+        ROOT.s3.put_object(Bucket="past", Key="later")
+        with recorded("POST history/rewind", "started a rewind"):
+            send("POST", "history/rewind", {"bucket": "past", "to": "before"})
+        start = get("log?audit=true")["applied"] + 1
+        status, text = admin(CALLER, "POST", "/.cairn/v1/history/job/cancel", {"bucket": "past"})
+        assert status in (200, 404), text
+        if status == 200:
+            check("POST history/job/cancel", "cancelled the rewind", start)
+        return status == 200
+
+    wait_until(cancels_a_rewind)
     post("jobs/resume", "resumed the job history", name="history")
     post("history/snapshots/remove", "deleted the snapshot before", bucket="past", name="before")
 
