@@ -284,7 +284,8 @@ impl Router {
             Err(NoRoute::UnknownPath) => return reject(ErrorCode::UnknownRoute, "no such endpoint"),
             Err(NoRoute::WrongMethod(allowed)) => {
                 let mut response = reject(ErrorCode::MethodNotAllowed, "method not allowed");
-                let allowed = allowed.join(",").try_into().expect("the names of methods are ASCII");
+                let allowed =
+                    allowed.join(",").replace("GET", "GET,HEAD").try_into().expect("the names of methods are ASCII");
                 response.headers_mut().insert(header::ALLOW, allowed);
                 return response;
             }

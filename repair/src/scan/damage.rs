@@ -88,6 +88,8 @@ struct Entry {
 impl DamageSet {
     /// Applies the [`transition`] of an event. Returns what was known before.
     fn apply(&self, state: &mut State, chunk: ChunkName, event: Event) -> Option<Damage> {
+        // A chunk that was rebuilt or deleted leaves no work for repair, so its removal wakes nothing.
+        let may_need_work = !matches!(event, Event::Unreferenced(_));
         let entry = state.entries.remove(&chunk);
         let mut finding = entry.as_ref().map_or(0, |entry| entry.finding);
         let before = entry.map(|entry| entry.damage);
@@ -102,7 +104,9 @@ impl DamageSet {
         };
         if before.as_ref().map(|damage| &damage.blocks) != after.as_ref().map(|damage| &damage.blocks) {
             state.version += 1;
-            self.changed.notify_one();
+            if may_need_work {
+                self.changed.notify_one();
+            }
         }
         if let Some(damage) = after {
             if damage.survey == Survey::Requested {
@@ -268,7 +272,7 @@ impl DamageSet {
         self.state.lock().entries.iter().map(|(chunk, entry)| (*chunk, entry.damage.blocks.clone())).collect()
     }
 
-    /// Waits until [`Self::snapshot`] has changed since the last call.
+    /// Waits until a verification or a report has changed the set since the last call.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }

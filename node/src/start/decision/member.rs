@@ -46,13 +46,17 @@ pub enum WithoutLog {
 
 /// If a member's log is unusable, the other nodes have the data. The log is deleted only after a quorum has assigned a new id.
 ///
-/// `returned_drive` is a directory that was unusable when the drives were locked, but can be opened now. `has_reopened` says that
-/// this start has already locked the drives a second time for that reason.
-pub fn without_log(error: &StoreError, returned_drive: Option<PathBuf>, has_reopened: bool) -> WithoutLog {
+/// `returned_drive` finds a directory that was unusable when the drives were locked, but can be opened now. It touches drives that may
+/// hang, so it is called only if the answer matters. `has_reopened` says that this start has already locked the drives a second time.
+pub fn without_log(
+    error: &StoreError,
+    returned_drive: impl FnOnce() -> Option<PathBuf>,
+    has_reopened: bool,
+) -> WithoutLog {
     if !error.is_unusable() {
         return WithoutLog::Fail;
     }
-    match returned_drive {
+    match returned_drive() {
         Some(path) if has_reopened => WithoutLog::Refuse(StartRefusal::DriveReturned(path)),
         Some(_) => WithoutLog::Reopen,
         None => WithoutLog::AskForReadmission,

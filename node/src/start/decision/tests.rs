@@ -103,7 +103,7 @@ impl Decision for OwnMetadata {
 
 impl Decision for member::WithoutLog {
     fn decide(facts: &Facts) -> Self {
-        member::without_log(facts.error.as_ref().unwrap(), facts.returned_drive.clone(), facts.has_reopened)
+        member::without_log(facts.error.as_ref().unwrap(), || facts.returned_drive.clone(), facts.has_reopened)
     }
 }
 

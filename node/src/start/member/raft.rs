@@ -64,7 +64,7 @@ impl RaftStart<'_> {
                         }
                     }
                 },
-                Err(error) => match decide::without_log(&error, self.returned_drive(), self.has_reopened) {
+                Err(error) => match decide::without_log(&error, || self.returned_drive(), self.has_reopened) {
                     WithoutLog::Fail => return Err(error.into()),
                     WithoutLog::Refuse(refusal) => return Err(anyhow::Error::from(error).context(refusal).into()),
                     WithoutLog::Reopen => return Ok(None),
