@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_core::{BucketId, DriveId, ExtentId, Geometry, ObjectKey, StripeId, StripeShape};
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use cairn_journal::files::timeout::TimeoutFs;
 use cairn_metadata::{BlockingMode, Client, MetadataNode, query};
 use cairn_state_machine::operation::{Conditions, NewExtent, NewPlace, VersionChoice};

@@ -15,7 +15,7 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::units::MIB;
 use cairn_core::{ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_journal::files::real::RealFs;
-use cairn_storage_node::conformance::{name, record};
+use cairn_test_support::chunk_conformance::{name, record};
 use cairn_storage_node::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
 use futures::future::join_all;
 use rand::rngs::StdRng;

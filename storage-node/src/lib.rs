@@ -18,7 +18,6 @@
 //! - `stats`: space usage, load and latencies
 //! - `failed_drive`: the placeholder for a drive that could not be opened
 //! - `head_cache`, `name_locks`, `faults`, `admission`, `verify`: internal parts of the drive
-//! - [`conformance`]: the test suite for every chunk store
 //!
 //! Terms:
 //! - **drive**: one directory on one device; the unit of failure and of placement
@@ -31,7 +30,6 @@
 
 mod admission;
 mod capacity;
-pub mod conformance;
 pub mod device;
 mod drive;
 mod drive_dir;

@@ -14,7 +14,7 @@ use cairn_core::entropy::SeededEntropy;
 use cairn_core::{Clock, WallTime};
 use cairn_jobs::{JobSpec, JobState, JobStatus, Jobs, RunsOn, catalog};
 use cairn_journal::WriterMode;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::drives::dev_layout;
 use cairn_node::environment::Environment;

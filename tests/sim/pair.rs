@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_admin_api::api::standby::{StandbyRole, UnsentSnapshot};
 use cairn_harness::seed;
-use cairn_journal::files::faulty::FaultyFs;
+use cairn_test_support::faulty_fs::FaultyFs;
 use cairn_node::config::credentials::Credentials;
 use serde_json::json;
 use tokio::time::sleep;

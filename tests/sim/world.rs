@@ -17,7 +17,7 @@ use cairn_core::entropy::SeededEntropy;
 use cairn_core::{Clock, Entropy, WallTime};
 use cairn_gateway::GatewayConfig;
 use cairn_harness::seed;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_journal::{FileSystem, WriterMode};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::log_retention::LogRetention;

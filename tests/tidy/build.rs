@@ -55,10 +55,12 @@ fn released_program_has_no_test_features() {
 }
 
 #[test]
-fn released_program_has_jemalloc_and_no_checkers() {
+fn released_program_has_jemalloc_and_no_test_support() {
     let packages = packages(&["--edges=no-dev", "--package=cairn", "--target=x86_64-unknown-linux-gnu"]);
     assert!(packages.iter().any(|package| name(package) == "tikv-jemallocator"));
-    assert!(packages.iter().all(|package| name(package) != "cairn-invariants"));
+    for package in &packages {
+        assert!(!["cairn-invariants", "cairn-test-support"].contains(&name(package)), "{package}");
+    }
 }
 
 /// With `test = false`, a test in `src` would never run. Without it, a crate without unit tests is compiled twice for nothing.

@@ -33,7 +33,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core", "cairn-s3-client"]),
     ("cairn-platform", &[]),
-    ("cairn-journal", &["cairn-core", "cairn-platform"]),
+    ("cairn-filesystem", &["cairn-core", "cairn-platform"]),
+    ("cairn-journal", &["cairn-core", "cairn-filesystem", "cairn-platform"]),
     ("cairn-cluster", &["cairn-core"]),
     ("cairn-erasure", &["cairn-core"]),
     ("cairn-storage-node", &["cairn-core", "cairn-journal", "cairn-jobs", "cairn-platform"]),
@@ -252,6 +253,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cairn-metadata-tests", &[]),
     ("cairn-verify", &[]),
     ("cairn-state-machine-tests", &[]),
+    ("cairn-test-support", &["cairn-core", "cairn-cluster", "cairn-filesystem"]),
     ("cairn-invariants", &["cairn-core", "cairn-state-machine"]),
     (
         "cairn-harness",

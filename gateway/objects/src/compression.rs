@@ -133,7 +133,7 @@ pub fn decode_extent(stored: &[u8], logical_length: u64) -> Result<Vec<u8>, Inva
 
 #[cfg(test)]
 mod tests {
-    use cairn_erasure::testing::seeded_bytes;
+    use cairn_test_support::memory_drives::seeded_bytes;
     use proptest::prelude::*;
 
     use super::*;

@@ -2,7 +2,7 @@
 
 use cairn_core::units::MIB;
 use cairn_core::{BucketName, WallTime};
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_gateway::GatewayConfig;
 use cairn_metadata::query::Moment;
 use cairn_state_machine::operation::HistoryChange;

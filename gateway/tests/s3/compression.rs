@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cairn_core::BucketName;
 use cairn_core::frames::FRAME_BYTES;
 use cairn_core::units::MIB;
-use cairn_erasure::testing::{DriveFault, seeded_bytes};
+use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use cairn_metadata::query;
 use cairn_state_machine::rows::config::{BucketCompression, BucketConfig};
 use cairn_state_machine::rows::extent::CompressionLedgerRow;

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_core::units::{KIB, MIB};
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use http_body_util::StreamBody;
 use md5::Md5;
 use sha2::{Digest as _, Sha256};

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use cairn_core::units::{KIB, MIB};
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_gateway::GatewayConfig;
 use cairn_objects::MasterKeys;
 use cairn_state_machine::{RowSource, Table};

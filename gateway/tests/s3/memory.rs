@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_core::share::Share;
 use cairn_core::units::MIB;
 use cairn_core::{BucketName, DriveId, ObjectKey};
-use cairn_erasure::testing::{DriveFault, seeded_bytes};
+use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_gateway::GatewayConfig;
 use cairn_metadata::query::{self, LocatedPlace};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{ChunkStore, DriveId};
-use cairn_erasure::testing::{DriveFault, seeded_bytes};
+use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use cairn_gateway::GatewayConfig;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
 use cairn_state_machine::{Operation, Outcome, Row, Table};

@@ -1,7 +1,7 @@
 //! RenameObject.
 
 use cairn_core::ObjectKey;
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_state_machine::operation::{Conditions, NewContent};
 use cairn_state_machine::rows::bucket::Quota;
 use cairn_state_machine::rows::object::{Attributes, Etag};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_core::lock;
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 
 use crate::support::Server;
 

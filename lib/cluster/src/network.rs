@@ -1,9 +1,8 @@
 //! The network interface: connecting and listening.
 //!
-//! All higher layers use this trait, so the whole protocol also runs in simulation. [`tcp`] is the real network,
-//! [`tls`] adds encryption to another network, and [`simulated`] injects delays, resets and partitions from a seed.
+//! All higher layers use this trait, so the whole protocol also runs in simulation. [`tcp`] is the real network, and
+//! [`tls`] adds encryption to another network. The simulated network is in `tests/support`.
 
-pub mod simulated;
 pub mod tcp;
 pub mod tls;
 

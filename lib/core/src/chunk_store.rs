@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 
 use crate::chunk::{ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, CorruptBlock};
 use crate::fault::{Fault, FaultKind};
-use crate::ids::DriveId;
+use crate::ids::{DriveId, StripeId};
 use crate::latency::Latencies;
 use crate::lock::ShardedRwLock;
 
@@ -138,6 +138,12 @@ pub const REPLACED_MARKER: &str = "replaced-while-in-use";
 
 /// The maximum number of candidates passed to [`ChunkStore::delete_with_neighbors`].
 pub const DELETE_CANDIDATES_MAX: usize = 128;
+
+/// Receives reports of chunks that could not be read.
+pub trait FaultReporter: Send + Sync + Debug {
+    /// Called at most once per position and read. Must not block.
+    fn report(&self, stripe: StripeId, position: u8, drive: DriveId, error: &ChunkError);
+}
 
 /// The chunks on one drive.
 ///

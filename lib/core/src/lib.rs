@@ -55,7 +55,7 @@ pub mod watch;
 
 pub use buffers::{Buffer, Buffers};
 pub use chunk::{ChunkHeader, ChunkName, ChunkRecord, ChunkSlice};
-pub use chunk_store::{ChunkError, ChunkStore, Drives};
+pub use chunk_store::{ChunkError, ChunkStore, Drives, FaultReporter};
 pub use cipher::DataKey;
 pub use clock::{Clock, MonotonicTime, WallTime};
 pub use entropy::Entropy;

@@ -12,7 +12,7 @@ use cairn_core::{
 };
 use cairn_dev_deps::criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use cairn_erasure::codec::{Survivor, encode, reconstruct};
-use cairn_erasure::testing::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
+use cairn_test_support::memory_drives::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
 use cairn_erasure::{CodingPool, StripeBuilder, StripeExtent, StripePlacement, StripeReader, StripeWriter, Targets};
 use futures::executor::block_on;
 

@@ -12,7 +12,6 @@
 //! - [`codec`]: parity computation and reconstruction; no I/O
 //! - `toc`: a stripe's table of contents
 //! - `pool`: runs CPU-heavy work off the async threads
-//! - [`testing`]: in-memory drives with fault injection
 //!
 //! The caller decides which drives are usable, condemns the chunks that a failed write leaves behind, and reserves
 //! memory for a write (the extents' bytes, plus m/k of that for parity).
@@ -28,13 +27,12 @@ mod stripe_placement;
 mod stripe_reader;
 mod stripe_walk;
 mod stripe_writer;
-pub mod testing;
 mod toc;
 
 pub use pool::CodingPool;
 pub use stripe_builder::{EncodedStripe, ExtentSpan, StripeBuilder, StripeExtent};
 pub use stripe_placement::{ChunkLocation, PositionFault, StripePlacement};
-pub use stripe_reader::{ChunkSource, FaultReporter, ReadStripeError, ReadTocError, StripeReader};
+pub use stripe_reader::{ChunkSource, ReadStripeError, ReadTocError, StripeReader};
 pub use stripe_walk::{FoundStripe, StripeWalk};
 pub use stripe_writer::{Attempt, Stragglers, StripeWriter, Targets, WriteStripeError, WrittenStripe};
 pub use toc::{InvalidToc, Origin, TocEntry, read_toc};

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use cairn_core::chunk::{ChunkHeader, ChunkRecord};
 use cairn_core::spans::{self, ChunkAccess, Step};
 use cairn_core::stripe::ChunkRange;
-use cairn_core::{Buffers, ChunkError, ChunkName, ChunkSlice, DriveId, Drives, Geometry, StripeId, WallTime, WriteId};
+use cairn_core::{FaultReporter, Buffers, ChunkError, ChunkName, ChunkSlice, DriveId, Drives, Geometry, StripeId, WallTime, WriteId};
 
 use crate::pool::CodingPool;
 use crate::stripe_placement::{PositionFault, StripePlacement, format_faults};
@@ -41,12 +41,6 @@ const INLINE_VERIFY_BYTES_MAX: usize = 512 * 1024;
 
 /// Consecutive bytes of one chunk, in the buffers in which they were read or received.
 type Parts = Vec<Bytes>;
-
-/// Receives reports of chunks that could not be read.
-pub trait FaultReporter: Send + Sync + Debug {
-    /// Called at most once per position and read. Must not block.
-    fn report(&self, stripe: StripeId, position: u8, drive: DriveId, error: &ChunkError);
-}
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadStripeError {

@@ -1,4 +1,4 @@
-//! A crash-safe, append-only record store on one drive, and Cairn's filesystem interface.
+//! A crash-safe, append-only record store on one drive, and the implementations of Cairn's filesystem interface.
 //!
 //! A journal is a directory of segments. It holds a drive's chunks, or the operation log, which is Cairn's
 //! write-ahead log. Its owner appends records, each with a name, a header and a body. Concurrent appends share one
@@ -12,8 +12,7 @@
 //! ```
 //!
 //! Where to start:
-//! - [`files`]: the filesystem interface, with [real](files::real), [fault-injecting](files::faulty),
-//!   [timeout](files::timeout) and [space reserve](files::reserve) implementations
+//! - [`files`]: the [real](files::real) filesystem, and wrappers for [timeouts](files::timeout) and a [space reserve](files::reserve)
 //! - `format`: the on-disk structures; see also `docs/formats/journal.md`
 //! - `writer`: the ordering of writes and syncs
 //! - `recovery`: what is kept and truncated after a crash

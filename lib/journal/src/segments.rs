@@ -206,7 +206,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::files::faulty::{FaultPlan, FaultyFs};
+    use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 
     #[test]
     fn removed_segment_is_not_cached_by_slow_reader() {

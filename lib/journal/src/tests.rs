@@ -9,7 +9,7 @@ use cairn_core::WallTime;
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 
-use crate::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use crate::{
     Append, BodyReader, Damage, Journal, JournalError, Options, OwnerKind, RecordHeader, RecordInfo, RecordLocation,
     RecordName, RecoveryHandler, RecoveryReport,

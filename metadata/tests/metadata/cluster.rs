@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ClusterId, DriveId, NodeId};
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::fixture::VoterFixture;
 use cairn_metadata::{

@@ -14,7 +14,7 @@ use cairn_core::{
     WriteId,
 };
 use cairn_journal::files::FileSystem;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use cairn_journal::files::timeout::TimeoutFs;
 use cairn_lsm::{LsmOptions, LsmSizes, LsmStore, ReadClass, RunSet};
 use cairn_metadata::apply::evaluate::Evaluator;

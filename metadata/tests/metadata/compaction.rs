@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use cairn_core::LogIndex;
-use cairn_journal::files::faulty::FileOperation as Disk;
+use cairn_test_support::faulty_fs::FileOperation as Disk;
 use cairn_lsm::RunId;
 use cairn_lsm::run::format::{HEADER_BYTES, Header};
 use cairn_lsm::run_set::LEVELS_MAX;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_metadata::NodeFailure;
 use cairn_state_machine::rows::session::SessionKind;
 use tokio::time::sleep;

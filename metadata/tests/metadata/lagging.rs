@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_journal::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 use cairn_lsm::RunId;
 use cairn_metadata::Client;
 use cairn_state_machine::rows::session::SessionKind;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{NodeId, WallTime};
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_lsm::{LsmOptions, LsmSizes, LsmStore, RunSet};
 use cairn_metadata::apply::state::Applied;
 use cairn_metadata::apply::{Applier, EntryContent};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_core::DriveId;
-use cairn_journal::files::faulty::FileOperation as Disk;
+use cairn_test_support::faulty_fs::FileOperation as Disk;
 use cairn_lsm::RunId;
 use cairn_metadata::{Client, StartMode};
 use cairn_state_machine::Operation;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{Clock, ClusterId, DriveId, Geometry, LogIndex, MonotonicTime, NodeId, WallTime};
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::fixture::VoterFixture;
 use cairn_metadata::{BlockingMode, Client, FlushPolicy, MetadataConfig, MetadataNode, RetentionPolicy, StartError};

@@ -374,7 +374,7 @@ fn shared_device_note(new: &Path, mut others: impl Iterator<Item = PathBuf>) -> 
 
 #[cfg(test)]
 mod tests {
-    use cairn_erasure::testing::{DriveFault, MemoryDrive};
+    use cairn_test_support::memory_drives::{DriveFault, MemoryDrive};
 
     use super::*;
 

@@ -13,10 +13,10 @@ use cairn_core::units::{KIB, MIB};
 use cairn_core::{
     BucketId, BucketName, Clock, ClusterId, DriveId, Geometry, NodeId, ObjectKey, StripeId, WallTime, watch,
 };
-use cairn_erasure::testing::{DriveFault, MemoryDrive, MemoryDrives, seeded_bytes};
+use cairn_test_support::memory_drives::{DriveFault, MemoryDrive, MemoryDrives, seeded_bytes};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_jobs::Jobs;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::export::MetadataSource;
 use cairn_metadata::fixture::VoterFixture;

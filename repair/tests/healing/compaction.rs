@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::units::KIB;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
-use cairn_erasure::testing::{MemoryDrive, seeded_bytes};
+use cairn_test_support::memory_drives::{MemoryDrive, seeded_bytes};
 use cairn_placement::BlockSize;
 use cairn_repair::execute::compact::{Candidates, MANY_SMALL_STRIPES};
 use cairn_repair::plan::{Reshape, batches};

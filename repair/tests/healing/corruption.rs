@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_core::{ChunkError, ChunkName, ChunkStore as _, DriveId, NodeId, StripeId};
-use cairn_erasure::FaultReporter;
-use cairn_erasure::testing::DriveFault;
+use cairn_core::FaultReporter;
+use cairn_test_support::memory_drives::DriveFault;
 use cairn_placement::BlockSize;
 use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BatchReport, MoveTask};

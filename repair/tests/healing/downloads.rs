@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_core::units::MIB;
 use cairn_core::{ChunkName, DriveId, ObjectKey};
 use cairn_erasure::CodingPool;
-use cairn_erasure::testing::DriveFault;
+use cairn_test_support::memory_drives::DriveFault;
 use cairn_metadata::query;
 use cairn_objects::budget::MemoryBudget;
 use cairn_objects::{ObjectBody, ObjectReader, ReadAborted, ReadSource};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_core::{ChunkName, ChunkRecord, ChunkStore as _, DriveId, ObjectKey};
-use cairn_erasure::testing::{DriveFault, MemoryDrive};
+use cairn_test_support::memory_drives::{DriveFault, MemoryDrive};
 use cairn_metadata::query;
 use cairn_placement::BlockSize;
 use cairn_repair::{RepairConfig, RepairDaemon};

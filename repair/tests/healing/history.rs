@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::units::{GIB, KIB};
 use cairn_core::{BucketId, BucketName, DriveId, LogIndex, NodeId, ObjectKey, WallTime};
-use cairn_erasure::testing::DriveFault;
+use cairn_test_support::memory_drives::DriveFault;
 use cairn_metadata::query::{self, ListRequest, Moment, StoredAs, VersionEntry, VersionRequest};
 use cairn_objects::encryption::rewrap::KeyScan;
 use cairn_placement::BlockSize;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_core::{DriveId, ExtentId, Geometry, ObjectKey, StripeId, StripeShape};
-use cairn_journal::files::faulty::{FaultPlan, FileOperation};
+use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::query::{self, ListRequest};
 use cairn_repair::execute::compact::Candidates;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_core::{DriveId, NodeId};
-use cairn_erasure::testing::DriveFault;
+use cairn_test_support::memory_drives::DriveFault;
 use cairn_repair::Redundancy;
 use cairn_repair::margins::{Conditions, Margin, MarginTracker};
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};

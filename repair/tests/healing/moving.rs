@@ -10,7 +10,7 @@ use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::{
     ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, ExtentId, ObjectKey, StripeId,
 };
-use cairn_erasure::FaultReporter;
+use cairn_core::FaultReporter;
 use cairn_placement::BlockSize;
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::error::RepairError;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_backup::{BackupConfig, BackupDaemon, EncodedPack, pack_name};
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{LogIndex, ObjectKey, SessionId, WallTime, WriteId};
-use cairn_erasure::testing::DriveFault;
+use cairn_test_support::memory_drives::DriveFault;
 use cairn_metadata::query;
 use cairn_metadata::restore::RestoreTarget;
 use cairn_offsite::Copies;

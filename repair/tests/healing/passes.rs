@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_core::WallTime;
 use cairn_core::units::{KIB, MIB};
-use cairn_erasure::testing::DriveFault;
+use cairn_test_support::memory_drives::DriveFault;
 use cairn_metadata::Client;
 use cairn_placement::BlockSize;
 use cairn_repair::RepairConfig;

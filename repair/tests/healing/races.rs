@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_core::units::MIB;
 use cairn_core::{Geometry, WallTime};
-use cairn_erasure::testing::DriveFault;
+use cairn_test_support::memory_drives::DriveFault;
 use cairn_placement::{BlockSize, StripePlacer};
 use cairn_repair::execute::rewriter::{Rewrite, Rewriter, Rewritten};
 use cairn_repair::plan::{Plan, Reshape, batches, check};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_core::DriveId;
-use cairn_erasure::testing::DriveFault;
+use cairn_test_support::memory_drives::DriveFault;
 use cairn_repair::plan::rebalance;
 use cairn_state_machine::Row;
 use cairn_state_machine::operation::RepairCommand;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{BucketId, ChunkName, DriveId, LogIndex, NodeId, ObjectKey, StripeId, WriteId};
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_erasure::{CodingPool, Origin};
 use cairn_metadata::export::Export;
 use cairn_metadata::restore::RestoreTarget;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_core::DriveId;
-use cairn_erasure::testing::DriveFault;
+use cairn_test_support::memory_drives::DriveFault;
 use cairn_placement::BlockSize;
 use cairn_repair::status::jobs::RepairJobKind;
 use cairn_repair::{NodeLiveness, Redundancy, RepairConfig, RepairDaemon};

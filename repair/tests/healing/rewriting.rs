@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_core::stripe::SMALL_BLOCK_BYTES;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{BucketName, ChunkStore, DriveId, ExtentId, NodeId, ObjectKey, StripeId, WallTime, WriteId};
-use cairn_erasure::testing::{DriveFault, seeded_bytes};
+use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use cairn_erasure::{EncodedStripe, StripeBuilder, StripeExtent};
 use cairn_jobs::catalog;
 use cairn_metadata::Client;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_erasure::testing::DriveFault;
+use cairn_test_support::memory_drives::DriveFault;
 use cairn_repair::status::jobs::RepairJobKind;
 use cairn_state_machine::Operation;
 use cairn_state_machine::Outcome;

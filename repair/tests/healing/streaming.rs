@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use cairn_core::DriveId;
-use cairn_erasure::testing::DriveFault;
+use cairn_test_support::memory_drives::DriveFault;
 use cairn_metadata::Client;
 use cairn_placement::BlockSize;
 use cairn_repair::scan::damage::DamageReport;

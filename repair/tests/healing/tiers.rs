@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_core::units::KIB;
 use cairn_core::{DriveId, NodeId, ObjectKey};
-use cairn_erasure::testing::{DriveFault, seeded_bytes};
+use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use cairn_metadata::query::{self, LocatedPlace, VersionEntry, VersionRequest};
 use cairn_placement::{BlockSize, PendingExtent, PlaceError};
 use cairn_repair::RepairConfig;

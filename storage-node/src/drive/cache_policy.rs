@@ -137,7 +137,7 @@ impl RecentRegions {
 mod tests {
     use super::CacheUse::{Bypass, FillAfter, FillNow, Hit};
     use super::*;
-    use crate::conformance::name;
+    use cairn_test_support::chunk_conformance::name;
 
     const RANGE: Range<u32> = 0..1_000_000;
 

@@ -18,7 +18,7 @@ use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ClusterId, NodeId, WallTime};
 use cairn_journal::files::FileSystem;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use tokio::runtime::Runtime;
 
 use super::*;
@@ -150,5 +150,5 @@ async fn assert_consistent(drive: &Drive) {
 }
 
 fn bytes_of(name: &ChunkName, length: usize) -> Bytes {
-    crate::conformance::bytes(name, length)
+    cairn_test_support::chunk_conformance::bytes(name, length)
 }

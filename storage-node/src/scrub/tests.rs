@@ -9,12 +9,12 @@ use cairn_core::{ChunkStore as _, ClusterId, MonotonicTime, NodeId};
 use cairn_jobs::Jobs;
 use cairn_journal::WriterMode;
 use cairn_journal::files::FileSystem as _;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use proptest::prelude::*;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::*;
-use crate::conformance::{name, record};
+use cairn_test_support::chunk_conformance::{name, record};
 use crate::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
 
 const DRIVE: DriveId = DriveId(0xD);
@@ -81,7 +81,7 @@ fn open(files: &FaultyFs, seed: u64) -> Arc<Drive> {
 }
 
 fn corrupt_chunk(files: &FaultyFs, chunk: &ChunkName, length: usize) {
-    let body = crate::conformance::bytes(chunk, length);
+    let body = cairn_test_support::chunk_conformance::bytes(chunk, length);
     for entry in files.list(&path().join("chunks")).unwrap() {
         let path = path().join("chunks").join(entry.name);
         let file = files.open(&path).unwrap();

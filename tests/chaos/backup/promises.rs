@@ -340,7 +340,7 @@ fn full_location_names_a_way_out_that_works() {
 }
 
 async fn fill_location(home: &Path) {
-    let contents = |mib: usize| cairn_erasure::testing::seeded_bytes(1, mib << 20);
+    let contents = |mib: usize| cairn_test_support::memory_drives::seeded_bytes(1, mib << 20);
     let server = launch(&home.join("server")).args(&["--memory", "512MiB"]).start();
     mount(&home.join("disk"), 256 << 20);
     let enable = |options: &str| {

@@ -13,7 +13,7 @@ use cairn_core::clock::{ManualClock, SystemClock};
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::units::MIB;
 use cairn_harness::server::Launch;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use cairn_journal::files::real::RealFs;
 use cairn_journal::{FileSystem, WriterMode};
 use futures::StreamExt;

@@ -10,7 +10,7 @@ use cairn_core::{
     WallTime, WriteId,
 };
 use cairn_erasure::{Origin, TocEntry, read_toc};
-use cairn_journal::files::faulty::FaultyFs;
+use cairn_test_support::faulty_fs::FaultyFs;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
 use cairn_journal::{
     Append, BodyReader, Damage, FileSystem, IndexFileOptions, Journal, JournalError, Options, OwnerKind, RecordHeader,

@@ -10,7 +10,7 @@ use cairn_backup::store::{DirectoryStore, StoreContext};
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ClusterId, DriveId, LogIndex, NodeId, WallTime};
-use cairn_journal::files::faulty::FaultyFs;
+use cairn_test_support::faulty_fs::FaultyFs;
 use cairn_journal::{Append, RecordName, WriterMode};
 use cairn_lsm::run::block::BlockBuilder;
 use cairn_lsm::run::format::{BlockIndex, Header, IndexBuilder, RunHash, Trailer, run_hash};

@@ -22,7 +22,7 @@ use std::sync::Once;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_journal::FileSystem;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 
 /// The most memory that one input may hold at a time. An input has a few kilobytes, and no message or record exceeds 64 MiB.
 const ALLOCATED_BYTES_MAX: isize = 128 << 20;

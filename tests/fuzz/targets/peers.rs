@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_cluster::membership::gossip::GossipService;
 use cairn_cluster::network::BoxStream;
-use cairn_cluster::network::simulated::SimulatedNetwork;
+use cairn_test_support::simulated_network::SimulatedNetwork;
 use cairn_cluster::{
     Call, Class, ConnectionKey, Listener, ListenerOptions, Method, Payload, Pool, RemoteDrive, ServiceId, Services,
 };

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_cluster::DetectorConfig;
-use cairn_cluster::network::simulated::SimulatedNetwork;
+use cairn_test_support::simulated_network::SimulatedNetwork;
 use cairn_core::clock::{SimulatedClock, SystemClock};
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{BucketId, BucketName, Clock, ClusterId, DriveId, LogIndex, NodeId};
 use cairn_events::{TargetError, WebhookSink};
 use cairn_gateway::GatewayConfig;
 use cairn_journal::WriterMode;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Snapshot};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, Snapshot};
 use cairn_metadata::export::{Base, MetadataSource};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::cluster_secret::ClusterSecret;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_journal::files::faulty::FaultPlan;
+use cairn_test_support::faulty_fs::FaultPlan;
 use cairn_journal::files::reserve::RESERVE_FILE;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::topology::DriveState;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_journal::FileSystem as _;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 
 #[derive(Debug)]
 struct Disk {

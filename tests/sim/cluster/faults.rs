@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_cluster::network::simulated::Faults;
-use cairn_journal::files::faulty::FaultPlan;
+use cairn_test_support::simulated_network::Faults;
+use cairn_test_support::faulty_fs::FaultPlan;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::Operation;
 use cairn_state_machine::rows::topology::DriveState;

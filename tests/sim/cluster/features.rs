@@ -11,8 +11,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use cairn_backup::BackupConfig;
-use cairn_cluster::network::simulated::Faults;
-use cairn_journal::files::faulty::Snapshot;
+use cairn_test_support::simulated_network::Faults;
+use cairn_test_support::faulty_fs::Snapshot;
 use cairn_state_machine::Operation;
 use cairn_state_machine::rows::lifecycle::Day;
 use futures::future::join_all;

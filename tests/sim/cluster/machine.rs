@@ -10,13 +10,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_cluster::DetectorConfig;
-use cairn_cluster::network::simulated::SimulatedNetwork;
+use cairn_test_support::simulated_network::SimulatedNetwork;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ChunkStore, ClusterId, NodeId, watch};
 use cairn_events::WebhookSink;
 use cairn_gateway::GatewayConfig;
 use cairn_journal::WriterMode;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation, Snapshot};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation, Snapshot};
 use cairn_journal::files::reserve::Reserve;
 use cairn_lsm::LsmSizes;
 use cairn_metadata::{MetadataNode, SessionPolicy};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cairn_cluster::Network;
 use cairn_cluster::network::{Acceptor, BoxStream};
 use cairn_journal::FileSystem;
-use cairn_journal::files::faulty::FaultyFs;
+use cairn_test_support::faulty_fs::FaultyFs;
 use cairn_journal::files::{DelayPoint, DirEntry, File, FileIdentity, SimulatedDelay, Space};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;

@@ -17,7 +17,7 @@ use cairn_backup::{BackupConfig, BackupKey, Repository};
 use cairn_core::{ChunkName, DriveId};
 use cairn_harness::object_mix::ObjectMix;
 use cairn_journal::FileSystem as _;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_node::environment::Environment;
 use cairn_node::recovery::{PointChoice, Refusal, Source, prepare, prepare_rejoin};
 use cairn_state_machine::rows::topology::DriveState;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::Clock as _;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use cairn_node::environment::Environment;
 use cairn_node::recovery::{Refusal, Source, prepare, prepare_rejoin};
 use cairn_storage_node::DriveDir;

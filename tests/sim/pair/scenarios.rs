@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_core::ObjectKey;
 use cairn_harness::seed;
-use cairn_journal::files::faulty::FaultPlan;
+use cairn_test_support::faulty_fs::FaultPlan;
 use cairn_metadata::query::Moment;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::credentials::Credentials;

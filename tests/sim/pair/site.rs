@@ -13,7 +13,7 @@ use cairn_core::lock::Mutex;
 use cairn_gateway::{Gateway, GatewayConfig};
 use cairn_harness::object_mix::MixRequest;
 use cairn_http_client::HttpError;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::credentials::Credentials;
 use cairn_node::drives::dev_layout;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::clock::SimulatedClock;
 use cairn_harness::seed;
-use cairn_journal::files::faulty::FaultPlan;
+use cairn_test_support::faulty_fs::FaultPlan;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
 use cairn_node::start::NodeRuntime;
 use futures::future::join_all;

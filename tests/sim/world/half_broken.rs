@@ -16,7 +16,7 @@ use cairn_core::{Clock as _, DriveId, Geometry};
 use cairn_harness::object_mix::MixRequest;
 use cairn_harness::seed;
 use cairn_journal::FileSystem as _;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::drives::discovery::discover;
 use cairn_node::drives::locked::LockedDrives;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::Clock as _;
 use cairn_core::clock::SimulatedClock;
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_node::environment::Environment;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, stream};

@@ -13,7 +13,7 @@ use cairn_core::clock::SimulatedClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_gateway::GatewayConfig;
 use cairn_harness::seed;
-use cairn_journal::files::faulty::FaultPlan;
+use cairn_test_support::faulty_fs::FaultPlan;
 use cairn_journal::files::reserve::Reserve;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::drives::discovery::discover;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::clock::SimulatedClock;
 use cairn_erasure::CodingPool;
-use cairn_journal::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 use cairn_node::environment::Environment;
 use cairn_repair::RepairConfig;
 use futures::future::join_all;

@@ -203,7 +203,7 @@ fn align_job(mut job: HashRequest) -> HashRequest {
 mod tests {
     use std::time::Duration;
 
-    use cairn_erasure::testing::seeded_bytes;
+    use cairn_test_support::memory_drives::seeded_bytes;
     use futures::future::join_all;
     use tokio::task::JoinHandle;
     use tokio::time::timeout;

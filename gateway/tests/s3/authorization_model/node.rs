@@ -8,7 +8,7 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, BucketName, ClusterId};
 use cairn_gateway::{Gateway, GatewayConfig};
 use cairn_journal::WriterMode;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_metadata::{Client, query};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::cluster_secret::ClusterSecret;

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use sha2::{Digest, Sha256};
 
 use super::{PART_BYTES_MIN, Upload, etag_of, server};

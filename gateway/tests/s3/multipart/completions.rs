@@ -1,6 +1,6 @@
 //! CompleteMultipartUpload: validation, conditions, many parts and versioning.
 
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_state_machine::Table;
 
 use super::{PART_BYTES_MIN, Upload, assert_body, etag_of, range, server};

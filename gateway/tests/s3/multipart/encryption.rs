@@ -1,6 +1,6 @@
 //! Encrypted multipart uploads. All parts use the data key that was generated when the upload was created.
 
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 
 use super::{PART_BYTES_MIN, Upload, assert_body};
 use crate::encryption::{

@@ -1,7 +1,7 @@
 //! UploadPartCopy.
 
 use base64::Engine as _;
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_state_machine::rows::bucket::Quota;
 use cairn_state_machine::{Operation, Table};
 

@@ -1,6 +1,6 @@
 //! Concurrent completions, aborts, part uploads and source overwrites.
 
-use cairn_erasure::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use futures::future::join_all;
 
 use super::{PART_BYTES_MIN, Upload, assert_body, etag_of, server};

@@ -7,7 +7,7 @@ use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::MIB;
 use cairn_core::{ClusterId, NodeId};
 use cairn_journal::FileSystem as _;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_metadata::fixture::VoterFixture;
 use cairn_metadata::{BlockingMode, Client, MetadataNode, StartError};
 use cairn_oplog::{LogIdentity, VoterId};

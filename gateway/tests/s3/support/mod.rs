@@ -17,7 +17,7 @@ use cairn_core::entropy::{SeededEntropy, SystemEntropy};
 use cairn_core::units::MIB;
 use cairn_core::{BucketName, ChunkStore as _, ClusterId, DriveId, Geometry, NodeId, WallTime};
 use cairn_erasure::CodingPool;
-use cairn_erasure::testing::{DriveFault, FaultLog, MemoryDrives};
+use cairn_test_support::memory_drives::{DriveFault, FaultLog, MemoryDrives};
 use cairn_gateway::{AdminApi, Gateway, GatewayConfig, GatewayDeps};
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, query};

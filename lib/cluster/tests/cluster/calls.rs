@@ -8,7 +8,7 @@ use cairn_cluster::call::{Call, CallError, Target};
 use cairn_cluster::class::Class;
 use cairn_cluster::handshake::HandshakeRejection;
 use cairn_cluster::message::{AUTHENTICATED_BYTES_MAX, FRAME_BYTES_MAX, Payload, StreamError};
-use cairn_cluster::network::simulated::{Faults, SimulatedNetwork};
+use cairn_test_support::simulated_network::{Faults, SimulatedNetwork};
 use cairn_cluster::service::{Declined, Method, ServiceId};
 use cairn_core::NodeId;
 use futures::StreamExt as _;

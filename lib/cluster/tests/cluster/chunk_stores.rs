@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_cluster::chunks::{ChunkService, HealthReads, RemoteDrive, refresh_health};
 use cairn_cluster::client::pool::Pool;
 use cairn_cluster::network::Network;
-use cairn_cluster::network::simulated::{Faults, SimulatedNetwork};
+use cairn_test_support::simulated_network::{Faults, SimulatedNetwork};
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::server::{Listener, ListenerOptions};
 use cairn_cluster::service::{Service, ServiceId, Services};
@@ -22,8 +22,8 @@ use cairn_core::{
     NodeId, WallTime,
 };
 use cairn_journal::WriterMode;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
-use cairn_storage_node::conformance::{self, assert_holds, name, record};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
+use cairn_test_support::chunk_conformance::{self, assert_holds, name, record};
 use cairn_storage_node::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
@@ -216,7 +216,7 @@ async fn remote_block_is_not_accepted_by_its_fingerprint() {
 #[tokio::test]
 async fn local_drive_conforms() {
     let counter = Cell::new(0);
-    conformance::all(|| async {
+    chunk_conformance::all(|| async {
         counter.set(counter.get() + 1);
         local(counter.get()) as Arc<dyn ChunkStore>
     })
@@ -226,7 +226,7 @@ async fn local_drive_conforms() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn remote_drive_conforms_over_loopback() {
     let counter = Cell::new(0);
-    conformance::all(|| async {
+    chunk_conformance::all(|| async {
         counter.set(counter.get() + 1);
         Arc::new(RemoteFixture::over_tcp(local(counter.get())).await) as Arc<dyn ChunkStore>
     })
@@ -238,7 +238,7 @@ async fn remote_drive_conforms_over_faulty_network() {
     let seed: u64 = std::env::var("CAIRN_SEED").map_or(11, |seed| seed.parse().unwrap());
     eprintln!("replay with CAIRN_SEED={seed}");
     let counter = Cell::new(seed);
-    conformance::all(|| async {
+    chunk_conformance::all(|| async {
         counter.set(counter.get() + 1);
         let network = SimulatedNetwork::new(counter.get());
         let delay = Duration::ZERO..=Duration::from_millis(2);

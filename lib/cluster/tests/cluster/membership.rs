@@ -9,7 +9,7 @@ use cairn_cluster::client::pool::Pool;
 use cairn_cluster::membership::gossip::{GossipMembership, GossipOptions, GossipService};
 use cairn_cluster::membership::heartbeats::{HeartbeatOptions, Heartbeats};
 use cairn_cluster::membership::{DetectorConfig, DriveSummary, Liveness, Members, Membership, NodeInfo};
-use cairn_cluster::network::simulated::{Faults, SimulatedNetwork};
+use cairn_test_support::simulated_network::{Faults, SimulatedNetwork};
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::server::{Listener, ListenerOptions};
 use cairn_cluster::service::{Service, ServiceId, Services};

@@ -5,7 +5,7 @@ use cairn_core::geometry::POSITIONS_MAX;
 use proptest::prelude::*;
 
 use super::*;
-use crate::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use bytes::Bytes;
 
 mod lrc;

@@ -5,7 +5,7 @@ use cairn_core::{LogIndex, SessionId};
 use proptest::prelude::*;
 
 use super::*;
-use crate::testing::seeded_bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 use crate::toc::read_toc;
 
 const MIB: usize = 1024 * 1024;

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::stripe_builder::{StripeBuilder, StripeExtent};
 use crate::stripe_writer::{StripeWriter, Targets};
-use crate::testing::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
+use cairn_test_support::memory_drives::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
 
 mod hedging;
 mod lrc;
@@ -61,7 +61,7 @@ impl Fixture {
         block_on(self.reader.read(&self.places, range)).map(|parts| parts.concat())
     }
 
-    fn drive_of(&self, position: u8) -> &crate::testing::MemoryDrive {
+    fn drive_of(&self, position: u8) -> &cairn_test_support::memory_drives::MemoryDrive {
         self.memory.drive(self.places.positions[position as usize].drive)
     }
 

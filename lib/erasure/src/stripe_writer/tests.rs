@@ -6,7 +6,7 @@ use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, WallTime};
 use super::*;
 use crate::stripe_builder::{StripeBuilder, StripeExtent};
 use crate::stripe_reader::StripeReader;
-use crate::testing::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
+use cairn_test_support::memory_drives::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
 
 fn encoded(memory: &MemoryDrives, geometry: &str, length: usize) -> EncodedStripe {
     let write = memory.next_write_id();

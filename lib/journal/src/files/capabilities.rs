@@ -123,7 +123,7 @@ fn supported(result: io::Result<()>) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::faulty::{FaultPlan, FaultyFs, FileOperation};
+    use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
     use crate::files::real::RealFs;
 
     fn probe(plan: FaultPlan) -> (FaultyFs, io::Result<FsCapabilities>) {

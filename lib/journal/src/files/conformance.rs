@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use super::real::RealFs;
 use super::timeout::TimeoutFs;
 use super::{File, FileSystem};

@@ -254,7 +254,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::files::faulty::{FaultPlan, FaultyFs, FileOperation};
+    use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 
     #[test]
     fn hung_directory_fails_fast_without_affecting_others() {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::files::faulty::{FaultyFs, FileOperation};
+use cairn_test_support::faulty_fs::{FaultyFs, FileOperation};
 use crate::files::real::RealFs;
 use crate::tests::{Recorder, append, body, disk, name, open, options};
 use crate::{FileSystem, RecoveryReport};

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::index_file::{LIMITS, assert_damage_changes_nothing, index_path};
 use super::*;
-use crate::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 use crate::format::is_small;
 use crate::{DamageKind, FileSystem as _, IndexFileOptions};
 

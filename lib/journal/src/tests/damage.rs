@@ -1,7 +1,7 @@
 //! Tests of recovery from corruption and I/O errors.
 
 use super::*;
-use crate::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 use crate::{BLOCK_BYTES, DamageKind, FileSystem as _};
 
 /// Appends three records and drops the journal without closing it.

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use crate::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 use crate::files::real::RealFs;
 use crate::files::{DirEntry, Space};
 use crate::index_file::FILE_NAME;

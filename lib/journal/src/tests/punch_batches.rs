@@ -1,7 +1,7 @@
 //! Tests of deleting adjacent records with one hole.
 
 use super::*;
-use crate::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 use crate::{BLOCK_BYTES, DeleteCandidates};
 
 const LONG: usize = 10_000;

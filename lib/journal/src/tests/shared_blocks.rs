@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 use crate::{BLOCK_BYTES, DamageKind};
 
 /// The envelope, name and header of a test record.

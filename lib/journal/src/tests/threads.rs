@@ -8,7 +8,7 @@ use cairn_core::lock::Mutex;
 use cairn_dev_deps::stress::{self, THREADS, Thread, wait};
 
 use super::{append, body, disk, name, open, options, try_open};
-use crate::files::faulty::{FaultPlan, FaultyFs, FileOperation, Snapshot};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation, Snapshot};
 use crate::{
     BLOCK_BYTES, DamageKind, JournalError, JournalHandle, Options, RecordLocation, RecordName, SharedResult, WriterMode,
 };

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use cairn_core::entropy::SeededEntropy;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use proptest::prelude::*;
 
 use super::*;

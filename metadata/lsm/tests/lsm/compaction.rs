@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::harness::*;
-use cairn_journal::files::faulty::{FaultPlan, FileOperation};
+use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 use cairn_lsm::run_set::RUN_SET_BYTES_MAX;
 use cairn_lsm::{CompactionPolicy, LsmError, LsmStore, RunId, RunSet};
 

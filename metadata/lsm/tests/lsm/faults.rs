@@ -7,7 +7,7 @@ use crate::harness::*;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_journal::files::FileSystem as _;
-use cairn_journal::files::faulty::{FaultPlan, FileOperation};
+use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 use cairn_lsm::run::format::RunFileError;
 use cairn_lsm::{CompactionPolicy, LsmError, LsmStore, RunSet};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::DriveId;
-use cairn_journal::files::faulty::{FaultPlan, FileOperation};
+use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 
 use super::fixture::Fixture;
 use crate::{LogRecord, OpLog, OpLogError, Reconfiguration, Recovered};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ClusterId, DriveId, Entropy, NodeId, WallTime};
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_journal::{FileSystem, WriterMode};
 
 use crate::{LogDrive, LogIdentity, LogRecord, OpLog, OpLogError, Options, Recovered, VoterId};

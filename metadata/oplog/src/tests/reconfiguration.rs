@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_core::DriveId;
-use cairn_journal::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 
 use super::fixture::{Fixture, entries, read_all};
 use crate::{OpLog, Reconfiguration, ReconfigureError};

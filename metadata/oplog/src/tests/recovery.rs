@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_core::DriveId;
 use cairn_journal::files::FileSystem;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use tokio::time::sleep;
 
 use super::fixture::{Fixture, bytes_of, entries, read_all, vote};

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use cairn_core::DriveId;
-use cairn_journal::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 
 use super::fixture::{Fixture, entries, read_all, vote};
 use crate::{LogRecord, OpLogError};
@@ -64,7 +64,7 @@ async fn full_drive_is_excluded() {
     let mut fixture = Fixture::new(3, 4);
     fixture.options.segment_bytes = 64 << 10;
     let (log, _) = fixture.open().await.unwrap();
-    let plan = cairn_journal::files::faulty::FaultPlan { capacity_bytes: 1, ..Default::default() };
+    let plan = cairn_test_support::faulty_fs::FaultPlan { capacity_bytes: 1, ..Default::default() };
     fixture.disk(2).set_plan(plan);
     for number in 0..60_u64 {
         let entry = "y".repeat(2000);

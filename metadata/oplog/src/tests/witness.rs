@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_core::DriveId;
 use cairn_core::lock::Mutex;
 use cairn_journal::WriterMode;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 
 use super::fixture::{Fixture, bytes_of, entries, identity};
 use crate::witness::LEASE_GROUPS_MIN;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use cairn_cluster::Network;
-use cairn_cluster::network::simulated::SimulatedNetwork;
+use cairn_test_support::simulated_network::SimulatedNetwork;
 use cairn_journal::FileSystem;
 use cairn_storage_node::{DRILL_MARKER, DriveDir};
 

@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::conformance::{assert_holds, name, record};
+use cairn_test_support::chunk_conformance::{assert_holds, name, record};
 
 /// What the model knows about a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

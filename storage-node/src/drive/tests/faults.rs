@@ -1,11 +1,11 @@
 //! Tests with full disks, failed syncs, failed reads and corruption.
 
 use cairn_core::chunk::CHUNK_HEADER_VERSION;
-use cairn_journal::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 use cairn_journal::{Append, Journal};
 
 use super::*;
-use crate::conformance::{assert_holds, name, record};
+use cairn_test_support::chunk_conformance::{assert_holds, name, record};
 use crate::verify::record_name;
 
 #[test]

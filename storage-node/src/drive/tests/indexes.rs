@@ -6,7 +6,7 @@ use cairn_journal::files::real::RealFs;
 use tempfile::TempDir;
 
 use super::*;
-use crate::conformance::{assert_holds, name, record};
+use cairn_test_support::chunk_conformance::{assert_holds, name, record};
 use crate::index::SledIndex;
 
 const SLED: IndexKind = IndexKind::Sled { cache_bytes: 1 << 20 };

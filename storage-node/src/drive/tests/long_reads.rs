@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
-use cairn_journal::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 
 use super::*;
-use crate::conformance::{bytes, name, record_with};
+use cairn_test_support::chunk_conformance::{bytes, name, record_with};
 
 const MIB: u32 = 1 << 20;
 

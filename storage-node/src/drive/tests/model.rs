@@ -11,12 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_journal::files::faulty::{FileOperation, SilentFault};
+use cairn_test_support::faulty_fs::{FileOperation, SilentFault};
 use futures::future::join_all;
 use proptest::prelude::*;
 
 use super::*;
-use crate::conformance::{name, record};
+use cairn_test_support::chunk_conformance::{name, record};
 
 #[derive(Debug, Clone)]
 enum Step {

@@ -9,7 +9,7 @@ use cairn_journal::files::{DirEntry, File, FileIdentity, Space};
 use tempfile::TempDir;
 
 use super::*;
-use crate::conformance::{name, record};
+use cairn_test_support::chunk_conformance::{name, record};
 
 #[test]
 fn concurrent_delete_is_not_reported_as_damage() {

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use cairn_jobs::{Jobs, Runner, catalog};
-use cairn_journal::files::faulty::{FileOperation, SilentFault};
+use cairn_test_support::faulty_fs::{FileOperation, SilentFault};
 
 use super::*;
-use crate::conformance::{name, record};
+use cairn_test_support::chunk_conformance::{name, record};
 use crate::drive::rewrite::SegmentRewriter;
 
 const CHUNKS: u64 = 40;

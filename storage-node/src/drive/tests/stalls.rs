@@ -4,11 +4,11 @@ use std::sync::Condvar;
 use std::time::Duration;
 
 use cairn_core::fault::FaultKind;
-use cairn_journal::files::faulty::FileOperation;
+use cairn_test_support::faulty_fs::FileOperation;
 use futures::future::join_all;
 
 use super::*;
-use crate::conformance::{assert_holds, name, record};
+use cairn_test_support::chunk_conformance::{assert_holds, name, record};
 
 /// Blocks all disk operations while it is set.
 #[derive(Debug, Default)]

@@ -4,13 +4,13 @@ use cairn_journal::files::real::RealFs;
 use tempfile::TempDir;
 
 use super::*;
-use crate::conformance;
+use cairn_test_support::chunk_conformance;
 
 fn run_on_disk(options: DriveOptions, workers: usize) {
     let base = TempDir::new().unwrap();
     let counter = std::cell::Cell::new(0);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).build().unwrap();
-    runtime.block_on(conformance::all(|| async {
+    runtime.block_on(chunk_conformance::all(|| async {
         counter.set(counter.get() + 1);
         let dir = format(RealFs::shared(), &base.path().join(counter.get().to_string()));
         let store: Arc<dyn ChunkStore> = open(dir, &options, counter.get()).unwrap();
@@ -22,9 +22,9 @@ fn run_on_disk(options: DriveOptions, workers: usize) {
 #[tokio::test]
 async fn adjacent_candidates_are_deleted_together() {
     let drive = Simulated::new(1, FaultPlan::default()).open(1);
-    let names: Vec<_> = (0..4).map(|number| conformance::name(number, 0)).collect();
+    let names: Vec<_> = (0..4).map(|number| chunk_conformance::name(number, 0)).collect();
     for name in &names {
-        drive.put(conformance::record(*name, 9000)).await.unwrap();
+        drive.put(chunk_conformance::record(*name, 9000)).await.unwrap();
     }
     drive.inner.journal.start_segment().await.unwrap();
     assert_eq!(drive.delete_with_neighbors(names[0], vec![names[1], names[3]]).await.unwrap(), [names[1]]);
@@ -47,7 +47,7 @@ fn conforms_on_disk_with_sled_index() {
 fn conforms_on_single_task() {
     for cache_miss in [0.0, 0.5, 1.0] {
         let counter = std::cell::Cell::new(0);
-        one_thread().block_on(conformance::all(|| async {
+        one_thread().block_on(chunk_conformance::all(|| async {
             counter.set(counter.get() + 1);
             let plan = FaultPlan { cache_miss, ..FaultPlan::default() };
             let files = FaultyFs::new(counter.get(), plan);

@@ -13,7 +13,7 @@ use cairn_backup::store::{DirectoryStore, StoreContext};
 use cairn_backup::{BackupConfig, BackupKey, Repository};
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ClusterId, LogIndex};
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_journal::{FileSystem as _, WriterMode};
 use cairn_metadata::export::MetadataSource;
 use cairn_node::environment::Environment;

@@ -10,7 +10,7 @@ use cairn_backup::store::{BackupStore, DirectoryStore, StoreContext};
 use cairn_backup::{BackupConfig, BackupKey, Repository};
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{BucketName, ObjectKey};
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_journal::{FileSystem as _, WriterMode};
 use cairn_node::environment::Environment;
 use cairn_node::recovery::{PointChoice, Source, prepare};

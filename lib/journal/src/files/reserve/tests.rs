@@ -8,7 +8,7 @@ use cairn_core::entropy::SeededEntropy;
 
 use super::table::{Entry, SLOT_BYTES, Table};
 use super::*;
-use crate::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 
 const ROOT: &str = "/drive";
 const SIZE: u64 = LOG_SHARE_BYTES + 4 * MIB;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_core::entropy::SeededEntropy;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_lsm::{
     CompactionPolicy, CompactionWork, KeyRange, LsmError, LsmOptions, LsmSizes, LsmStore, Merge, Purge, Row, RunSet,
     View,

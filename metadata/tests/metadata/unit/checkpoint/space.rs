@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::units::MIB;
 use cairn_journal::FileSystem;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_journal::files::reserve::Reserve;
 use cairn_lsm::LsmError;
 use cairn_metadata::RunLocations;

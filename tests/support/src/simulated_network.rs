@@ -20,7 +20,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 
-use super::{Acceptor, BoxStream, Network};
+use cairn_cluster::network::{Acceptor, BoxStream, Network};
 use link::{End, Link};
 
 /// The listen backlog. Further connections are refused.

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use super::content::{Change, Content, PAGE_BYTES, pages};
 use super::plan::{FaultPlan, FileOperation, SilentFault};
 use super::ranges::Ranges;
-use crate::files::{DirEntry, Space};
+use cairn_filesystem::{DirEntry, Space};
 
 mod directories;
 

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::lock::{Mutex, MutexGuard};
 
-use super::{DirEntry, File, FileIdentity, FileSystem, Space, relative_to};
+use cairn_filesystem::{DirEntry, File, FileIdentity, FileSystem, Space, relative_to};
 
 mod content;
 mod disk;

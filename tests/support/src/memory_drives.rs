@@ -1,4 +1,4 @@
-//! In-memory drives with fault injection, for the tests of this and other crates.
+//! In-memory drives with fault injection.
 //!
 //! [`MemoryDrive`] implements [`ChunkStore`](cairn_core::ChunkStore) without durability. [`MemoryDrives`] is a set of
 //! them with a placement ring. [`FaultLog`] records the faults that readers report.
@@ -10,11 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_core::lock::Mutex;
-use cairn_core::{ChunkError, ChunkStore, DriveId, Drives, NodeId, Ring, RingDrive, SessionId, StripeId, WriteId};
+use cairn_core::{ChunkError, ChunkStore, DriveId, Drives, FaultReporter, NodeId, Ring, RingDrive, SessionId, StripeId, WriteId};
 
 pub use memory_drive::{DriveFault, MemoryDrive};
-
-use crate::stripe_reader::FaultReporter;
 
 #[derive(Debug)]
 pub struct MemoryDrives {
