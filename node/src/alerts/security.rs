@@ -14,8 +14,8 @@ use crate::trail;
 /// A thief could otherwise make it undeliverable with long names.
 const LINE_BYTES_MAX: usize = 250;
 
-/// Enough for a generated access key.
-const NAME_BYTES_MAX: usize = 24;
+/// Enough for the id of a temporary key.
+const NAME_BYTES_MAX: usize = 32;
 
 /// The last event that a receiver has been sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -10,6 +10,7 @@ use crate::operation::{BackupChange, IdentityChange, Operation, TargetChange};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::config::BucketConfig;
+use crate::rows::identity::EntityId;
 use crate::rows::topology::NodeRow;
 
 /// Records a node's own report.
@@ -35,13 +36,11 @@ pub(crate) fn set_full(rows: &mut Transaction<'_>, node: NodeId, full: bool) -> 
 /// Rejects an operation that adds or enlarges rows. Called only while a node is full.
 ///
 /// Stripes are allowed, because repair needs them, and a stripe that receives no extent is dropped when it is finalized.
-/// Retention, legal holds, and changes of existing users and their keys are allowed because they protect data and have a bounded
-/// size. If a lock change adds rows, as it does in a bucket with history, its own code checks the capacity.
+/// Retention and legal holds are allowed because they protect data and are small. If a lock change adds rows, as it does in a bucket
+/// with history, its own code checks the capacity. So does the update of an entity.
 pub(crate) fn admit(operation: &Operation, machine_version: u8) -> Result<(), Stop> {
     let adds = match operation {
-        Operation::Identity(changes) => changes.iter().any(|change| {
-            matches!(change, IdentityChange::Create(..) | IdentityChange::AddKey { policy: Some(_), .. })
-        }),
+        Operation::Identity(changes) => changes.iter().any(|change| adds_identity(change, machine_version)),
         // These small settings make a bucket private, which the response to a leak may need.
         Operation::PutBucketConfig { config: BucketConfig::Ownership(_) | BucketConfig::PublicAccess(_), .. } => {
             machine_version < RELEASE_0_4_VERSION
@@ -64,6 +63,17 @@ pub(crate) fn admit(operation: &Operation, machine_version: u8) -> Result<(), St
         _ => false,
     };
     if adds { Err(Rejection::InsufficientCapacity.into()) } else { Ok(()) }
+}
+
+fn adds_identity(change: &IdentityChange, machine_version: u8) -> bool {
+    match change {
+        IdentityChange::Create(..) => true,
+        // There are only a few root keys, and the response to a leak needs a new one. A tenant could add 100,000 keys.
+        IdentityChange::AddKey { owner, .. } => {
+            machine_version >= RELEASE_0_4_VERSION && *owner != EntityId::DEFAULT_ACCOUNT
+        }
+        _ => false,
+    }
 }
 
 /// Rejects the operation while a node is full. Operations that only sometimes add a row call it when they do.

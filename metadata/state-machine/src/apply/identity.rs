@@ -9,9 +9,10 @@ use cairn_core::WallTime;
 use minicbor::bytes::ByteVec;
 
 use crate::apply::context::Context;
-use crate::apply::standby;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
+use crate::apply::{capacity, standby};
 use crate::arithmetic::{OutOfRange, total};
+use crate::batch::RELEASE_0_4_VERSION;
 use crate::operation::IdentityChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
@@ -222,6 +223,9 @@ fn update(rows: &mut Transaction<'_>, context: &Context<'_>, id: EntityId, entit
     let row = existing(rows, id)?;
     if (row.entity.account, row.entity.kind()) != (entity.account, entity.kind()) {
         return Err(malformed("the account and the kind of an entity cannot change"));
+    }
+    if context.machine_version >= RELEASE_0_4_VERSION && entity.encoded_len() > row.entity.encoded_len() {
+        capacity::admit_row(rows)?;
     }
     unindex(rows, id, &row.entity)?;
     index(rows, id, entity, Some(&row.entity))?;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::{Guard, IdentityChange};
 use cairn_state_machine::rows::access_key::{AccessKeyRow, KEY_POLICY_BYTES_MAX};
 use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityRow, KEYS_PER_USER_MAX};
@@ -36,6 +37,26 @@ fn add_key(id: &str, owner: EntityId) -> IdentityChange {
 
 fn change(harness: &mut Harness, changes: impl Into<Vec<IdentityChange>>) -> Result<(), Rejection> {
     rejection(&harness.one(GATEWAY, Operation::Identity(changes.into()))).cloned().map_or(Ok(()), Err)
+}
+
+#[test]
+fn identities_cannot_grow_while_a_node_is_full() {
+    let (mut harness, _) = Harness::bootstrapped();
+    let with_tag = |length: usize| {
+        let tags = vec![("team".to_owned(), "x".repeat(length))];
+        IdentityChange::Update(USER, Box::new(Entity { tags, ..Entity::new(ROOT, "app", Detail::User) }))
+    };
+    assert_eq!(change(&mut harness, [create_user("app"), with_tag(10), add_key("old", USER)]), Ok(()));
+    assert_eq!(harness.one(GATEWAY, Operation::ReportFull(NODE, true)), Outcome::Done);
+    for growth in [with_tag(11), add_key("new", USER)] {
+        let mut earlier = Harness { machine_version: RELEASE_0_3_VERSION, ..harness.clone() };
+        assert_eq!(change(&mut earlier, [growth.clone()]), Ok(()), "entries of version 12 keep their effects");
+        assert_eq!(change(&mut harness, [growth]), Err(Rejection::InsufficientCapacity));
+    }
+    assert_eq!(
+        change(&mut harness, [with_tag(9), IdentityChange::RemoveKey("old".into()), add_key("root-2", ROOT)]),
+        Ok(())
+    );
 }
 
 #[test]
