@@ -37,7 +37,6 @@ mod report;
 mod scrub;
 mod secret;
 mod server;
-mod setup;
 mod sso;
 mod standby;
 mod status;
@@ -99,27 +98,7 @@ enum Command {
         after_help = "Examples:\n  cairn server ./data\n  cairn server '/srv/disk-{1..6}'\n  cairn server --peers cairn-1,cairn-2,cairn-3 --cluster-secret-file /etc/cairn/secret '/srv/disk-{1..4}'\n  cairn server --config /etc/cairn/cairn.toml"
     )]
     Server(server::ServerArgs),
-    /// Create a cluster's first node, or convert a standalone server
-    ///
-    /// For clusters that are built one node at a time; `cairn server --peers` forms a whole cluster without this step.
-    ///
-    /// Formats the drives and writes cluster.json, node.toml and credentials.json. The root key is read from CAIRN_ROOT_ACCESS_KEY and
-    /// CAIRN_ROOT_SECRET_KEY, or generated. With --from-server, converts a standalone server and keeps its data.
-    #[command(
-        after_help = "Examples:\n  cairn init /srv/disk-1 /srv/disk-2 --peer-listen 10.0.0.1:7000\n  cairn init /srv/disk-* --peer-listen 10.0.0.1:7000 --zone rack-1 --run    # and start the node\n  cairn init --from-server /srv/disk-1 /srv/disk-2 /srv/disk-3 --peer-listen 10.0.0.1:7000\n  cairn init --recover /srv/disk-1 /srv/disk-2 --peer-listen 10.0.0.1:7000    # all nodes lost their files"
-    )]
-    Init(setup::InitArgs),
-    /// Configure this machine as a node of an existing cluster
-    ///
-    /// Verifies the secret against the cluster, then writes node.toml and cluster.json. Rejects directories that contain other files,
-    /// drives of another cluster, and drives of a node that is running elsewhere.
-    ///
-    /// A join token starts with `cairn-join-1-`, or with `cairn-join-2-` once the secret has been rotated.
-    #[command(
-        after_help = "Examples:\n  cairn node token                      # on an existing node\n  cairn join /srv/disk-1 /srv/disk-2 --peer-listen 10.0.0.2:7000 --token cairn-join-1-...\n  cairn join /srv/disk-* --peer-listen 10.0.0.2:7000 --cluster ./cluster.json --peers 10.0.0.1:7000 --run"
-    )]
-    Join(setup::JoinArgs),
-    /// List, drain and remove nodes
+    /// List, drain and remove nodes, or convert a standalone server
     #[command(subcommand)]
     Node(node::NodeCommand),
     /// Show whether the data is safe, how much more fits, and what to do next
@@ -347,9 +326,11 @@ enum Command {
     /// If the nodes have halted because applying a log entry panics, --before continues without it. That also works for a standalone
     /// server and for the drives of `cairn dev`.
     ///
+    /// A node that has only lost its state directory needs no recovery: see `cairn node token --help`.
+    ///
     /// No chunk is deleted until `cairn recover finish`. An interrupted command can be repeated.
     #[command(
-        after_help = "Examples:\n  cairn recover --config /etc/cairn/node.toml --dry-run\n  cairn recover --config /etc/cairn/node.toml\n  cairn recover --config /etc/cairn/node.toml --scan\n  cairn recover --scan /mnt/disk-1 /mnt/disk-2 /mnt/disk-3 /mnt/disk-4\n  cairn recover --config /etc/cairn/node.toml --before 5120\n  cairn recover cairn-data/drive-* --state cairn-data --before 5120\n  cairn recover status\n  cairn recover finish"
+        after_help = "Examples:\n  cairn recover --config /etc/cairn/cairn.toml --dry-run\n  cairn recover --config /etc/cairn/cairn.toml\n  cairn recover --config /etc/cairn/cairn.toml --scan\n  cairn recover --scan /mnt/disk-1 /mnt/disk-2 /mnt/disk-3 /mnt/disk-4\n  cairn recover --config /etc/cairn/cairn.toml --before 5120\n  cairn recover cairn-data/drive-* --state cairn-data --before 5120\n  cairn recover status\n  cairn recover finish"
     )]
     Recover(Box<recover::RecoverArgs>),
     /// Restore an external backup, onto new drives or the cluster's own
@@ -366,7 +347,7 @@ enum Command {
     ///
     /// Otherwise the drives must still hold the chunks. No chunk is deleted until `cairn recover finish`.
     #[command(
-        after_help = "Examples:\n  cairn restore /new/disk-1 /new/disk-2 /new/disk-3 --state /new/state --from s3://backups/cairn --key-file backup.key\n  cairn restore drill/disk --state drill/state --from s3://backups/cairn --key-file backup.key --drill\n  cairn restore --config /etc/cairn/node.toml --from /mnt/backup --key-file backup.key --dry-run\n  cairn restore --config /etc/cairn/node.toml --from s3://backups/cairn --key-file backup.key\n  cairn restore /srv/disk-1 /srv/disk-2 --from /mnt/backup --key-file backup.key --to 2026-03-01T14:30:00Z\n  cairn restore /copy/disk-1 /copy/disk-2 --state /copy/state --from /mnt/backup --key-file backup.key --drill"
+        after_help = "Examples:\n  cairn restore /new/disk-1 /new/disk-2 /new/disk-3 --state /new/state --from s3://backups/cairn --key-file backup.key\n  cairn restore drill/disk --state drill/state --from s3://backups/cairn --key-file backup.key --drill\n  cairn restore --config /etc/cairn/cairn.toml --from /mnt/backup --key-file backup.key --dry-run\n  cairn restore --config /etc/cairn/cairn.toml --from s3://backups/cairn --key-file backup.key\n  cairn restore /srv/disk-1 /srv/disk-2 --from /mnt/backup --key-file backup.key --to 2026-03-01T14:30:00Z\n  cairn restore /copy/disk-1 /copy/disk-2 --state /copy/state --from /mnt/backup --key-file backup.key --drill"
     )]
     Restore(Box<recover::RestoreArgs>),
     /// Benchmark any S3 server
@@ -424,9 +405,7 @@ impl Cli {
                 serve(&NodeConfig { state: args.dir.clone(), ..config.clone() }, dev::run(args, config, options))
             }
             Command::Server(args) => server::run(args),
-            Command::Init(args) => setup::init(&args),
-            Command::Join(args) => setup::join(&args),
-            Command::Node(command) => client(node::run(command)),
+            Command::Node(command) => node::run(command),
             Command::Status(args) => client(status::run(args)),
             Command::Health(args) => client(health::run(args)),
             Command::Trace(args) => client(trace::run(args)),

@@ -37,8 +37,8 @@ jobs:
       image: rust:1.95-bookworm
       options: --init
     env:
-      # Release 0.2.0.
-      EARLIER_COMMIT: 8e99d3a8
+      # Release 0.3.0.
+      EARLIER_COMMIT: 1ca4b0d3
     steps:
       - uses: actions/checkout@v5
         with:

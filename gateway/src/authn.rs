@@ -125,7 +125,6 @@ impl Authenticator {
         // Reject a malformed query here. s3s would accept it, and verify a signature that has skipped our validation.
         let parsed = query_string::pairs(head.uri.query().unwrap_or_default())?;
         let pairs = parsed.as_slice();
-        sigv4::require_signed_stamp(&head.headers)?;
         match scheme::detect(head, pairs)? {
             AuthScheme::Form => return Ok(Verification::Form),
             AuthScheme::SigV2 => return Box::pin(self.verify_sigv2(head)).await.map(|()| Verification::SigV2),

@@ -4,11 +4,11 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::FaultReporter;
 use cairn_core::share::FairSemaphore;
 use cairn_core::units::{EXTENT_BYTES_MAX, MIB};
 use cairn_core::{Clock, ClusterId, Drives, Entropy, NodeId};
-use cairn_core::FaultReporter;
-use cairn_erasure::{CodingPool};
+use cairn_erasure::CodingPool;
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
 use cairn_identity::login::Logins;

@@ -15,13 +15,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_core::{BucketId, DriveId, ExtentId, Geometry, ObjectKey, StripeId, StripeShape};
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use cairn_journal::files::timeout::TimeoutFs;
 use cairn_metadata::{BlockingMode, Client, MetadataNode, query};
 use cairn_state_machine::operation::{Conditions, NewExtent, NewPlace, VersionChoice};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::{Operation, Outcome};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use tokio::runtime::Runtime;
 
 const OBJECTS: u64 = 20_000;

@@ -136,9 +136,9 @@ pub enum NodeFailure {
     Entry { index: u64, reason: String },
     /// The rows or the log are older than [`STATE_MACHINE_VERSION_MIN`](cairn_state_machine::STATE_MACHINE_VERSION_MIN).
     #[error(
-        "the upgrade from release 0.1.0 is not complete: the last checkpoint has state machine version {found}. Start release 0.2.0 on all \
+        "this release upgrades only from 0.3.0, but the metadata still has state machine version {found}. Start release 0.3.0 on all \
          nodes, and run `cairn upgrade finalize`. Then write and delete an object of 1 MiB in a bucket without versioning or history, and \
-         keep the nodes running for ten minutes. See docs/how-to/upgrade.md"
+         keep the nodes running for ten minutes, so that each writes a checkpoint. See docs/how-to/upgrade.md"
     )]
     Outdated { found: u8 },
     #[error(transparent)]

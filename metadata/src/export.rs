@@ -9,14 +9,14 @@ use cairn_core::{LogIndex, WallTime};
 use cairn_lsm::{LsmError, PinnedRuns};
 pub use cairn_lsm::{RunPiece, RunRef};
 use cairn_oplog::OpLogError;
-use cairn_state_machine::Batch;
 use cairn_state_machine::rows::backup::LogPoint;
+use cairn_state_machine::{Batch, STATE_MACHINE_VERSION_MIN};
 use futures::future::BoxFuture;
 use minicbor::bytes::{ByteArray, ByteVec};
 use minicbor::{Decode, Encode};
 
 use crate::node::MetadataNode;
-use crate::raft::{CheckpointRecord, FormatError, StoredEntry, StoredRecord, decode_entry};
+use crate::raft::{FormatError, StoredEntry, StoredRecord, decode_entry};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Base {
@@ -31,14 +31,15 @@ pub struct Base {
     /// The time of the last entry that the runs contain.
     #[n(3)]
     pub time: WallTime,
+    /// No entry after the runs has an older state machine version than this. Release 0.3.0 does not write it.
+    #[n(4)]
+    pub version_min: Option<u8>,
 }
 
 impl Base {
-    /// Whether its rows have a state machine version that this release cannot restore. `None` if it has no rows.
-    pub fn is_outdated(&self) -> Option<bool> {
-        // Checkpoints have `term_starts` from version 11 on, so a checkpoint without it is outdated.
-        let checkpoint = CheckpointRecord::from_bytes(self.checkpoint.as_ref()?);
-        Some(checkpoint.is_ok_and(|checkpoint| checkpoint.applied.term_starts.is_none()))
+    /// Whether a restore from it may need entries that this release cannot apply (ADR 0140).
+    pub fn may_be_outdated(&self) -> bool {
+        self.version_min.is_none_or(|version| version < STATE_MACHINE_VERSION_MIN)
     }
 }
 
@@ -163,6 +164,8 @@ impl MetadataNode {
             runs: runs.runs(),
             next: LogIndex(applied.and_then(|applied| applied.last).map_or(0, |last| last.index + 1)),
             time: applied.map_or(WallTime(0), |applied| applied.time),
+            // The node would not have started otherwise.
+            version_min: Some(STATE_MACHINE_VERSION_MIN),
         };
         Export { node: self.clone(), base, page_bytes, _runs: runs }
     }

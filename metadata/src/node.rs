@@ -563,7 +563,7 @@ async fn start_raft(
     if let Some(checkpoint) = latest_checkpoint.get().filter(|_| !recovered.report.read_only)
         && let Some(position) = outdated::purge_point(log, &checkpoint).await
     {
-        tracing::info!(index = position.index, "purging the log entries of release 0.1.0");
+        tracing::info!(index = position.index, "purging the log entries that are older than the previous release");
         // If Raft has stopped, the node reports the cause, and the next start repeats the purge.
         if let Err(reason) = raft.purge(position).await {
             tracing::warn!(%reason, "cannot purge the operation log");

@@ -12,11 +12,10 @@ mod time;
 
 use std::sync::Arc;
 
-use cairn_core::{LogIndex, WallTime, legacy_text};
+use cairn_core::{LogIndex, WallTime};
 use cairn_lsm::{CompactionPolicy, LsmError, LsmOptions, LsmStore, RunSet};
 use cairn_oplog::{OpLog, OpLogError};
-use cairn_state_machine::batch::RELEASE_0_4_VERSION;
-use cairn_state_machine::batch::{RELEASE_0_3_VERSION, RequestId};
+use cairn_state_machine::batch::{RELEASE_0_4_VERSION, RequestId};
 use cairn_state_machine::operation::RecoveryStart;
 use cairn_state_machine::rows::backup::{BACKUP_TEXT_BYTES_MAX, LogPoint};
 use cairn_state_machine::rows::clock::ClockRow;
@@ -95,8 +94,8 @@ pub enum RestoreError {
     #[error(transparent)]
     Format(#[from] FormatError),
     #[error(
-        "this point needs state machine version {found}, of release 0.1.0. Restore it with release 0.2.0, and then upgrade as \
-         docs/how-to/upgrade.md describes"
+        "this point needs state machine version {found}, which this release cannot restore. Restore it with release 0.3.0 (for version \
+         10, with 0.2.0), and then upgrade as docs/how-to/upgrade.md describes"
     )]
     Outdated { found: u8 },
     #[error(transparent)]
@@ -275,12 +274,11 @@ impl Restored {
     pub async fn begin_generation(
         mut self,
         log: &OpLog,
-        source: String,
+        mut source: String,
         is_drill: bool,
         now: WallTime,
     ) -> Result<(), RestoreError> {
-        let drill = (self.applied.version() >= RELEASE_0_3_VERSION).then_some(is_drill);
-        let mut source = if drill.is_some() { source } else { legacy_text::write_recovery_source(source, is_drill) };
+        let drill = Some(is_drill);
         source.truncate(source.floor_char_boundary(BACKUP_TEXT_BYTES_MAX));
         let (generation, node, before) = (self.config.voter, self.config.node, self.applied.state());
         let mut operations =

@@ -8,8 +8,6 @@ use cairn_iam::CredentialError;
 use cairn_identity::IdentityError;
 use cairn_metadata::{Client, LogReadError, MembershipError, ProposeError, ReadError, UpgradeError, View};
 use cairn_repair::error::RepairError;
-use cairn_state_machine::batch::RELEASE_0_3_VERSION;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::recovery::{DRILL_REFUSAL, RecoveryRow};
 use cairn_state_machine::{Operation, Outcome, Rejection, RowError};
 use serde::{Deserialize, Serialize};
@@ -117,13 +115,6 @@ pub async fn commit(client: &Client, operations: Vec<Operation>) -> Result<()> {
         if let Outcome::Rejected(rejection) = outcome {
             return Err(rejection.into());
         }
-    }
-    Ok(())
-}
-
-pub fn require_release_0_3(view: &View, what: &str) -> Result<()> {
-    if ClusterRow::version(view)? < RELEASE_0_3_VERSION {
-        return Err(conflict(format_args!("{what} is available after `cairn upgrade finalize`")));
     }
     Ok(())
 }

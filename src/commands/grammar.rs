@@ -12,15 +12,25 @@ use clap::{Arg, ArgAction, Command};
 const SYNONYMS: [(&str, &[&str]); 5] =
     [("ls", &["list"]), ("show", &["info"]), ("add", &["create"]), ("rm", &["remove", "delete"]), ("jobs", &["job"])];
 
-/// Spellings of release 0.1.0 that are now refused, as (command or "" for any, removed verb or option, advice).
+/// Commands and options of earlier releases that are now refused, as (command or "" for any, removed verb or option, advice).
 const REMOVED: [(&str, &str, &str); 9] = [
     ("bucket", "usage", "use `bucket show`"),
     ("bucket", "quota", "use `limit set --bucket NAME`, or `show` or `rm` in place of `set`"),
     ("bucket", "limit", "use `limit set --max-buckets N` with --account or --all-accounts"),
     ("limit", "clear", "use `limit rm`"),
     ("group", "remove-user", "use `group rm-user`"),
-    ("init", "--out", "use --dir"),
-    ("join", "--out", "use --dir"),
+    (
+        "cairn",
+        "init",
+        "to form a cluster, start `cairn server` with the same --peers and --cluster-secret-file on each machine. `cairn node convert` \
+         replaces --from-server, and docs/how-to/keys.md says what to do instead of --recover. See docs/how-to/cluster.md",
+    ),
+    (
+        "cairn",
+        "join",
+        "start `cairn server` with the drives, with --peers, and with the output of `cairn node token` in CAIRN_CLUSTER_SECRET. See \
+         docs/how-to/cluster.md",
+    ),
     ("", "--state", "use --dir"),
     ("", "--memtable-dir", "omit it, because memtables are always in memory"),
 ];
@@ -83,7 +93,7 @@ pub fn add_tip(mut error: clap::Error, definition: &Command, arguments: &[OsStri
         *command = command.find_subcommand(argument)?;
         Some(*command)
     });
-    let Some(noun) = nouns.last() else { return error };
+    let noun = nouns.last().unwrap_or(definition);
     let unknown = match error.kind() {
         ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),
         ErrorKind::UnknownArgument => error.get(ContextKind::InvalidArg),
@@ -92,8 +102,12 @@ pub fn add_tip(mut error: clap::Error, definition: &Command, arguments: &[OsStri
     let Some(unknown) = unknown.map(ToString::to_string) else { return error };
     let removed = REMOVED.iter().find(|(command, word, _)| ["", noun.get_name()].contains(command) && *word == unknown);
     let tip = match removed {
-        Some((.., remedy)) => format!("'{unknown}' was removed: {remedy}"),
-        None if error.kind() == ErrorKind::InvalidSubcommand => {
+        Some((.., remedy)) => {
+            error.remove(ContextKind::SuggestedSubcommand);
+            format!("'{unknown}' was removed: {remedy}")
+        }
+        // The top level has too many subcommands to list.
+        None if error.kind() == ErrorKind::InvalidSubcommand && noun.get_name() != definition.get_name() => {
             let verbs: Vec<_> = noun.get_subcommands().map(Command::get_name).collect();
             format!("the subcommands of '{}' are {}", noun.get_name(), verbs.join(", "))
         }

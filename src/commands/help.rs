@@ -19,7 +19,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ),
     ("Find a problem", &["doctor", "health", "log", "trace", "jobs", "unreadable", "placement", "audit", "report"]),
     ("Protect and recover", &["snapshot", "standby", "scrub", "repair", "restore", "recover"]),
-    ("Clusters", &["init", "join", "node", "zone", "rebalance", "raft", "secret", "upgrade"]),
+    ("Clusters", &["node", "zone", "rebalance", "raft", "secret", "upgrade"]),
     ("Storage", &["profile", "limit", "kms", "tables", "commit", "website"]),
     ("Other servers", &["migrate", "target", "notification", "replication"]),
     ("Identity", &["key", "group", "role", "policy", "account", "sso"]),
@@ -31,6 +31,7 @@ fn hide_settings(command: Command) -> Command {
     let is_setting = |argument: &Arg| {
         !argument.is_positional() && SECTIONS.iter().any(|(heading, _)| argument.get_help_heading() == Some(heading))
     };
+    let command = command.mut_subcommands(hide_settings);
     if command.get_name() == "server" || !command.get_arguments().any(is_setting) {
         return command;
     }

@@ -1,6 +1,7 @@
-//! `cairn node`: lists, inspects, drains and removes nodes.
+//! `cairn node`: lists, inspects, drains and removes nodes, and converts a standalone server.
 
 mod can_stop;
+mod convert;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,6 +16,7 @@ use cairn_admin_api::{Empty, endpoints};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use super::client;
 use super::drain::{self, DrainArgs};
 use crate::connection::{ConnectionArgs, state_directory};
 use crate::output::cluster::{drive_table, node_table, print_no_quorum, raft_role};
@@ -31,8 +33,13 @@ pub enum NodeCommand {
     Ls(ConnectionArgs),
     /// Print a token for joining this node's cluster
     ///
+    /// To add a machine, or to recreate the files of a node that has lost its state directory, start `cairn server` there with its
+    /// drives, --peers, and the token as its cluster secret.
+    ///
     /// The token contains the cluster secret, so keep it private. `cairn secret rotate` invalidates it.
-    #[command(after_help = "Example:\n  ssh one cairn node token")]
+    #[command(
+        after_help = "Examples:\n  ssh one cairn node token\n  CAIRN_CLUSTER_SECRET=cairn-join-1-... cairn server /srv/disk-1 /srv/disk-2 --peers 10.0.0.1"
+    )]
     Token {
         /// State directory of a node on this machine [default: as for `cairn status`]
         #[arg(long, value_name = "DIR")]
@@ -76,6 +83,14 @@ pub enum NodeCommand {
     /// Exit code: 0 if the node was removed, 3 while its data is being rebuilt (run the command again, or use --wait), 1 on error.
     #[command(after_help = "Examples:\n  cairn node rm 4f7a\n  cairn node rm 4f7a --gone --wait --yes")]
     Rm(RemoveArgs),
+    /// Convert a stopped standalone server into the first node of a cluster
+    ///
+    /// Give the server's settings with all of its drives, and the address at which other nodes will reach it. The data stays in
+    /// place. Writes node.toml and cluster.json. This cannot be undone.
+    #[command(
+        after_help = "Examples:\n  cairn node convert --config /etc/cairn/cairn.toml --dir /var/lib/cairn --peer-listen 10.0.0.1:7000\n  cairn node convert /srv/disk-1 /srv/disk-2 --dir /var/lib/cairn --peer-listen 10.0.0.1:7000 --run"
+    )]
+    Convert(Box<convert::ConvertArgs>),
 }
 
 #[derive(Debug, Args)]
@@ -104,27 +119,37 @@ struct NodeDetails {
     drives: Vec<Drive>,
 }
 
-pub async fn run(command: NodeCommand) -> anyhow::Result<ExitCode> {
+pub fn run(command: NodeCommand) -> anyhow::Result<ExitCode> {
     match command {
-        NodeCommand::Ls(args) => match args.client()?.call(endpoints::GET_STATUS, &Empty {}).await {
-            Ok(status) => output::print(args.json, &status.nodes, node_table(&status.nodes))?,
-            Err(error) => return print_no_quorum(args.json, error, |report| node_table(&report.nodes)),
-        },
-        NodeCommand::Token { dir, json } => {
-            let token = cairn_node::setup::join::token(&state_directory(dir))?;
+        NodeCommand::Ls(args) => client(list(args)),
+        NodeCommand::Token { dir, json } => client(async move {
+            let token = cairn_node::setup::token::run(&state_directory(dir))?;
             output::print(json, &serde_json::json!({ "token": token }), format!("{token}\n"))?;
-        }
-        NodeCommand::Show { node, connection } => {
+            Ok(ExitCode::SUCCESS)
+        }),
+        NodeCommand::Show { node, connection } => client(async move {
             let details = details(&connection.client()?, &node).await?;
             output::print(connection.json, &details, render_details(&details))?;
-        }
-        NodeCommand::CanStop(args) => return can_stop::run(args).await,
-        NodeCommand::Drain { node, args } => drain::run(node, args, drain::Scope::Node).await?,
-        NodeCommand::Rm(args) => {
+            Ok(ExitCode::SUCCESS)
+        }),
+        NodeCommand::CanStop(args) => client(can_stop::run(args)),
+        NodeCommand::Drain { node, args } => client(async move {
+            drain::run(node, args, drain::Scope::Node).await?;
+            Ok(ExitCode::SUCCESS)
+        }),
+        NodeCommand::Rm(args) => client(async move {
             let removal = remove(&args).await?;
             output::print(args.connection.json, &removal, render_removal(&removal))?;
-            return Ok(output::exit_code(removal.removed));
-        }
+            Ok(output::exit_code(removal.removed))
+        }),
+        NodeCommand::Convert(args) => convert::run(&args),
+    }
+}
+
+async fn list(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
+    match args.client()?.call(endpoints::GET_STATUS, &Empty {}).await {
+        Ok(status) => output::print(args.json, &status.nodes, node_table(&status.nodes))?,
+        Err(error) => return print_no_quorum(args.json, error, |report| node_table(&report.nodes)),
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -64,7 +64,7 @@ enum RecoverCommand {
     /// A node that has diverged serves no requests until you run this command. Its log may be the only copy of some writes: to keep its
     /// history instead of that of the others, stop all nodes and run `cairn recover` on it.
     #[command(
-        after_help = "Examples:\n  cairn recover rejoin --config /etc/cairn/node.toml --dry-run\n  cairn recover rejoin --config /etc/cairn/node.toml"
+        after_help = "Examples:\n  cairn recover rejoin --config /etc/cairn/cairn.toml --dry-run\n  cairn recover rejoin --config /etc/cairn/cairn.toml"
     )]
     Rejoin(Box<OfflineArgs>),
     #[command(flatten)]

@@ -14,8 +14,8 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_dev_deps::criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use cairn_journal::files::real::RealFs;
-use cairn_test_support::chunk_conformance::{name, record, record_with};
 use cairn_storage_node::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
+use cairn_test_support::chunk_conformance::{name, record, record_with};
 use futures::future::join_all;
 use tokio::runtime::Runtime;
 

@@ -16,8 +16,8 @@ use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ChunkName, ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_journal::files::real::RealFs;
-use cairn_test_support::chunk_conformance::{assert_holds, name, record};
 use cairn_storage_node::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
+use cairn_test_support::chunk_conformance::{assert_holds, name, record};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

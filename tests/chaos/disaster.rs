@@ -16,7 +16,7 @@ async fn form(testbed: &mut Testbed, machines: &[&str], disks: usize) -> ObjectM
         let keys = format!("mkdir -p /var/lib/keys; umask 077; echo '{}' > /var/lib/keys/master", MASTER_KEYS.trim());
         testbed.run_ok(machine, &keys);
     }
-    testbed.form(machines, &format!("'/srv/disk-{{1..{disks}}}' --master-keys /var/lib/keys/master"), FAST_BACKUPS);
+    testbed.form(machines, &format!("/srv/disk-{{1..{disks}}} --master-keys /var/lib/keys/master"), FAST_BACKUPS);
     if machines.len() * disks > 6 {
         // Change to 4+2 and wait until a drive could be drained, which shows that the backup on the drives has rewritten its
         // wider stripes. This must precede the restore points, because a recovery does not rewrite backup files.

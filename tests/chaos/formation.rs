@@ -257,5 +257,5 @@ fn unusable_settings_are_refused_before_waiting() {
 
     let drives = [testbed.path("one", "/srv/disk-1")];
     cairn_harness::server::Launch::server(CAIRN, &testbed.path("one", "/etc/cairn"), &drives).start().stop();
-    testbed.assert_fails("one", &format!("{server} /srv/disk-1"), &["standalone server", "--from-server"]);
+    testbed.assert_fails("one", &format!("{server} /srv/disk-1"), &["standalone server", "cairn node convert"]);
 }

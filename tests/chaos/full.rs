@@ -283,21 +283,22 @@ fn small_drive_is_refused_with_the_minimum() {
         let small = testbed.path("one", "/srv/small");
         mount(&small, 128 << 20);
         let words = ["/srv/small/d is too small", "minimum is 200 MiB"];
+        let node = |number: u8, secret: &str| {
+            format!(
+                "timeout 60 cairn server --state /var/lib/cairn --peers 10.0.0.1 --peer-listen 10.0.0.{number}:7000 --cluster-secret {secret}"
+            )
+        };
         testbed.assert_fails(
             "one",
             "cairn server --form --listen 10.0.0.1:9000 --state /var/lib/cairn /srv/a /srv/small/d",
             &words,
         );
-        testbed.assert_fails("one", "cairn init /srv/a /srv/small/d --peer-listen 10.0.0.1:7000", &words);
+        testbed.assert_fails("one", &format!("{} /srv/a /srv/small/d", node(1, &"secret".repeat(8))), &words);
         assert!(!testbed.path("one", "/srv/a").exists() && !small.join("d").exists(), "nothing was formatted");
         let token = testbed.form(&["one"], "/srv/a /srv/b", &[]);
         std::fs::create_dir(small.join("d")).unwrap();
         testbed.assert_fails("one", "cairn drive add /srv/small/d", &words);
         mount(&testbed.path("two", "/srv/small"), 128 << 20);
-        testbed.assert_fails(
-            "two",
-            &format!("cairn join /srv/small/d --peer-listen 10.0.0.2:7000 --token {token}"),
-            &words,
-        );
+        testbed.assert_fails("two", &format!("{} /srv/small/d", node(2, &token)), &words);
     });
 }

@@ -37,7 +37,7 @@ async fn jobs_of_all_nodes_are_listed_paused_and_resumed() {
     let mut testbed = Testbed::new(CAIRN, home.path());
     let token = testbed.form(&["one", "two", "three"], DISKS, FAST_BACKUPS);
     let addresses = "--peer-listen 10.0.0.4:7000 --metrics 10.0.0.4:9200";
-    testbed.run_ok("four", &format!("cairn join {DISKS} {addresses} --roles storage --token {token}"));
+    testbed.configure("four", &format!("{DISKS} {addresses} --roles storage"), Some(&token));
     testbed.start("four");
 
     let list = wait_until(&mut testbed, "all nodes report", |list| job(list, "scrub").nodes.len() == 4);

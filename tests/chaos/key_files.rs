@@ -3,11 +3,13 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{Cluster, S3, Testbed};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::credentials::Credentials;
+use cairn_node::config::join_token::JoinToken;
 use memchr::memmem;
 use rustix::process::Signal;
 
@@ -105,21 +107,29 @@ fn stolen_drive_of_a_node_contains_no_secret_and_cannot_join() {
     let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let cluster = ClusterFile::read(&testbed.path("one", "/etc/cairn/cluster.json")).unwrap().cluster;
 
-    // The thief tries everything that looks like a secret in the drive's small files, and the recovery command.
+    // The thief tries everything that looks like a secret in the drive's small files, and then starts the drive with a new secret.
     let stolen = testbed.path("thief", "/srv/disk-1");
     fs::create_dir_all(stolen.parent().unwrap()).unwrap();
     testbed.signal("one", Signal::STOP);
     testbed.run_ok("one", "cp -r /srv/disk-1 ../thief/srv");
     testbed.signal("one", Signal::CONT);
     let small = fs::read_dir(&stolen).unwrap().filter_map(|entry| fs::read(entry.unwrap().path()).ok());
-    let join = "cairn join /srv/fresh --peer-listen 10.0.0.9:7000 --dir joined --peers 10.0.0.1:7000 --cluster";
+    let renew = |testbed: &mut Testbed, guess: ClusterFile| {
+        let token =
+            JoinToken { cluster: guess, seeds: vec![testbed.address("10.0.0.1:7000").parse().unwrap()] }.encode();
+        testbed.assert_fails("thief", &format!("cairn secret renew --token {}", *token), &["another secret"]);
+    };
     for secret in small.flat_map(|text| secrets_in(&text)) {
         let text = format!(r#"{{"format": 1, "cluster": "{cluster}", "secret": "{secret}"}}"#);
         testbed.run_ok("thief", &format!("umask 077; echo '{text}' > guess.json"));
-        testbed.assert_fails("thief", &format!("{join} guess.json"), &["another secret"]);
+        renew(testbed, ClusterFile::read(&testbed.path("thief", "guess.json")).unwrap());
     }
-    testbed.run_ok("thief", "cairn init --recover /srv/disk-1 --peer-listen 10.0.0.9:7000");
-    testbed.assert_fails("thief", &format!("{join} /etc/cairn/cluster.json"), &["another secret"]);
+    testbed.configure("thief", "/srv/disk-1 --peer-listen 10.0.0.9:7000", None);
+    testbed.start_expecting_notice_with(
+        "thief",
+        &["--peers", &testbed.address("10.0.0.1,10.0.0.9"), "--accept-new-secret"],
+        "does not accept",
+    );
 
     // A rotation does not write the new secret to a drive either.
     testbed.run_ok("one", "cairn secret rotate");
@@ -217,23 +227,44 @@ async fn cluster_survives_the_loss_of_one_and_of_all_key_files() {
     testbed.stop("three");
     fs::remove_file(testbed.path("three", "/etc/cairn/cluster.json")).unwrap();
     let cli_output = testbed.start_expecting_failure("three");
-    assert!(cli_output.contains("cairn secret renew") && cli_output.contains("cairn init --recover"), "{cli_output}");
+    assert!(cli_output.contains("cairn secret renew") && cli_output.contains("--accept-new-secret"), "{cli_output}");
     testbed.run_ok("three", &format!("cairn secret renew --token {token}"));
     testbed.start("three");
     assert_eq!(read_status(&endpoints[2], &user).await, 200);
 
-    for machine in ["one", "two", "three"] {
+    // A node that has lost its whole state directory needs only its settings and a token.
+    let flags = |number: u8| format!("/srv/disk-1 --peer-listen 10.0.0.{number}:7000");
+    testbed.stop("three");
+    fs::remove_dir_all(testbed.path("three", "/etc")).unwrap();
+    testbed.assert_fails(
+        "three",
+        "timeout 60 cairn server /srv/disk-1 --state /etc/cairn",
+        &["belongs to a cluster node"],
+    );
+    assert!(
+        !testbed.path("three", "/etc/cairn/cluster.json").exists(),
+        "a file with another secret would block the next start"
+    );
+    testbed.run_ok("three", &format!("cairn secret renew --token {token} && rm /etc/cairn/cluster.json"));
+    testbed.configure("three", &flags(3), Some(&token));
+    testbed.start("three");
+    assert_eq!(read_status(&endpoints[2], &user).await, 200);
+
+    for (machine, number) in [("one", 1), ("two", 2), ("three", 3)] {
         testbed.kill(machine);
         fs::remove_dir_all(testbed.path(machine, "/etc")).unwrap();
+        testbed.configure(machine, &flags(number), None);
     }
-    testbed.run_ok("one", "CAIRN_ROOT_ACCESS_KEY=new CAIRN_ROOT_SECRET_KEY=new-secret cairn init --recover /srv/disk-1 --peer-listen 10.0.0.1:7000");
-    testbed.start_without_waiting("one");
-    let token = testbed.run_ok("one", "cairn node token").trim().to_owned();
-    for (machine, number) in [("two", 2), ("three", 3)] {
-        let join = format!("cairn join /srv/disk-1 --peer-listen 10.0.0.{number}:7000 --token {token}");
-        testbed.run_until_ok(machine, &join);
-        testbed.start(machine);
-    }
+    testbed.env = vec![
+        ("CAIRN_CLUSTER_SECRET", "a new secret for all three nodes of the cluster"),
+        ("CAIRN_ROOT_ACCESS_KEY", "new"),
+        ("CAIRN_ROOT_SECRET_KEY", "new-secret"),
+    ];
+    let peers = testbed.address("10.0.0.{1..3}");
+    let restart = ["--peers", &peers, "--accept-new-secret"];
+    testbed.launch_with("one", &restart, Stdio::inherit());
+    testbed.launch_with("two", &restart, Stdio::inherit());
+    testbed.start_with("three", &restart);
     let new = Credentials::read(&testbed.path("three", "/etc/cairn")).unwrap().unwrap();
     assert_eq!(new.access_key, "new");
     for (key, status) in [(&new, 200), (&root, 403), (&user, 403)] {
@@ -265,7 +296,11 @@ fn key_files_inside_a_drive_are_refused() {
     let words = ["inside the drive", "/srv/disk-1"];
     testbed.run_ok("one", "mkdir /srv/disk-1; ln -s /srv/disk-1 /srv/link");
     for dir in ["/srv/disk-1", "/srv/disk-1/keys/cairn", "/srv/link/keys", "/srv/absent/../disk-1/keys"] {
-        testbed.assert_fails("one", &format!("cairn init /srv/disk-1 --peer-listen 10.0.0.1:7000 --dir {dir}"), &words);
+        testbed.assert_fails(
+            "one",
+            &format!("cairn node convert /srv/disk-1 --peer-listen 10.0.0.1:7000 --dir {dir}"),
+            &words,
+        );
         testbed.assert_fails(
             "one",
             &format!("timeout 60 cairn server --form /srv/disk-1 --listen 127.0.0.1:0 --state {dir}"),
@@ -274,10 +309,11 @@ fn key_files_inside_a_drive_are_refused() {
     }
     assert_eq!(testbed.run_ok("one", "ls -A /srv/disk-1"), "", "a refused command writes nothing");
 
-    testbed.run_ok("one", "cairn init /srv/disk-1 --peer-listen 10.0.0.1:7000");
+    let token = testbed.form(&["one"], "/srv/disk-1", &[]);
+    testbed.stop("one");
     testbed.assert_fails(
         "one",
-        "cairn join /srv/disk-2 --peer-listen 10.0.0.1:7001 --dir /srv/disk-1/keys --token $(cairn node token)",
+        &format!("timeout 60 cairn server /srv/disk-2 --peers 10.0.0.1 --peer-listen 10.0.0.1:7001 --state /srv/disk-1/keys --cluster-secret {token}"),
         &words,
     );
     testbed.assert_fails("one", "timeout 60 cairn dev --listen 127.0.0.1:0 --dir /srv/disk-1/dev", &words);
@@ -297,7 +333,7 @@ fn drive_of_the_previous_format_is_refused_untouched() {
         "dev --dir /srv/dev",
         "dev --dir /srv/many --processes 2",
         "server /srv/dev/drive-1 --state /var/lib/cairn",
-        "init --recover /srv/dev/drive-1 --peer-listen 10.0.0.1:7000",
+        "node convert /srv/dev/drive-1 --peer-listen 10.0.0.1:7000",
     ] {
         testbed.assert_fails("one", &format!("cairn {command}"), &["drive-1", "drive format 2", "no longer"]);
     }

@@ -111,7 +111,7 @@ async fn thief_is_found_and_locked_out() {
     let token = testbed.form(&["one"], "/srv/disk-1 /srv/disk-2", FAST_BACKUPS);
     let cli = std::cell::RefCell::new(&mut testbed);
     let receiver = Receiver::add(|args| cli.borrow_mut().run("one", &format!("cairn {}", args.join(" "))));
-    testbed.run_ok("two", &format!("cairn join /srv/disk-1 /srv/disk-2 --peer-listen 10.0.0.2:7000 --token {token}"));
+    testbed.configure("two", "/srv/disk-1 /srv/disk-2 --peer-listen 10.0.0.2:7000", Some(&token));
     testbed.start_with("two", FAST_BACKUPS);
     wait_for("the new node is reported", || receiver.count("registered node") == 1);
     let endpoint = testbed.address(ENDPOINT);
@@ -141,6 +141,7 @@ async fn thief_is_found_and_locked_out() {
     temporary.request("PUT", "/invoices", "policy=", &[], public.to_string().into()).await.ok();
     temporary.request("DELETE", "/invoices/2026.pdf", "", &[], Bytes::new()).await.ok();
     temporary.request("PUT", "/invoices/2025.pdf", "acl=", &[("x-amz-acl", "public-read")], Bytes::new()).await.ok();
+    temporary.request("PUT", "/invoices", "acl=", &[("x-amz-acl", "public-read")], Bytes::new()).await.ok();
     let (console, link) = login_link(&second_root, &endpoint).await;
     let (cookie, unused_link) = (console.log_in(&link).await.unwrap(), login_link(&support, &endpoint).await.1);
     assert!(console.accepts(&cookie).await);
@@ -156,9 +157,10 @@ async fn thief_is_found_and_locked_out() {
     wait_for("the alerts arrive", || receiver.count("added root key") > 0 && receiver.count("s3://loot/cairn") > 0);
     let (first_steps, last_step) = PAGE.split_once("\n## 5. ").unwrap();
     page::run(&mut testbed, first_steps);
-    // The guide uses aws-cli for these two steps.
+    // The guide uses aws-cli for these three steps.
     let administrator = S3::new(&endpoint, root_key(&testbed));
     administrator.request("DELETE", "/invoices", "policy=", &[], Bytes::new()).await.ok();
+    administrator.request("PUT", "/invoices", "acl=", &[("x-amz-acl", "private")], Bytes::new()).await.ok();
     let ownership =
         "<OwnershipControls><Rule><ObjectOwnership>BucketOwnerEnforced</ObjectOwnership></Rule></OwnershipControls>";
     administrator.request("PUT", "/invoices", "ownershipControls=", &[], ownership.into()).await.ok();
@@ -166,7 +168,9 @@ async fn thief_is_found_and_locked_out() {
         assert!(!can_read(client).await, "credential {number} still works");
     }
     assert!(!console.accepts(&cookie).await && console.log_in(&unused_link).await.is_none());
-    assert_eq!(stolen[0].get_unsigned("/invoices/2025.pdf").await.status(), Some(403));
+    for path in ["/invoices", "/invoices/2025.pdf"] {
+        assert_eq!(stolen[0].get_unsigned(path).await.status(), Some(403));
+    }
 
     // Until the rotation, the cluster secret gives root access.
     let new_root = root_key(&testbed);
@@ -181,8 +185,9 @@ async fn thief_is_found_and_locked_out() {
     assert!(!can_read(&forged_key).await && !can_read(&forge_key(&endpoint, &secret)).await);
     assert!(!forged_key.put("invoices", "forged", "content".into()).await.is_success());
     assert!(!console.accepts(&forged_cookie).await && forge_login().await.is_none());
-    let join = format!("cairn join /srv/disk-1 --peer-listen 10.0.0.3:7000 --token {token}");
-    testbed.assert_fails("three", &join, &["changed its secret"]);
+    testbed.configure("three", "/srv/disk-1 --peer-listen 10.0.0.3:7000", Some(&token));
+    testbed.start_expecting_notice("three", "does not accept this node's cluster secret");
+    testbed.assert_fails("three", &format!("cairn secret renew --token {token}"), &["changed its secret"]);
     assert!(can_read(&administrator.session().await).await, "new temporary keys work");
 
     // The old backup key does not open the new backup, which has the whole trail.

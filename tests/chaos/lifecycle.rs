@@ -20,13 +20,6 @@ fn install(testbed: &mut Testbed) {
 }
 
 #[test]
-fn init_and_join_page_matches_real_output() {
-    let home = tempfile::tempdir().unwrap();
-    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
-    page::run(&mut testbed, include_str!("../../docs/reference/init-and-join.md"));
-}
-
-#[test]
 fn cluster_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
     let pages = [
@@ -73,46 +66,37 @@ async fn lost_majority_is_recovered_from_its_disks() {
 }
 
 #[test]
-fn invalid_init_and_join_fail_without_side_effects() {
+fn invalid_attempts_to_join_fail_without_side_effects() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
     let testbed = &mut testbed;
-    let created = testbed.run_ok("one", "cairn init /srv/disk-1 /srv/disk-2 --peer-listen 10.0.0.1:7000 --json");
-    let created: serde_json::Value = serde_json::from_str(&created).unwrap();
-    assert_eq!(
-        (&created["config"], created["files"].as_array().map(Vec::len)),
-        (&"/etc/cairn/node.toml".into(), Some(3))
-    );
-    testbed.assert_fails("one", "cairn init /srv/disk-3 --peer-listen 10.0.0.1:7000", &["node.toml", "already exists"]);
-    let token = testbed.run_ok("one", "cairn node token").trim().to_owned();
+    let token = testbed.form(&["one"], "/srv/disk-1 /srv/disk-2", &[]);
     let reported: serde_json::Value = serde_json::from_str(&testbed.run_ok("one", "cairn node token --json")).unwrap();
     assert_eq!(reported["token"], token);
-    let join = |drives: &str| format!("cairn join {drives} --peer-listen 10.0.0.2:7000 --token {token}");
-    testbed.assert_fails("two", &join("/srv/disk-1"), &["10.0.0.1:7000", "refused"]);
+    let flags = "/srv/disk-1 --peer-listen 10.0.0.2:7000";
+    testbed.stop("one");
+    testbed.configure("two", flags, Some(&token));
+    testbed.start_expecting_notice("two", "waiting for 10.0.0.1:7000");
     testbed.start("one");
 
+    let join = |drives: &str| {
+        let addresses = "--peers 10.0.0.1 --peer-listen 10.0.0.2:7000";
+        format!("timeout 60 cairn server {drives} {addresses} --state /etc/cairn --cluster-secret {token}")
+    };
     // A truncated token and an invalid one.
     testbed.assert_fails("two", &join("/srv/disk-1").replace(&token, &token[..token.len() - 9]), &["incomplete"]);
-    testbed.assert_fails("two", &join("/srv/disk-1").replace(&token, "hunter2"), &["not a join token"]);
+    testbed.assert_fails("two", &join("/srv/disk-1").replace(&token, "hunter2"), &["characters"]);
+    let without_peers = format!("timeout 60 cairn server /srv/disk-1 --state /etc/cairn --cluster-secret {token}");
+    testbed.assert_fails("two", &without_peers, &["join token", "--peers is missing"]);
     // The secret and the drives of another cluster.
-    testbed.run_ok("six", "cairn init /srv/disk-1 --peer-listen 10.0.0.6:7000");
-    let foreign_flags = "--cluster /etc/cairn/cluster.json --peers 10.0.0.1:7000";
-    let copy = testbed.path("two", "/etc/cairn/cluster.json");
-    std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
-    std::fs::copy(testbed.path("six", "/etc/cairn/cluster.json"), &copy).unwrap();
-    testbed.assert_fails(
-        "two",
-        &format!("cairn join /srv/disk-1 --peer-listen 10.0.0.2:7000 {foreign_flags}"),
-        &["another secret"],
-    );
-    std::fs::remove_file(copy).unwrap();
+    testbed.configure("six", "/srv/disk-1 --peer-listen 10.0.0.6:7000", None);
+    testbed.start("six");
+    let foreign_token = testbed.run_ok("six", "cairn node token");
+    testbed.stop("six");
+    testbed.configure("two", &format!("{flags} --peers 10.0.0.1"), Some(foreign_token.trim()));
+    testbed.start_expecting_notice("two", "10.0.0.1:7000 does not accept this node's cluster secret");
     std::fs::rename(testbed.path("six", "/srv/disk-1"), testbed.path("two", "/srv/foreign")).unwrap();
     testbed.assert_fails("two", &join("/srv/disk-1 /srv/foreign"), &["/srv/foreign", "belongs to"]);
-    testbed.assert_fails(
-        "two",
-        "cairn init /srv/foreign --peer-listen 10.0.0.2:7000",
-        &["/srv/foreign", "an existing cluster"],
-    );
     // One directory under two names, and a directory with foreign files.
     std::os::unix::fs::symlink("disk-1", testbed.path("two", "/srv/link")).unwrap();
     std::fs::create_dir(testbed.path("two", "/srv/disk-1")).unwrap();
@@ -120,12 +104,11 @@ fn invalid_init_and_join_fail_without_side_effects() {
     std::fs::create_dir(testbed.path("two", "/srv/photos")).unwrap();
     std::fs::write(testbed.path("two", "/srv/photos/holiday.jpg"), b"mine").unwrap();
     testbed.assert_fails("two", &join("/srv/photos"), &["/srv/photos", "holiday.jpg"]);
-    testbed.assert_fails("two", &join("/srv/disk-1").replace("10.0.0.2:7000", "0.0.0.0:7000"), &["listen", "0.0.0.0"]);
-    assert!(!testbed.path("two", "/etc/cairn/node.toml").exists(), "a failed command must not create a node");
-    assert!(!testbed.path("two", "/srv/disk-1/drive.json").exists(), "a failed command must not format a drive");
+    assert!(!testbed.path("two", "/etc/cairn/cluster.json").exists(), "a failed start must not save a secret");
+    assert!(!testbed.path("two", "/srv/disk-1/drive.json").exists(), "a failed start must not format a drive");
 
-    // A valid join still works.
-    testbed.run_ok("two", &join("/srv/disk-1"));
+    // A valid attempt still works.
+    testbed.configure("two", flags, Some(&token));
     testbed.start("two");
     let nodes: serde_json::Value = serde_json::from_str(&testbed.run_ok("two", "cairn node ls --json")).unwrap();
     assert_eq!(nodes.as_array().map(Vec::len), Some(2), "{nodes}");
@@ -133,16 +116,19 @@ fn invalid_init_and_join_fail_without_side_effects() {
     // A copy of a live node's drive cannot join.
     let copied = format!("cp -r /srv/disk-1 '{}'", testbed.path("three", "/srv").display());
     std::fs::create_dir_all(testbed.path("three", "/srv")).unwrap();
+    testbed.stop("two");
     testbed.run_ok("two", &copied);
-    let token = join("/srv/disk-1").replace("10.0.0.2", "10.0.0.3");
-    testbed.assert_fails("three", &token, &["/srv/disk-1", "10.0.0.2:7000", "alive"]);
+    testbed.start("two");
+    testbed.configure("three", "/srv/disk-1 --peer-listen 10.0.0.3:7000", Some(&token));
+    let errors = testbed.start_expecting_failure("three");
+    assert!(errors.contains("already running at 10.0.0.2:7000"), "{errors}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn admin_api_rejects_other_accounts_and_unsigned_requests() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
-    testbed.run_ok("one", "cairn init /srv/disk-1 --peer-listen 10.0.0.1:7000");
+    testbed.configure("one", "/srv/disk-1 --peer-listen 10.0.0.1:7000", None);
     testbed.start("one");
     let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let endpoint = testbed.address("http://10.0.0.1:9000");

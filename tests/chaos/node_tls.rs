@@ -18,7 +18,7 @@ use crate::CAIRN;
 
 const MACHINES: [&str; 3] = ["one", "two", "three"];
 
-/// The certificate flags for `cairn join`.
+/// The certificate flags for `cairn server`.
 const CERT_FLAGS: &str =
     "--node-cert /etc/cairn/node.crt --node-key /etc/cairn/node.key --node-ca /etc/cairn/nodes-ca.crt";
 
@@ -88,30 +88,31 @@ async fn node_tls_is_enabled_by_rolling_restart() {
     }
 
     // The cluster secret alone is not enough to join.
-    let join = format!("cairn join /srv/disk-1 --peer-listen 10.0.0.4:7000 --token {token}");
-    let (cli_output, code) = testbed.run("four", &join);
-    assert!(code == 1 && cli_output.contains("requires TLS") && cli_output.trim().lines().count() == 1, "{cli_output}");
-    testbed.run_ok("four", &format!("{join} {CERT_FLAGS}"));
+    let flags = "/srv/disk-1 --peer-listen 10.0.0.4:7000";
+    testbed.configure("four", flags, Some(&token));
+    testbed.start_expecting_notice("four", "TLS");
+    assert!(!testbed.path("four", "/srv/disk-1/drive.json").exists());
+    testbed.configure("four", &format!("{flags} {CERT_FLAGS}"), Some(&token));
     testbed.start("four");
     let nodes: serde_json::Value = serde_json::from_str(&testbed.run_ok("four", "cairn node ls --json")).unwrap();
     assert_eq!(nodes.as_array().map(Vec::len), Some(4), "{nodes}");
 }
 
-/// Tries to join through one node only. Returns the output and whether it succeeded.
-fn try_join(testbed: &mut Testbed, machine: &str, at: usize) -> (String, bool) {
+/// Tries to connect to one node only, with the certificates of `machine`. Returns the output and whether it succeeded.
+fn try_connect(testbed: &mut Testbed, machine: &str, at: usize) -> (String, bool) {
     let cluster = ClusterFile::read(&testbed.path("one", "/etc/cairn/cluster.json")).unwrap();
     let seeds = vec![testbed.address(&format!("10.0.0.{at}:7000")).parse().unwrap()];
     let token = JoinToken { cluster, seeds }.encode();
-    let (cli_output, code) = testbed
-        .run(machine, &format!("cairn join /srv/disk-1 --peer-listen 10.0.0.9:7000 --token {} {CERT_FLAGS}", *token));
+    testbed.configure(machine, &format!("/srv/disk-1 --peer-listen 10.0.0.9:7000 {CERT_FLAGS}"), Some(&token));
+    let (cli_output, code) = testbed.run(machine, &format!("cairn secret renew --token {}", *token));
     (cli_output, code == 0)
 }
 
-/// Retries [`try_join`] until it succeeds.
-fn join_eventually(testbed: &mut Testbed, machine: &str, at: usize) {
+/// Retries [`try_connect`] until it succeeds.
+fn connect_eventually(testbed: &mut Testbed, machine: &str, at: usize) {
     let started = Instant::now();
     loop {
-        let (cli_output, succeeded) = try_join(testbed, machine, at);
+        let (cli_output, succeeded) = try_connect(testbed, machine, at);
         if succeeded {
             return;
         }
@@ -142,19 +143,19 @@ async fn ca_and_certificates_are_rotated_without_restart() {
     let (old, new) = (read(testbed, "one", "nodes-ca.crt"), read(testbed, "four", "nodes-ca.crt"));
     let both = format!("{old}{new}");
     joiners[..3].iter().for_each(|machine| fs::write(file(testbed, machine, "nodes-ca.crt"), &both).unwrap());
-    assert!(!try_join(testbed, "four", 1).1, "the new CA is not trusted yet");
+    assert!(!try_connect(testbed, "four", 1).1, "the new CA is not trusted yet");
     MACHINES.iter().for_each(|machine| fs::write(file(testbed, machine, "nodes-ca.crt"), &both).unwrap());
     for (at, machine) in (1..).zip(&joiners[..3]) {
-        join_eventually(testbed, machine, at);
+        connect_eventually(testbed, machine, at);
     }
-    // Once the nodes present new certificates, peers that trust only the new CA can join.
-    assert!(!try_join(testbed, "seven", 1).1, "the nodes still present the old certificates");
+    // Once the nodes present new certificates, peers that trust only the new CA can connect.
+    assert!(!try_connect(testbed, "seven", 1).1, "the nodes still present the old certificates");
     for name in ["node.crt", "node.key"] {
         let text = read(testbed, "four", name);
         MACHINES.iter().for_each(|machine| fs::write(file(testbed, machine, name), &text).unwrap());
     }
     for (at, machine) in (1..).zip(&joiners[3..]) {
-        join_eventually(testbed, machine, at);
+        connect_eventually(testbed, machine, at);
     }
     // The cluster still works, without any restart.
     let body = Bytes::from(vec![7; 300_000]);

@@ -105,7 +105,7 @@ async fn lost_majority_is_recovered_from_the_best_survivor_and_an_old_voter_is_f
     let old_log = || fs::read_dir(disk.join("log")).unwrap().count();
     assert!(old_log() > 0 && generations(&disk) == 1);
     let token = testbed.run_ok("five", "cairn node token");
-    testbed.run_ok("six", &format!("cairn join /srv/disk --peer-listen 10.0.0.6:7000 --token {token}"));
+    testbed.configure("six", "/srv/disk --peer-listen 10.0.0.6:7000", Some(token.trim()));
     testbed.start("six");
     testbed.run_until_ok("five", "cairn recover finish --yes");
     assert_recorded(&testbed.run_ok("five", trail::COMMAND_LINE), "POST recovery/finish", "finished the recovery");
@@ -210,7 +210,7 @@ async fn restore_returns_to_an_earlier_index_with_the_cluster_secret() {
     assert_eq!(server.s3().get("films", "later").await.status(), Some(404));
     server.s3().put("films", "new", body(3)).await.ok();
     drop(server.kill());
-    testbed.run_ok("one", &format!("cairn init --from-server {settings} --peer-listen 10.0.0.1:7000"));
+    testbed.run_ok("one", &format!("cairn node convert {settings} --peer-listen 10.0.0.1:7000"));
     testbed.start("one");
     assert_eq!(s3(&testbed, "one").get("films", "new").await.ok(), body(3));
 }

@@ -7,9 +7,10 @@
 //!                                                         offsite/              an earlier backup with data, from 0.2.0 on
 //! ```
 //!
-//! `0.1.0.tar.xz` must be refused. `0.1.0-finalized.tar.xz` is that archive without its external backup, after release 0.2.0 has taken
-//! the steps in "From release 0.1.0" of `docs/how-to/upgrade.md`. For `0.1.0-upgraded.tar.xz`, that release also purged the log, began a
-//! new backup on the drives, and changed five objects in the bucket `filler`. That backup has entries to replay on rows of 0.1.0.
+//! `0.2.0.tar.xz` must be refused. An upgrade rewrites no rows or chunks, so `0.1.0-upgraded.tar.xz` and `0.2.0-upgraded.tar.xz` hold
+//! those releases' data after each later release has taken the steps in "From an earlier release" of `docs/how-to/upgrade.md`.
+//! Release 0.3.0 has then begun a new backup on the drives, and changed objects in the bucket `filler`, so that a restore replays
+//! its entries on the older rows. `0.2.0-finalized.tar.xz` lacks these last steps. None of the three has an external backup.
 
 mod generator;
 
@@ -29,10 +30,10 @@ use crate::tables::client::Client;
 
 const DRIVES: usize = 8;
 
-const REFUSED_ARCHIVE: &str = "0.1.0.tar.xz";
+const REFUSED_ARCHIVE: &str = "0.2.0.tar.xz";
 
-/// An archive whose log and backup still have entries that release 0.1.0 wrote.
-const FINALIZED_ARCHIVE: &str = "0.1.0-finalized.tar.xz";
+/// An archive whose log and backup still have entries that release 0.2.0 wrote.
+const FINALIZED_ARCHIVE: &str = "0.2.0-finalized.tar.xz";
 
 /// The responses expected from a release's archive. They must not depend on the date, the directory or the OS user.
 #[derive(Default, Serialize, Deserialize)]
@@ -126,7 +127,7 @@ fn releases() -> impl Iterator<Item = (tempfile::TempDir, Expected)> {
     let has_own_test = |path: &PathBuf| path.ends_with(REFUSED_ARCHIVE) || path.ends_with(FINALIZED_ARCHIVE);
     let is_served = |path: &PathBuf| path.extension().is_some_and(|it| it == "xz") && !has_own_test(path);
     let archives: Vec<_> = files.filter(is_served).collect();
-    for name in ["0.1.0-upgraded.tar.xz", "0.2.0.tar.xz", "0.3.0.tar.xz"] {
+    for name in ["0.1.0-upgraded.tar.xz", "0.2.0-upgraded.tar.xz", "0.3.0.tar.xz"] {
         assert!(archives.iter().any(|path| path.ends_with(name)), "{name} is missing");
     }
     archives.into_iter().filter(|_| has_xz()).map(|archive| unpack(&archive))
@@ -218,7 +219,7 @@ fn file_hashes(dir: &Path) -> BTreeMap<PathBuf, String> {
 }
 
 #[test]
-fn start_and_restore_that_need_version_10_are_refused_and_change_nothing() {
+fn start_and_restore_that_need_version_11_are_refused_and_change_nothing() {
     if !has_xz() {
         return;
     }
@@ -227,7 +228,7 @@ fn start_and_restore_that_need_version_10_are_refused_and_change_nothing() {
 
     let (status, errors) = launch(home.path()).start_expecting_failure();
     assert_eq!(status.code(), Some(1), "{errors}");
-    for step in ["version 10", "release 0.2.0", "`cairn upgrade finalize`", "checkpoint"] {
+    for step in ["version 11", "release 0.3.0", "`cairn upgrade finalize`", "checkpoint"] {
         assert!(errors.contains(step), "{step} is missing in\n{errors}");
     }
     assert_eq!(file_hashes(home.path()), before);
@@ -236,12 +237,12 @@ fn start_and_restore_that_need_version_10_are_refused_and_change_nothing() {
     restore.args(RESTORE).args(drives(home.path())).args(["--state", "state", "--yes"]);
     let output = restore.current_dir(home.path()).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && errors.contains("Restore it with release 0.2.0"), "{output:?}");
+    assert!(!output.status.success() && errors.contains("Restore it with release 0.3.0"), "{output:?}");
     assert_eq!(file_hashes(home.path()), before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn finalized_store_of_0_1_0_is_served_and_loses_its_need_for_old_entries() {
+async fn finalized_store_of_0_2_0_is_served_and_loses_its_need_for_old_entries() {
     if !has_xz() {
         return;
     }
@@ -252,7 +253,7 @@ async fn finalized_store_of_0_1_0_is_served_and_loses_its_need_for_old_entries()
         command.current_dir(home.path()).output().unwrap()
     };
     let refused = scan();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("Restore it with release 0.2.0"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("Restore it with release 0.3.0"), "{refused:?}");
 
     let server = launch(home.path()).args(&["--backup-interval-seconds", "1"]).start();
     check_all(&server, &expected.reads).await;

@@ -49,11 +49,9 @@ async fn secret_rotates_under_load_and_skipped_node_can_renew() {
     }
     over.store(true, Ordering::Relaxed);
     load.await.unwrap();
-    testbed.assert_fails(
-        "four",
-        &format!("cairn join /srv/disk-1 --peer-listen 10.0.0.4:7000 --token {old}"),
-        &["changed its secret"],
-    );
+    testbed.configure("four", "/srv/disk-1 --peer-listen 10.0.0.4:7000", Some(&old));
+    testbed.start_expecting_notice("four", "does not accept this node's cluster secret");
+    testbed.assert_fails("four", &format!("cairn secret renew --token {old}"), &["changed its secret"]);
     for machine in ["one", "two", "three"] {
         let file = testbed.path(machine, "/etc/cairn/cluster.json");
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
@@ -104,11 +102,11 @@ fn node_joining_during_rotation_gets_the_new_secret() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
     let testbed = &mut testbed;
-    testbed.run_ok("one", "cairn init /srv/disk-1 --peer-listen 10.0.0.1:7000");
+    testbed.configure("one", "/srv/disk-1 --peer-listen 10.0.0.1:7000", None);
     testbed.start("one");
     let old = testbed.run_ok("one", "cairn node token").trim().to_owned();
     for (machine, address) in [("two", "10.0.0.2"), ("three", "10.0.0.3")] {
-        testbed.run_ok(machine, &format!("cairn join /srv/disk-1 --peer-listen {address}:7000 --token {old}"));
+        testbed.configure(machine, &format!("/srv/disk-1 --peer-listen {address}:7000"), Some(&old));
     }
     testbed.start("two");
 

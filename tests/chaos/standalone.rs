@@ -562,16 +562,16 @@ async fn standalone_server_converts_to_a_cluster_node() {
     let key = server.credentials();
     let ports = free_ports(4);
     let address = |port: u16| format!("{OWN_HOST}:{port}");
-    let init = || {
+    let convert = || {
         let mut command = Command::new(CAIRN);
         command
-            .args(["init", "--peer-listen", &address(ports[0]), "--listen", &address(ports[1]), "--dir"])
+            .args(["node", "convert", "--peer-listen", &address(ports[0]), "--listen", &address(ports[1]), "--dir"])
             .arg(at("etc"));
-        command.arg("--state").arg(at("state")).arg("--from-server").args(&drives).output().unwrap()
+        command.arg("--state").arg(at("state")).args(&drives).output().unwrap()
     };
-    assert!(!init().status.success(), "conversion must fail while the server runs");
+    assert!(!convert().status.success(), "conversion must fail while the server runs");
     server.stop();
-    let created = init();
+    let created = convert();
     assert!(created.status.success(), "{created:?}");
     assert_start_fails(&Launch::server(CAIRN, &at("state"), &drives), &["cluster node", "--peers"]);
 
@@ -601,7 +601,7 @@ async fn standalone_server_converts_to_a_cluster_node() {
     let first = Node::start(&at("etc/node.toml"));
     until_node("the first node serves again", async || s3.get(BUCKET, &model.keys()[0]).await.is_success()).await;
     model.verify(&s3).await;
-    assert!(!init().status.success(), "the drives already belong to a node");
+    assert!(!convert().status.success(), "the drives already belong to a node");
     drop(first);
 }
 

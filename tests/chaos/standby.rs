@@ -14,7 +14,7 @@ fn standby_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
     for (machine, number) in [("one", 1), ("two", 2)] {
-        testbed.run_ok(machine, &format!("cairn init /srv/a /srv/b /srv/c --peer-listen 10.0.0.{number}:7000"));
+        testbed.configure(machine, &format!("/srv/a /srv/b /srv/c --peer-listen 10.0.0.{number}:7000"), None);
         testbed.start(machine);
     }
     testbed.run_until_ok("one", "cairn bucket add photos");

@@ -26,7 +26,7 @@ async fn start(testbed: &mut Testbed, storage: &[&str]) -> (S3, Vec<Bytes>) {
     let token = testbed.form(&["one", "two", "three"], DISKS, &[]);
     for (machine, number) in storage.iter().zip(4..) {
         let addresses = format!("--peer-listen 10.0.0.{number}:7000 --metrics 10.0.0.{number}:9200");
-        testbed.run_ok(machine, &format!("cairn join {DISKS} {addresses} --roles storage --token {token}"));
+        testbed.configure(machine, &format!("{DISKS} {addresses} --roles storage"), Some(&token));
         testbed.start(machine);
     }
     testbed.run_ok("one", "cairn profile set-default 4+2 --yes");
@@ -241,11 +241,10 @@ fn copy_of_a_running_node_does_not_start() {
     let token = testbed.form(&["one", "two", "three"], DISKS, &[]);
     for (machine, number) in [("four", 4), ("five", 5)] {
         let address = format!("--peer-listen 10.0.0.{number}:7000");
-        testbed.run_ok(machine, &format!("cairn join {DISKS} {address} --roles storage --token {token}"));
+        testbed.configure(machine, &format!("{DISKS} {address} --roles storage"), Some(&token));
     }
     testbed.start("four");
     testbed.stop("four");
-    fs::remove_dir_all(testbed.path("five", "/srv")).unwrap();
     crate::rollback::copy(&testbed.path("four", "/srv"), &testbed.path("five", "/srv"));
     testbed.start("four");
     wait_until(&mut testbed, "the original is back", is_healthy);

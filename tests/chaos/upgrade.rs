@@ -13,15 +13,16 @@ use serde_json::{Value, json};
 use crate::CAIRN;
 
 /// The version of the previous release.
-const EARLIER: [&str; 2] = ["--state-machine-version", "11"];
+const EARLIER: [&str; 2] = ["--state-machine-version", "12"];
 
-const TOO_OLD: &str = "supports only up to 11; upgrade this node";
+const TOO_OLD: &str = "supports only up to 12; upgrade this node";
 
-/// Puts a bucket policy with a condition key that the previous release does not know.
+/// Creates a user whose policy has an action that the previous release does not know.
 async fn use_new_feature(s3: &S3) -> Response {
-    let statement = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:GetObjectTagging", "Resource": "arn:aws:s3:::photos/*",
-        "Condition": {"NumericLessThan": {"s3:TlsVersion": "1.2"}}});
-    s3.request("PUT", "/photos", "policy=", &[], json!({"Statement": statement}).to_string().into()).await
+    let policy = json!({"Statement": {"Effect": "Allow", "Action": "cairn:ManageWebsiteHosts", "Resource": "*"}});
+    let changes = json!([{"put_inline": {"name": "hosts", "document": policy.to_string()}}]);
+    let user = json!({"kind": "user", "name": "webmaster", "changes": changes});
+    s3.request("POST", "/.cairn/v1/identities", "", &[], user.to_string().into()).await
 }
 
 fn body(key: &str) -> Bytes {
@@ -81,7 +82,7 @@ async fn standalone_server_can_be_rolled_back_until_the_upgrade_is_finalized() {
 async fn finalizing_version_13_updates_grants_and_upload_ids_and_allows_host_names() {
     let home = tempfile::tempdir().unwrap();
     let new = Launch::server(CAIRN, &home.path().join("state"), &[home.path().join("disk")]);
-    let server = new.clone().args(&["--state-machine-version", "12"]).start();
+    let server = new.clone().args(&EARLIER).start();
     let s3 = server.s3();
     s3.make_bucket("photos").await.ok();
     s3.put("photos", "k", body("k")).await.ok();
@@ -139,11 +140,10 @@ async fn every_node_must_run_the_new_release_before_and_after_finalizing() {
     // Use a long grace period, so that no drive is declared lost while its node restarts.
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
     let token = testbed.form(&["one"], "/srv/disk-1 /srv/disk-2", &EARLIER);
-    let join = |number| format!("cairn join /srv/disk-1 --peer-listen 10.0.0.{number}:7000 --token {token}");
     // A node that joins with the new release does not raise the version.
-    testbed.run_ok("two", &join(2));
+    testbed.configure("two", "/srv/disk-1 --peer-listen 10.0.0.2:7000", Some(&token));
     testbed.start("two");
-    testbed.run_ok("three", &format!("{} --roles storage", join(3)));
+    testbed.configure("three", "/srv/disk-1 --peer-listen 10.0.0.3:7000 --roles storage", Some(&token));
     testbed.start_with("three", &EARLIER);
     let key = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let s3 = S3::new(&testbed.address("http://10.0.0.2:9000"), key);
@@ -155,16 +155,16 @@ async fn every_node_must_run_the_new_release_before_and_after_finalizing() {
         testbed.run_until_ok("two", &format!("cairn upgrade status | grep '{reason}'"));
         testbed.assert_fails("two", "cairn upgrade finalize --yes", &[reason]);
     };
-    blocked_by(&mut testbed, "10.0.0.1:7000 supports only up to version 11");
+    blocked_by(&mut testbed, "10.0.0.1:7000 supports only up to version 12");
     testbed.kill("one");
     testbed.start("one");
-    blocked_by(&mut testbed, "10.0.0.3:7000 supports only up to version 11");
+    blocked_by(&mut testbed, "10.0.0.3:7000 supports only up to version 12");
     let request = json!({ "version": STATE_MACHINE_VERSION }).to_string().into();
     assert_eq!(s3.request("POST", "/.cairn/v1/upgrade", "", &[], request).await.status(), Some(409));
     testbed.kill("three");
-    // A node of release 0.1.0 is refused even before the upgrade is finalized.
-    let errors = testbed.start_expecting_failure_with("three", &["--state-machine-version", "10"]);
-    assert!(errors.contains("runs release 0.1.0") && errors.contains("upgrade it to 0.2.0 first"), "{errors}");
+    // A node of release 0.2.0 is refused even before the upgrade is finalized.
+    let errors = testbed.start_expecting_failure_with("three", &["--state-machine-version", "11"]);
+    assert!(errors.contains("runs a release before 0.3.0") && errors.contains("upgrade it to 0.3.0 first"), "{errors}");
     blocked_by(&mut testbed, "10.0.0.3:7000 does not respond");
     testbed.start("three");
 
@@ -183,7 +183,7 @@ async fn every_node_must_run_the_new_release_before_and_after_finalizing() {
 async fn finalizing_version_13_ends_no_session_and_allows_restricted_keys() {
     let home = tempfile::tempdir().unwrap();
     let new = Launch::server(CAIRN, &home.path().join("state"), &[home.path().join("disk")]);
-    new.clone().args(&["--state-machine-version", "12"]).start().stop();
+    new.clone().args(&EARLIER).start().stop();
     let server = new.start();
     server.s3().make_bucket("photos").await.ok();
     server.s3().put("photos", "k", body("k")).await.ok();

@@ -128,7 +128,7 @@ fn keys_that_are_not_found_are_not_replaced() {
 fn conversion_to_a_cluster_finds_the_keys() {
     let Some(home) = ordinary_home() else { return };
     start(&home, "data").stop();
-    home.shell("./cairn init --from-server data --dir node --peer-listen 127.0.0.1:7000");
+    home.shell("./cairn node convert data --dir node --peer-listen 127.0.0.1:7000");
     home.shell("cmp node/cluster.json .local/state/cairn/data-*/cluster.json");
 }
 
@@ -136,7 +136,7 @@ fn conversion_to_a_cluster_finds_the_keys() {
 fn conversion_needs_the_metadata_drives() {
     let Some(home) = ordinary_home() else { return };
     start(&home, "first second --metadata-drives flash-1,flash-2").stop();
-    let command = "init --from-server first second --dir node --peer-listen 127.0.0.1:7000";
+    let command = "node convert first second --dir node --peer-listen 127.0.0.1:7000";
     home.assert_fails(&mut home.cairn(command), "including --metadata-drives");
 }
 
@@ -146,7 +146,7 @@ fn conversion_waits_until_a_dropped_drive_has_rejoined() {
     start(&home, "first second").stop();
     start(&home, "first").stop();
     for drives in ["second", "first second"] {
-        let command = format!("init --from-server {drives} --dir node --peer-listen 127.0.0.1:7000");
+        let command = format!("node convert {drives} --dir node --peer-listen 127.0.0.1:7000");
         home.assert_fails(&mut home.cairn(&command), "has continued without");
     }
 }
@@ -155,6 +155,6 @@ fn conversion_waits_until_a_dropped_drive_has_rejoined() {
 fn conversion_refuses_to_leave_out_a_drive() {
     let Some(home) = ordinary_home() else { return };
     start(&home, "first second").stop();
-    let command = "init --from-server first --dir node --peer-listen 127.0.0.1:7000";
+    let command = "node convert first --dir node --peer-listen 127.0.0.1:7000";
     home.assert_fails(&mut home.cairn(command), "missing or not listed");
 }

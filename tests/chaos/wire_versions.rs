@@ -54,8 +54,7 @@ fn other_release(cluster: ClusterFile, version: u16, listener: TcpListener) -> J
 fn wire_version_mismatch_is_reported_on_both_sides() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
-    testbed.run_ok("one", "cairn init /srv/disk-1 --peer-listen 10.0.0.1:7000");
-    testbed.start("one");
+    testbed.form(&["one"], "/srv/disk-1", &[]);
     let cluster = ClusterFile::read(&testbed.path("one", "/etc/cairn/cluster.json")).unwrap();
     for version in [WIRE_VERSION - 1, WIRE_VERSION + 1] {
         // Connecting to the current release returns a rejection with its version.
@@ -69,18 +68,17 @@ fn wire_version_mismatch_is_reported_on_both_sides() {
         assert_eq!((response[10], response[11]), (REJECTION, VERSION_MISMATCH));
         assert_eq!(response[8..10], WIRE_VERSION.to_be_bytes());
 
-        // Joining the other release fails with a one-line error.
+        // Contacting the other release fails with a one-line error.
         let listener = TcpListener::bind(testbed.address("10.0.0.9:0")).unwrap();
         let token = JoinToken { cluster: cluster.clone(), seeds: vec![listener.local_addr().unwrap()] };
         let other = other_release(cluster.clone(), version, listener);
-        let join = format!("cairn join /srv/disk-1 --peer-listen 10.0.0.2:7000 --token {}", *token.encode());
-        let (cli_output, code) = testbed.run("two", &join);
+        let (cli_output, code) = testbed.run("two", &format!("cairn secret renew --token {}", *token.encode()));
         other.join().unwrap();
         assert!(code == 1 && cli_output.trim_end().lines().count() == 1, "{cli_output}");
         for word in [format!("version {version} "), format!("version {WIRE_VERSION}"), "upgrade".to_owned()] {
             assert!(cli_output.contains(&word), "{word:?} is missing in: {cli_output}");
         }
-        assert!(!testbed.path("two", "/etc/cairn/node.toml").exists(), "nothing was written");
+        assert!(!testbed.path("two", "/etc/cairn/cluster.json").exists(), "nothing was written");
     }
     testbed.run_ok("one", "cairn status");
 }

@@ -50,10 +50,6 @@ def call(client, operation, arguments):
     del response["ResponseMetadata"]
     if "Body" in response:
         response["Body"] = digest(response["Body"].read())
-    # Releases up to 0.2.0 listed milliseconds.
-    for name in "Contents", "Versions", "DeleteMarkers":
-        for entry in response.get(name, []):
-            entry["LastModified"] = entry["LastModified"].replace(microsecond=0)
     return response
 
 
@@ -195,10 +191,6 @@ class Features:
 
     def export(self, node):
         tables = tomllib.loads(node.cli("export"))
-        # Release 0.2.0 exports the default key format of logging, and later ones omit it.
-        for logging in (bucket.get("logging", {}) for bucket in tables["buckets"].values()):
-            if logging.get("TargetObjectKeyFormat") == {"SimplePrefix": {}}:
-                del logging["TargetObjectKeyFormat"]
         return {(kind, name): value for kind in tables for name, value in tables[kind].items() if name.startswith(self.prefix)}
 
     def check(self, node):

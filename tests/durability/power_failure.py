@@ -232,20 +232,18 @@ def key_files(options):
         start(node)
 
 
-def setup_commands(options):
-    for command in "init", "init --from-server":
-        with Site(options, drives=1) as site:
-            node = site.first
-            if "--from-server" in command:
-                start(node)
-                site.write()
-                node.stop()
-            node.offline(f"{command} --dir {node.state} --peer-listen {node.peer}")
-            node.settings = ["--config", node.state / "node.toml"]
-            # The second failure strikes the files that the first start has written.
-            for _ in range(2):
-                site.cut_power(commit_probability=1)
-                site.restart_and_check()
+def conversion(options):
+    with Site(options, drives=1) as site:
+        node = site.first
+        start(node)
+        site.write()
+        node.stop()
+        node.offline(f"node convert --dir {node.state} --peer-listen {node.peer}")
+        node.settings = ["--config", node.state / "node.toml"]
+        # The second failure strikes the files that the first start has written.
+        for _ in range(2):
+            site.cut_power(commit_probability=1)
+            site.restart_and_check()
 
 
 def drive_changes(options):
@@ -334,7 +332,7 @@ def control(options):
 
 
 SCENARIOS = [control, each_write, concurrent_writes, checkpoints, first_start, key_files]
-SCENARIOS += [setup_commands, drive_changes, backup, recovery]
+SCENARIOS += [conversion, drive_changes, backup, recovery]
 
 
 def main():

@@ -14,7 +14,6 @@ use cairn_core::entropy::SeededEntropy;
 use cairn_core::{Clock, WallTime};
 use cairn_jobs::{JobSpec, JobState, JobStatus, Jobs, RunsOn, catalog};
 use cairn_journal::WriterMode;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::drives::dev_layout;
 use cairn_node::environment::Environment;
@@ -24,6 +23,7 @@ use cairn_repair::RepairConfig;
 use cairn_s3_client::signature::{Request, Signer};
 use cairn_state_machine::rows::session::{Lease, SessionKind, SessionRow};
 use cairn_state_machine::{Operation, Outcome, Row};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use http_body_util::{BodyExt, Full};
 
 use crate::eventually;

@@ -53,12 +53,12 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_test_support::simulated_network::{Faults, SimulatedNetwork};
 use cairn_core::LogIndex;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, Snapshot};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Operation, Outcome};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, Snapshot};
+use cairn_test_support::simulated_network::{Faults, SimulatedNetwork};
 use futures::future::{Either, join_all, select};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

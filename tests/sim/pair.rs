@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_admin_api::api::standby::{StandbyRole, UnsentSnapshot};
 use cairn_harness::seed;
-use cairn_test_support::faulty_fs::FaultyFs;
 use cairn_node::config::credentials::Credentials;
+use cairn_test_support::faulty_fs::FaultyFs;
 use serde_json::json;
 use tokio::time::sleep;
 

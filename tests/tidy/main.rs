@@ -399,7 +399,7 @@ fn bodies_are_read_in_one_place() {
 }
 
 /// Code must decide by an error's type, because its message may be reworded or quote a path. `legacy_text` is the exception for
-/// the errors of release 0.2.0.
+/// rows that release 0.2.0 wrote.
 #[test]
 fn no_decision_searches_a_message() {
     // These files search the error messages of sled, s3s, serde and other servers, which lack typed errors for the cases.

@@ -62,12 +62,10 @@ const KEYS: &str = "aws:currenttime aws:epochtime aws:multifactorauthpresent aws
     aws:sourceaccount aws:sourcearn aws:sourceip aws:tagkeys aws:tokenissuetime aws:useragent aws:userid aws:username \
     iam:policyarn iam:resourcetag/ s3:existingobjecttag/ s3:requestobjecttag/ s3:requestobjecttagkeys s3:resourceaccount \
     s3:versionid sts:externalid sts:rolesessionname sts:transitivetagkeys \
+    aws:principalisawsservice aws:principalservicename aws:viaawsservice s3:authtype s3:if-match s3:if-none-match \
+    s3:object-lock-legal-hold s3:object-lock-mode s3:object-lock-remaining-retention-days s3:object-lock-retain-until-date \
+    s3:objectcreationoperation s3:signatureage s3:signatureversion s3:tlsversion \
     jwt:aud jwt:email jwt:groups jwt:iss jwt:preferred_username jwt:sub ldap:groups ldap:user ldap:username";
-
-/// The keys that release 0.2.0 does not know, in lower case, in addition to [`ALWAYS_ABSENT_KEYS`].
-const RELEASE_0_3_KEYS: &str = "aws:principalisawsservice aws:principalservicename aws:viaawsservice s3:authtype s3:if-match \
-    s3:if-none-match s3:object-lock-legal-hold s3:object-lock-mode s3:object-lock-remaining-retention-days \
-    s3:object-lock-retain-until-date s3:objectcreationoperation s3:signatureage s3:signatureversion s3:tlsversion";
 
 /// The keys for AWS features that Cairn lacks: VPCs, organizations, access points, MFA, and calls by a service on behalf of a
 /// user.
@@ -80,10 +78,6 @@ pub(crate) fn is_always_absent(key: &str) -> bool {
     ALWAYS_ABSENT_KEYS.split(' ').any(|known| known.eq_ignore_ascii_case(key))
 }
 
-pub(crate) fn needs_release_0_3(key: &str) -> bool {
-    is_always_absent(key) || RELEASE_0_3_KEYS.split(' ').any(|known| known.eq_ignore_ascii_case(key))
-}
-
 /// Whether a policy may use this key. Unknown keys are rejected, because their conditions could not be enforced.
 pub fn is_supported(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
@@ -93,7 +87,7 @@ pub fn is_supported(key: &str) -> bool {
         None => &key,
     };
     KEYS.split(' ').any(|known| known == stem)
-        || needs_release_0_3(&key)
+        || is_always_absent(&key)
         || key.strip_prefix("s3:").is_some_and(|name| HEADER_KEYS.contains(&name) || QUERY_KEYS.contains(&name))
 }
 

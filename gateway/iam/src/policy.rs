@@ -16,7 +16,7 @@ mod principals;
 use core::fmt;
 use std::sync::Arc;
 
-use cairn_state_machine::batch::{RELEASE_0_3_VERSION, RELEASE_0_4_VERSION};
+use cairn_state_machine::batch::RELEASE_0_4_VERSION;
 use cairn_state_machine::rows::identity::EntityId;
 use serde_json::{Map, Value};
 
@@ -321,11 +321,7 @@ impl Policy {
                 return Err(malformed(format!("the action {action} is available after `cairn upgrade finalize`")));
             }
         }
-        let mut keys = self.statements.iter().flat_map(Statement::condition_keys);
-        match keys.find(|key| machine_version < RELEASE_0_3_VERSION && condition_keys::needs_release_0_3(key)) {
-            Some(key) => Err(malformed(format!("the condition key {key} is available after `cairn upgrade finalize`"))),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Whether an `Allow` statement matches an action in lower case, whatever its resources and conditions are.

@@ -4,9 +4,9 @@ use core::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::FaultReporter;
 use cairn_core::units::EXTENT_BYTES_MAX;
 use cairn_core::{Clock, Drives, Entropy, ExtentId};
-use cairn_core::FaultReporter;
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_metadata::{Client, View};
 use cairn_placement::StripePlacer;

@@ -6,7 +6,6 @@ pub mod signing_key;
 
 use std::collections::BTreeSet;
 
-use cairn_state_machine::rows::replication::{Amendment, Stamp};
 use http::{HeaderMap, HeaderValue, header, request};
 use s3s::region::Region;
 use s3s::{S3Error, S3Result, s3_error};
@@ -85,21 +84,6 @@ fn parameter<'p>(pairs: &'p [Pair<'_>], name: &str) -> Option<&'p str> {
 fn signed_headers(headers: &HeaderMap) -> Option<&str> {
     let components = headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix(ALGORITHM)?;
     components.split(',').find_map(|it| it.trim().strip_prefix("SignedHeaders="))
-}
-
-/// Requires the headers that mark a write as a replica to be signed in the `Authorization` header. Otherwise the holder of a
-/// presigned URL could add them, and a node of release 0.2.0 would then not replicate the write.
-pub fn require_signed_stamp(headers: &HeaderMap) -> S3Result<()> {
-    if !headers.contains_key(Stamp::HEADER) {
-        return Ok(());
-    }
-    let signed = signed_headers(headers);
-    for name in [Stamp::HEADER, Amendment::HEADER] {
-        if headers.contains_key(name) && !signed.unwrap_or_default().split(';').any(|signed| signed == name) {
-            return Err(s3_error!(AccessDenied, "The header {name} must be signed in the Authorization header."));
-        }
-    }
-    Ok(())
 }
 
 fn validate_header(sent: &str, headers: &HeaderMap, server_region: &str) -> S3Result<()> {

@@ -204,15 +204,6 @@ impl AuthorizedWrite {
             .await
     }
 
-    /// Stores a configuration that has no effect, and that clients only expect to read back. Until an upgrade is finalized, the
-    /// request succeeds but stores nothing, as in the earlier release.
-    pub async fn put_inert_config(&mut self, config: BucketConfig) -> Result<(), GatewayError> {
-        if self.peek().await?.machine_version()? < config.min_version() {
-            return Ok(());
-        }
-        self.put_config(config).await
-    }
-
     /// Removes one of the bucket's configurations. It is not an error if there is none.
     pub async fn remove_config(&mut self, kind: ConfigKind) -> Result<(), GatewayError> {
         self.change_bucket(|decision| Ok(Operation::RemoveBucketConfig { id: decision.bucket(), kind })).await

@@ -11,7 +11,6 @@ use cairn_metadata::query::Moment;
 use cairn_metadata::{View, query};
 use cairn_objects::remote::RemoteObject;
 use cairn_objects::{ObjectError, ObjectVersion, lookup};
-use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::{Guard, ObjectGuard, VersionChoice};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::cluster::ClusterRow;
@@ -22,7 +21,7 @@ use cairn_state_machine::rows::lifecycle::CATALOG_PREFIX;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use cairn_state_machine::rows::migration::{self, MigrationRow};
 use cairn_state_machine::rows::object::Attributes;
-use cairn_state_machine::rows::replication::{SOURCE_ENTRY, SOURCE_HEADER, Stamp};
+use cairn_state_machine::rows::replication::{SOURCE_ENTRY, SOURCE_HEADER};
 use cairn_state_machine::{Rejection, Row};
 use s3s::dto::CopySource;
 use s3s::s3_error;
@@ -305,6 +304,7 @@ impl Decision {
         if spec.requirement.action == requirements::PUT.action {
             decision.authorize_new_object(&request_context)?;
         }
+        refuse_outdated_replication(&request_context)?;
         decision.refuse_two_way_replication(&request_context)?;
         opened?;
         decision.source = source?;
@@ -408,9 +408,9 @@ impl Decision {
 
     /// Refuses a replicated change to a key that this bucket replicates itself. Two buckets could otherwise send changes back to
     /// each other, and undo later writes and deletes. The error is `OperationAborted`, on which the sender keeps its changes and
-    /// shows the message in its status. A sender of release 0.2.0 is recognized by its stamp header.
+    /// shows the message in its status.
     fn refuse_two_way_replication(&self, request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
-        if (request_context.headers.contains_key(SOURCE_HEADER) || request_context.headers.contains_key(Stamp::HEADER))
+        if request_context.headers.contains_key(SOURCE_HEADER)
             && let Some(key) = self.target.key.as_deref()
             && let Some(BucketConfig::Replication(replication)) = self.config(ConfigKind::Replication)?
             && replication.rules.iter().any(|rule| rule.enabled && key.starts_with(rule.filter.prefix()))
@@ -574,17 +574,6 @@ impl Decision {
         Ok(ClusterRow::version(&self.view)?)
     }
 
-    /// Fails until the upgrade from release 0.2.0 is finalized. Call it before storing anything that release cannot read. `what`
-    /// names the feature in the error message.
-    pub fn require_release_0_3(&self, what: &str) -> Result<(), GatewayError> {
-        if self.machine_version()? < RELEASE_0_3_VERSION {
-            return Err(
-                ObjectError::NeedsOperator(format!("{what} is available after `cairn upgrade finalize`")).into()
-            );
-        }
-        Ok(())
-    }
-
     pub fn bucket_access(&self) -> Result<BucketAccess, GatewayError> {
         self.bucket_access_of(&self.target)
     }
@@ -613,4 +602,15 @@ impl Decision {
     pub fn source(&self) -> Result<ObjectVersion, GatewayError> {
         self.find(self.source.as_ref().ok_or_else(denied)?)
     }
+}
+
+/// Refuses a write or delete from a replication source of release 0.2.0. Such a source relies on the target to compare the stamp in
+/// this header, and could otherwise undo a client's later write. On `OperationAborted` it keeps its changes, and shows the message.
+fn refuse_outdated_replication(request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
+    if request_context.headers.contains_key("x-cairn-replica") {
+        let reason = "This server no longer accepts replication from Cairn 0.2.0. Upgrade the source to 0.3.0.";
+        request_notes::denial(&reason);
+        return Err(s3_error!(OperationAborted, "{reason}").into());
+    }
+    Ok(())
 }

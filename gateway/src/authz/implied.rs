@@ -1,13 +1,11 @@
 //! The permissions that a request needs because of its version id or headers, beyond those in the table of operations.
 
-use cairn_state_machine::rows::replication::Stamp;
-
 use crate::authz::bucket_access::ObjectRef;
 use crate::authz::request_context::RequestContext;
 use crate::http::headers::text;
 use crate::operations::requirements::{
     BYPASS_GOVERNANCE, DELETE, GET, LIST, PUT, PUT_LEGAL_HOLD, PUT_OBJECT_ACL, PUT_OBJECT_TAGS, PUT_RETENTION,
-    REPLICATE_DELETE, REPLICATE_OBJECT, Requirement,
+    Requirement,
 };
 use crate::protocol::grants;
 
@@ -42,7 +40,6 @@ pub fn requirements(requirement: &Requirement, request_context: &RequestContext<
         // Listening needs list permission, because events reveal as much as a listing with the same prefix.
         (request_context.operation == "ListenBucketNotification", LIST),
         (bypass.is_some_and(|value| value.eq_ignore_ascii_case("true")), BYPASS_GOVERNANCE),
-        (headers.contains_key(Stamp::HEADER), if writes { REPLICATE_OBJECT } else { REPLICATE_DELETE }),
     ];
     implied.into_iter().filter_map(|(applies, requirement)| applies.then_some(requirement)).collect()
 }

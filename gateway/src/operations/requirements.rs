@@ -77,10 +77,10 @@ pub const PUT_LEGAL_HOLD: Requirement = object("s3:PutObjectLegalHold", Owner);
 /// Required to delete an object under governance retention, or to shorten that retention.
 pub const BYPASS_GOVERNANCE: Requirement = object("s3:BypassGovernanceRetention", Owner);
 
-/// A write or delete with a replication stamp, which only a source on release 0.2.0 sends, needs these in addition to its own
-/// action.
+/// Required to store the metadata entry that marks an object as a replica.
 pub const REPLICATE_OBJECT: Requirement = object("s3:ReplicateObject", Owner);
-pub const REPLICATE_DELETE: Requirement = object("s3:ReplicateDelete", Owner);
+/// No request needs it, but policies for replication name it.
+const REPLICATE_DELETE: Requirement = object("s3:ReplicateDelete", Owner);
 
 pub fn for_operation(operation: &str) -> Option<Requirement> {
     super::find(operation).ok().map(|spec| spec.requirement)

@@ -27,7 +27,7 @@ table! {
         |_, Write(mut write), request| {
             write.peek().await?;
             bucket::noop_put::acceleration(&request.input.accelerate_configuration)?;
-            empty(write.put_inert_config(BucketConfig::AccelerationSuspended).await)
+            empty(write.put_config(BucketConfig::AccelerationSuspended).await)
         }
     }
     GetBucketAccelerateConfiguration: requires(bucket("s3:GetAccelerateConfiguration", Owner))

@@ -2,11 +2,11 @@
 
 use cairn_core::units::MIB;
 use cairn_core::{BucketName, WallTime};
-use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_gateway::GatewayConfig;
 use cairn_metadata::query::Moment;
 use cairn_state_machine::operation::HistoryChange;
 use cairn_state_machine::rows::history::HistorySettings;
+use cairn_test_support::memory_drives::seeded_bytes;
 
 use crate::authorization_races::cases;
 use crate::support::Server;

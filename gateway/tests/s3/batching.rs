@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_state_machine::Table;
+use cairn_test_support::memory_drives::DriveFault;
 use futures::future::join_all;
 use http_body_util::Full;
 use tokio::time::{Instant, sleep};

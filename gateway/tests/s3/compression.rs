@@ -4,11 +4,11 @@ use bytes::Bytes;
 use cairn_core::BucketName;
 use cairn_core::frames::FRAME_BYTES;
 use cairn_core::units::MIB;
-use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use cairn_metadata::query;
 use cairn_state_machine::rows::config::{BucketCompression, BucketConfig};
 use cairn_state_machine::rows::extent::CompressionLedgerRow;
 use cairn_state_machine::{Operation, Outcome, Row};
+use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use md5::{Digest, Md5};
 
 use crate::encryption::{PLAIN, SSE_C, SSE_S3, SseHeaders, read_headers, server, with_sse};

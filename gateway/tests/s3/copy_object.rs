@@ -4,9 +4,9 @@ use crate::support::Server;
 use crate::support::client::{HttpClient, RequestBuilder, TestResponse};
 use bytes::Bytes;
 use cairn_core::units::{KIB, MIB};
-use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_gateway::GatewayConfig;
 use cairn_state_machine::rows::profile::ProfileId;
+use cairn_test_support::memory_drives::seeded_bytes;
 
 async fn server() -> Server {
     let server = Server::start().await.with_bucket().await;

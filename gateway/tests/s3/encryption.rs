@@ -3,10 +3,10 @@
 use std::ops::ControlFlow;
 
 use cairn_core::units::{KIB, MIB};
-use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_gateway::GatewayConfig;
 use cairn_objects::MasterKeys;
 use cairn_state_machine::{RowSource, Table};
+use cairn_test_support::memory_drives::seeded_bytes;
 
 use crate::support::Server;
 use crate::support::client::{RequestBuilder, TestResponse};

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use cairn_gateway::GatewayConfig;
 use serde_json::{Value, json};
 use time::format_description::well_known::Rfc3339;
 
@@ -295,28 +294,4 @@ async fn settings_without_an_effect_are_read_back_as_they_were_sent() {
         assert_eq!(String::from_utf8_lossy(&stored.body).contains("SimplePrefix"), !format.is_empty(), "{stored:?}");
     }
     server.check_invariants();
-}
-
-#[tokio::test]
-async fn before_an_upgrade_is_finalized_new_settings_are_refused_and_old_ones_work() {
-    let master_keys = cairn_objects::MasterKeys::parse("key AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n").unwrap();
-    let server = Server::at_version(11, 6, GatewayConfig { master_keys, ..GatewayConfig::default() }).await;
-    let server = server.with_bucket().await;
-    let http = &server.http;
-    configure(http, "versioning", MFA_DELETE_DISABLED).await;
-    configure(http, "accelerate", ACCELERATION_SUSPENDED).await;
-    enable_logging(http, "").await;
-    put_encryption(http, &format!("{DEFAULT}{}", blocked("NONE"))).await.ok();
-    let statement = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::bucket/*",
-        "Condition": {"NumericLessThan": {"s3:TlsVersion": "1.2"}}});
-    let transition = "<LifecycleConfiguration><Rule><Filter/><Status>Enabled</Status><Transition><Days>30</Days>\
-        <StorageClass>STANDARD_IA</StorageClass></Transition></Rule></LifecycleConfiguration>";
-    for (refused, name) in [
-        (http.put("/bucket?policy=", json!({"Statement": statement}).to_string()).await, "s3:TlsVersion"),
-        (put_encryption(http, &blocked("SSE-C")).await, "BlockedEncryptionTypes"),
-        (http.put("/bucket?lifecycle=", transition).await, "STANDARD_IA"),
-    ] {
-        let message = refused.xml("Message").unwrap_or_default();
-        assert!(message.contains(name) && message.contains("cairn upgrade finalize"), "{refused:?}");
-    }
 }

@@ -14,8 +14,8 @@ mod timeouts;
 use std::time::Duration;
 
 use cairn_core::units::MIB;
-use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_gateway::GatewayConfig;
+use cairn_test_support::memory_drives::seeded_bytes;
 use prometheus_client::registry::Registry;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

@@ -1,11 +1,11 @@
 //! RenameObject.
 
 use cairn_core::ObjectKey;
-use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_state_machine::operation::{Conditions, NewContent};
 use cairn_state_machine::rows::bucket::Quota;
 use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::{Operation, Table};
+use cairn_test_support::memory_drives::seeded_bytes;
 use http_body_util::Full;
 use serde_json::json;
 

@@ -1,12 +1,10 @@
-//! The replication configuration, and writes that release 0.2.0 marks as replicas. `tests/events` has the transfers.
+//! The replication configuration, and writes from replication sources. `tests/events` has the transfers.
 
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::TargetChange;
 use cairn_state_machine::rows::target::{TargetKind, TargetRow};
-use http_body_util::Full;
 
-use crate::support::client::as_user;
-use crate::support::{OTHER_ACCOUNT, Server};
+use crate::support::Server;
 
 const DESTINATION: &str = "<Destination><Bucket>arn:aws:s3:::site</Bucket></Destination>";
 
@@ -14,10 +12,6 @@ fn document(rule: &str) -> String {
     format!(
         "<ReplicationConfiguration><Role>r</Role><Rule><Status>Enabled</Status>{rule}</Rule></ReplicationConfiguration>"
     )
-}
-
-fn stamp(time: u64) -> String {
-    format!("{time}-00000000000000010000")
 }
 
 #[tokio::test]
@@ -51,16 +45,14 @@ async fn configuration_is_validated_and_selects_the_pending_objects() {
     assert_eq!(status("/bucket/in/k").await.unwrap(), "PENDING");
     assert_eq!([status("/bucket/in/other").await, status("/bucket/out").await], [None, None]);
 
-    // A replication source that runs release 0.2.0 must not change keys that this bucket itself replicates.
+    // A replication source must not change keys that this bucket itself replicates.
     let receive = async |method: &str, target: &str| {
-        http.request(method, target).header("content-length", "0").header("x-cairn-replica", &stamp(5)).send().await
+        http.request(method, target).header("content-length", "0").header("cairn-replication", "1").send().await
     };
     for method in ["PUT", "DELETE"] {
         receive(method, "/bucket/in/other").await.assert_error(409, "OperationAborted");
     }
     receive("PUT", "/bucket/new").await.ok();
-    // A replica that arrives late does not replace an object that a client wrote after the replica's stamp.
-    receive("PUT", "/bucket/out").await.assert_error(409, "ReplicaSuperseded");
 
     assert_eq!(http.delete("/bucket?replication=").await.status, 204);
     receive("PUT", "/bucket/in/new").await.ok();
@@ -68,43 +60,22 @@ async fn configuration_is_validated_and_selects_the_pending_objects() {
 }
 
 #[tokio::test]
-async fn replica_needs_its_own_permission_and_a_signed_stamp() {
+async fn source_of_release_0_2_is_refused_and_changes_nothing() {
     let server = Server::start().await;
     let http = &server.http;
     http.put("/bucket", "").await.ok();
-    let allow = async |actions: &str| {
-        let statement = format!(r#""Effect": "Allow", "Principal": {{"AWS": "{OTHER_ACCOUNT}"}}, "Resource": "*""#);
-        http.put("/bucket?policy=", format!(r#"{{"Statement": {{{statement}, "Action": [{actions}]}}}}"#)).await.ok();
-    };
-    let send = async |method: &str, target: &str, stamp: &str| {
-        let request = as_user(http.request(method, target));
-        let request = if method == "PUT" { request.header("x-amz-meta-cairn-source", "a/b/c") } else { request };
-        request.header("content-length", "0").header("x-cairn-replica", stamp).send().await
-    };
-    allow(r#""s3:PutObject", "s3:DeleteObject""#).await;
-    for method in ["PUT", "DELETE"] {
-        send(method, "/bucket/k", &stamp(5)).await.assert_error(403, "AccessDenied");
+    http.put("/bucket/k", "text").await.ok();
+    let upload = http.request("POST", "/bucket/k?uploads=").send().await.ok().xml("UploadId").unwrap();
+    let complete = format!("/bucket/k?uploadId={upload}");
+    let parts =
+        "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>a</ETag></Part></CompleteMultipartUpload>";
+    for (method, target, body) in
+        [("PUT", "/bucket/k", "other"), ("DELETE", "/bucket/k", ""), ("POST", &complete, parts)]
+    {
+        let request = http.request(method, target).header("x-cairn-replica", "5-00000000000000010000");
+        let refused = request.body(body).send().await;
+        assert!(refused.xml("Message").unwrap_or_default().contains("Upgrade the source"), "{refused:?}");
+        refused.assert_error(409, "OperationAborted");
     }
-    allow(r#""s3:PutObject", "s3:DeleteObject*", "s3:ReplicateObject", "s3:ReplicateDelete""#).await;
-    for time in [4, 5] {
-        send("PUT", "/bucket/k", &stamp(time)).await.ok();
-    }
-    // When a client copies a replica, the copy has the replica's metadata. Replication must still not replace the copy.
-    http.request("PUT", "/bucket/copy").header("x-amz-copy-source", "/bucket/k").send().await.ok();
-    for method in ["PUT", "DELETE"] {
-        // After the first refusal, release 0.2.0 tries again with the present time.
-        for time in [6, std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 1000] {
-            send(method, "/bucket/copy", &stamp(time)).await.assert_error(409, "ReplicaSuperseded");
-        }
-    }
-    for method in ["PUT", "DELETE"] {
-        send(method, "/bucket/k", &stamp(u64::MAX)).await.assert_error(400, "InvalidArgument");
-        send(method, "/bucket/k", "soon").await.assert_error(400, "InvalidArgument");
-        let unsigned = http.request(method, "/bucket/k").header("content-length", "0").signed().0;
-        let unsigned = unsigned.header("x-cairn-replica", stamp(6)).body(Full::default()).unwrap();
-        http.send(unsigned).await.assert_error(403, "AccessDenied");
-    }
-    send("DELETE", "/bucket/k?versionId=null", &stamp(6)).await.assert_error(400, "InvalidArgument");
-    assert_eq!(send("DELETE", "/bucket/k", &stamp(6)).await.status, 204);
-    http.get("/bucket/k").await.assert_error(404, "NoSuchKey");
+    assert_eq!(http.get("/bucket/k").await.ok().body, "text");
 }

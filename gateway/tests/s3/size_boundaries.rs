@@ -1,8 +1,8 @@
 //! Property test: any range of an object near a size boundary is readable with any two drives lost.
 
 use cairn_core::units::{KIB, MIB};
-use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use cairn_gateway::GatewayConfig;
+use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 

@@ -14,7 +14,7 @@
 //! Replay protection therefore needs neither a clock nor a nonce cache.
 //!
 //! Both messages carry the sender's recovery generation, and nodes of different generations refuse each other (`docs/design/backup.md#recovery`). A
-//! process that belongs to no generation, such as `cairn join`, can connect to all of them.
+//! process that belongs to no generation, such as `cairn secret renew`, can connect to all of them.
 
 mod exchange;
 pub mod keyring;

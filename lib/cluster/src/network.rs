@@ -1,8 +1,9 @@
 //! The network interface: connecting and listening.
 //!
-//! All higher layers use this trait, so the whole protocol also runs in simulation. [`tcp`] is the real network, and
-//! [`tls`] adds encryption to another network. The simulated network is in `tests/support`.
+//! All higher layers use this trait, so the whole protocol also runs in simulation. [`tcp`] is the real network,
+//! [`tls`] adds encryption to another network, and [`isolated`] reaches no other process. The simulated network is in `tests/support`.
 
+pub mod isolated;
 pub mod tcp;
 pub mod tls;
 

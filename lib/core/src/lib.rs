@@ -9,7 +9,7 @@
 //! - [`ring`]: placement of chunks on drives
 //! - [`chunk`]: chunk headers and block checksums
 //! - [`chunk_store`], [`capacity`]: the interface to a local or remote drive, and its fullness
-//! - [`fault`], [`legacy_text`]: why a drive cannot be used; the messages that release 0.2.0 uses as types
+//! - [`fault`]: why a drive cannot be used
 //! - `cipher`, [`frames`]: encryption at rest; the layout of a compressed extent
 //! - [`clock`], [`entropy`]: the interfaces to time and randomness
 //! - [`watch`]: a deterministic watch channel
@@ -41,7 +41,6 @@ pub mod geometry;
 pub mod idle;
 mod ids;
 pub mod latency;
-pub mod legacy_text;
 pub mod lock;
 pub mod names;
 pub mod request;

@@ -12,8 +12,8 @@ use cairn_core::{
 };
 use cairn_dev_deps::criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use cairn_erasure::codec::{Survivor, encode, reconstruct};
-use cairn_test_support::memory_drives::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
 use cairn_erasure::{CodingPool, StripeBuilder, StripeExtent, StripePlacement, StripeReader, StripeWriter, Targets};
+use cairn_test_support::memory_drives::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
 use futures::executor::block_on;
 
 // Use the server's allocator. The system allocator unmaps large buffers and faults them in again each time.

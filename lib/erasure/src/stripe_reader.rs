@@ -22,7 +22,9 @@ use bytes::Bytes;
 use cairn_core::chunk::{ChunkHeader, ChunkRecord};
 use cairn_core::spans::{self, ChunkAccess, Step};
 use cairn_core::stripe::ChunkRange;
-use cairn_core::{FaultReporter, Buffers, ChunkError, ChunkName, ChunkSlice, DriveId, Drives, Geometry, StripeId, WallTime, WriteId};
+use cairn_core::{
+    Buffers, ChunkError, ChunkName, ChunkSlice, DriveId, Drives, FaultReporter, Geometry, StripeId, WallTime, WriteId,
+};
 
 use crate::pool::CodingPool;
 use crate::stripe_placement::{PositionFault, StripePlacement, format_faults};

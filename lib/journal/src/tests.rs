@@ -9,11 +9,11 @@ use cairn_core::WallTime;
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use crate::{
     Append, BodyReader, Damage, Journal, JournalError, Options, OwnerKind, RecordHeader, RecordInfo, RecordLocation,
     RecordName, RecoveryHandler, RecoveryReport,
 };
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 
 mod crash;
 mod damage;

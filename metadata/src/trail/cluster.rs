@@ -221,7 +221,7 @@ impl Describer<'_> {
             StandbyChange::Remove => {
                 Change::of_cluster(format!("ended the pairing with the site at {}", peer())).with_alert()
             }
-            StandbyChange::Role(_, event) => Change::of_cluster(self.role(*event)?),
+            StandbyChange::Role(_, event) => Change::of_cluster(self.role(*event)?).with_alert(),
             StandbyChange::SetTokens(..)
             | StandbyChange::Hold(..)
             | StandbyChange::Track(_)

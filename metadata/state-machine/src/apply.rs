@@ -327,7 +327,7 @@ fn execute(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &Op
         Operation::History(bucket, change) => history::change(rows, context, *bucket, change),
         Operation::SetDefaultHistory(settings) => history::set_default(rows, *settings),
         Operation::Atomic(_) => Err(malformed("atomic groups cannot be nested")),
-        Operation::CheckObject(bucket, key, conditions) => object::check(rows, context, *bucket, key, conditions),
+        Operation::CheckObject(bucket, key, conditions) => object::check(rows, *bucket, key, conditions),
         Operation::ExpireCommitTokens(keys) => atomic::expire_tokens(rows, context, keys),
         Operation::Migration(bucket, change) => migration::change(rows, context, *bucket, change),
         Operation::Import(import, operation) => {

@@ -13,15 +13,12 @@ use crate::rows::trail::Note;
 
 /// The newest state machine version that this release supports.
 pub const STATE_MACHINE_VERSION: u8 = RELEASE_0_4_VERSION;
-/// The oldest state machine version that this release can apply (ADR 0140). A store of release 0.3.0 has it until its upgrade is
-/// finalized.
-pub const STATE_MACHINE_VERSION_MIN: u8 = RELEASE_0_2_VERSION;
+/// The oldest state machine version that this release can apply: that of the previous release (ADR 0140).
+pub const STATE_MACHINE_VERSION_MIN: u8 = RELEASE_0_3_VERSION;
 /// The state machine version that enables the features of release 0.4.0. Its behavior may change until that release is published.
 pub const RELEASE_0_4_VERSION: u8 = 13;
-/// The state machine version of release 0.3.0. It is frozen.
+/// The state machine version of release 0.3.0. It is frozen: a change of behavior or format needs a new version.
 pub const RELEASE_0_3_VERSION: u8 = 12;
-/// The state machine version of release 0.2.0. It is frozen: a change of behavior or format needs a new version.
-pub const RELEASE_0_2_VERSION: u8 = 11;
 
 /// Large enough for a DeleteObjects request plus the stripe operations around it.
 pub const PROPOSAL_OPERATIONS_MAX: usize = 4096;

@@ -21,6 +21,7 @@ pub mod history;
 pub mod identity;
 pub mod inline;
 pub mod job;
+pub mod legacy_text;
 pub mod lifecycle;
 pub mod limit;
 pub mod lock;

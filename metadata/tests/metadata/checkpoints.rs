@@ -6,11 +6,11 @@ use std::time::Duration;
 use cairn_core::lock::Mutex;
 use cairn_core::{DriveId, Geometry, StripeId, StripeShape};
 use cairn_journal::files::FileSystem;
-use cairn_test_support::faulty_fs::FileOperation as Disk;
 use cairn_metadata::{Client, FlushPolicy, NodeFailure, ProposeError, RetentionPolicy, RunLocations, StartError};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::{Operation, Outcome, due_until};
+use cairn_test_support::faulty_fs::FileOperation as Disk;
 
 use super::cluster::Cluster;
 use super::world::{DRIVES, World, at, dir, gateway, small_runs, until, value_of, within, write};

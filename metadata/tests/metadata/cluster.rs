@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ClusterId, DriveId, NodeId};
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::fixture::VoterFixture;
 use cairn_metadata::{
@@ -19,6 +18,7 @@ use cairn_oplog::{LogIdentity, VoterId};
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, Outcome, STATE_MACHINE_VERSION};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use futures::future::BoxFuture;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -14,7 +14,6 @@ use cairn_core::{
     WriteId,
 };
 use cairn_journal::files::FileSystem;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use cairn_journal::files::timeout::TimeoutFs;
 use cairn_lsm::{LsmOptions, LsmSizes, LsmStore, ReadClass, RunSet};
 use cairn_metadata::apply::evaluate::Evaluator;
@@ -30,6 +29,7 @@ use cairn_state_machine::rows::object::{Attributes, Etag, ObjectRow};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::{Batch, Operation, Outcome, Proposal, RequestId, Row, RowError, STATE_MACHINE_VERSION};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use futures::FutureExt;
 
 use super::cluster::Cluster;

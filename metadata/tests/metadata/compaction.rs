@@ -5,12 +5,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use cairn_core::LogIndex;
-use cairn_test_support::faulty_fs::FileOperation as Disk;
 use cairn_lsm::RunId;
 use cairn_lsm::run::format::{HEADER_BYTES, Header};
 use cairn_lsm::run_set::LEVELS_MAX;
 use cairn_metadata::{Client, MetadataNode, ProposeError, RetentionPolicy};
 use cairn_state_machine::due_until;
+use cairn_test_support::faulty_fs::FileOperation as Disk;
 
 use super::world::{DRIVES, World, dir, gateway, until, value_of, write};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_metadata::NodeFailure;
 use cairn_state_machine::rows::session::SessionKind;
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use tokio::time::sleep;
 
 use super::cluster::Cluster;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use cairn_test_support::faulty_fs::FileOperation;
 use cairn_lsm::RunId;
 use cairn_metadata::Client;
 use cairn_state_machine::rows::session::SessionKind;
+use cairn_test_support::faulty_fs::FileOperation;
 
 use super::cluster::{Cluster, LOSSY};
 use super::world::{small_runs, until, value_of, within, write};

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{NodeId, WallTime};
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_lsm::{LsmOptions, LsmSizes, LsmStore, RunSet};
 use cairn_metadata::apply::state::Applied;
 use cairn_metadata::apply::{Applier, EntryContent};
@@ -13,6 +12,7 @@ use cairn_metadata::raft::format::{AppliedState, ENTRY_HEADER_BYTES, MembershipR
 use cairn_metadata::raft::sole_member::SoleMember;
 use cairn_metadata::{FlushPolicy, MetadataConfig};
 use cairn_state_machine::{Batch, Operation, Outcome, Proposal, Rejection, STATE_MACHINE_VERSION};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use tokio_util::sync::CancellationToken;
 
 use super::world::{bootstrap, write};

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use cairn_core::DriveId;
-use cairn_test_support::faulty_fs::FileOperation as Disk;
 use cairn_lsm::RunId;
 use cairn_metadata::{Client, StartMode};
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::session::SessionKind;
+use cairn_test_support::faulty_fs::FileOperation as Disk;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, DRIVES, NetworkFaults, node_id};

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{Clock, ClusterId, DriveId, Geometry, LogIndex, MonotonicTime, NodeId, WallTime};
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::fixture::VoterFixture;
 use cairn_metadata::{BlockingMode, Client, FlushPolicy, MetadataConfig, MetadataNode, RetentionPolicy, StartError};
@@ -17,6 +16,7 @@ use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, Row, RowSource};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use tokio::time::Instant;
 
 pub(super) const NODE: NodeId = NodeId(0xA0);

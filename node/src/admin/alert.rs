@@ -13,14 +13,13 @@ use cairn_state_machine::{Operation, Row as _};
 use futures::future::join_all;
 
 use crate::alerts::{Monitor, Receiver};
-use crate::api_error::{Result, commit, conflict, invalid, not_found, refuse_in_drill, require_release_0_3};
+use crate::api_error::{Result, commit, conflict, invalid, not_found, refuse_in_drill};
 
 const THRESHOLD_SECONDS_MAX: u64 = 365 * 24 * 3600;
 
 async fn settings_to_change(monitor: &Monitor) -> Result<AlertSettingsRow> {
     let view = monitor.status.client.read().await?;
     refuse_in_drill(&view)?;
-    require_release_0_3(&view, "alerting")?;
     Ok(AlertSettingsRow::read(&view)?)
 }
 

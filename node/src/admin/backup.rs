@@ -10,7 +10,7 @@ use cairn_state_machine::rows::backup::{BucketBackup, LogPoint};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 
 use super::consumer::verify_all;
-use crate::api_error::{Result, require_release_0_3, unavailable};
+use crate::api_error::{Result, unavailable};
 use crate::backup::external;
 use crate::backup::service::BackupService;
 use crate::status::backup::point;
@@ -21,7 +21,6 @@ pub(super) async fn get(service: Arc<BackupService>, _: Empty) -> Result<Backups
 
 pub(super) async fn set_bucket(service: Arc<BackupService>, request: api::BucketBackupRequest) -> Result<Empty> {
     let view = service.nodes.client.read().await?;
-    require_release_0_3(&view, "excluding a bucket")?;
     let state = if request.excluded { BucketBackup::Excluded } else { BucketBackup::Included };
     service.change(BackupChange::SetBucket(super::bucket::find(&view, &request.bucket)?.0, state)).await
 }

@@ -10,9 +10,7 @@ use cairn_admin_api::api::consumer::{
 use cairn_core::Clock;
 use cairn_metadata::query::{self, ConsumerId};
 use cairn_metadata::{Client, View};
-use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::ConsumerChange;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::ConsumerRow;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 
@@ -102,21 +100,11 @@ pub(super) async fn verify(
 
 fn check_plan(view: &View, request: &ConsumerRequest, plan: Option<String>) -> Result<()> {
     let (_, row) = find(view, request)?;
-    require_finalized(view)?;
     let Some(plan) = plan else {
         return Err(invalid("a repair needs the id of a verification as its `plan`; use the `cairn` of this release"));
     };
     if !row.comparison.is_some_and(|pass| pass.id.to_string() == plan && pass.finished.is_some() && !pass.repair) {
         return Err(conflict("the plan is not the replica's last finished verification; verify it again"));
-    }
-    Ok(())
-}
-
-/// Refuses to repair a replica before the upgrade is finalized. A worker of release 0.2.0 does not know repair plans, and would
-/// discard everything that differs.
-fn require_finalized(view: &View) -> Result<()> {
-    if ClusterRow::version(view)? < RELEASE_0_3_VERSION {
-        return Err(conflict("repairing a whole replica is available after `cairn upgrade finalize`"));
     }
     Ok(())
 }
@@ -148,10 +136,6 @@ async fn change((client, clock): Deps, request: ConsumerRequest, change: Consume
     let (id, before) = find(&view, &request)?;
     let is_repairing = query::needs_comparison(&view, (id.0, &id.1), &before)?
         || before.running_comparison().is_some_and(|it| it.repair);
-    // Failures that have no row can be retried only by repairing the whole replica, which requires a finalized upgrade.
-    if change == ConsumerChange::RetryFailures && before.is_replication() && before.unlisted_failures > 0 {
-        require_finalized(&view)?;
-    }
     drop(view);
     if change != ConsumerChange::Clear && !before.is_replication() {
         return Err(invalid(format_args!("{} receives notifications, which cannot be retried or compared", id.1)));

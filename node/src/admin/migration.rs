@@ -12,7 +12,7 @@ use cairn_admin_api::api::migration::{
 use cairn_admin_api::api::repair::StalledJob;
 use cairn_admin_api::api::target::TargetRequest;
 use cairn_apply::{BucketCopy, is_minio_acl};
-use cairn_core::{BucketId, legacy_text};
+use cairn_core::BucketId;
 use cairn_events::Target;
 use cairn_gateway::MINIO_ADMIN_PREFIX;
 use cairn_jobs::catalog;
@@ -23,6 +23,7 @@ use cairn_s3_client::{ErrorKind, Listed, RemoteBucket, Request, S3Client, S3Erro
 use cairn_state_machine::operation::{MigrationChange, PruneChange};
 use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
+use cairn_state_machine::rows::legacy_text;
 use cairn_state_machine::rows::migration::{
     FileSource, Finding, MigrationReportRow, MigrationRow, MigrationSettings, MigrationState, Settled, Verification,
     Volume,

@@ -23,7 +23,7 @@ use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row};
 
 use super::bucket;
-use crate::api_error::{Result, commit, conflict, invalid, not_found, require_release_0_3};
+use crate::api_error::{Result, commit, conflict, invalid, not_found};
 use crate::drives::names::Names;
 use crate::status::{StatusService, bucket_name, classes, standard};
 
@@ -104,7 +104,6 @@ pub(super) async fn add_remote(
 
 pub(super) async fn allow_remote(client: Client, request: api::AllowRemoteRequest) -> Result<Empty> {
     let view = client.read().await?;
-    require_release_0_3(&view, "this permission")?;
     let change = BackupChange::AllowRemote(bucket::find(&view, &request.bucket)?.0, request.allowed);
     commit(&client, vec![Operation::Backup(change)]).await.map(|()| Empty {})
 }

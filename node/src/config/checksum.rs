@@ -1,6 +1,6 @@
 //! The checksum of the JSON files in the state directory (`docs/formats/README.md`).
 //!
-//! The checksum is encoded as a last line of tabs and spaces, which JSON parsers skip. It cannot be a field: release 0.2.0
+//! The checksum is encoded as a last line of tabs and spaces, which JSON parsers skip. It cannot be a field: release 0.3.0
 //! refuses unknown fields in `cluster.json`, and `drive-paths.json` is an array.
 //!
 //! A file without that line is accepted, because 0.2.0 wrote none. A flipped bit cannot make a file with a checksum look like one

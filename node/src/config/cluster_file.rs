@@ -40,7 +40,8 @@ pub enum ClusterFileError {
     Malformed { path: PathBuf, reason: String },
     #[error(
         "{path} is missing. Set the cluster secret, restore the file from a backup, or run `cairn secret renew --token TOKEN` \
-         (TOKEN is the output of `cairn node token` on another node). If no node has it any more, see `cairn init --recover`"
+         (TOKEN is the output of `cairn node token` on another node). If no node has it any more, start all nodes with a new cluster secret and \
+         --accept-new-secret (docs/how-to/keys.md)"
     )]
     Missing { path: PathBuf },
     #[error(

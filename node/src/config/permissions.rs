@@ -10,7 +10,7 @@ use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 /// Returns a warning, with its remedy, for each world-readable key file of a state directory.
 pub fn check(dir: &Path) -> Vec<String> {
     let mut files = vec![dir.join("credentials.json"), dir.join(CLUSTER_FILE), master_keys::path_in(dir)];
-    // Ignore a missing or invalid `node.toml`: only `init` and `join` write it, and no node starts with an invalid one.
+    // Ignore a missing or invalid `node.toml`: most nodes have none, and no node starts with an invalid one.
     if let Ok(config) = Settings::from_file(&dir.join(NODE_FILE)).resolve() {
         files.extend(config.cluster_file);
         files.extend(config.master_keys);

@@ -19,7 +19,7 @@ use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::idle::IdleTracker;
 use cairn_core::lock::Mutex;
 use cairn_core::task::essential;
-use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, NodeId, legacy_text};
+use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, NodeId};
 use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::{FileSystem, WriterMode};
 use cairn_metadata::MetadataNode;
@@ -247,7 +247,6 @@ impl LocalDrives {
             .iter()
             .map(|(drive, since)| (*drive, since.elapsed().as_millis() as u64))
             .collect();
-        let fault_texts = faults.iter().map(|(drive, fault)| (*drive, legacy_text::write_drive_fault(fault))).collect();
         let scrubs = self.opened().into_iter().map(|drive| (drive.drive(), drive.stats().scrub));
         let scrubs =
             scrubs.filter_map(|(drive, scrub)| scrub.map(|scrub| (drive, (scrub.pass, scrub.finished)))).collect();
@@ -255,7 +254,7 @@ impl LocalDrives {
             mounts: self.mounts(),
             scrubs,
             disks,
-            fault_texts,
+            unused: BTreeMap::new(),
             log,
             failed_for_ms,
             faults,
@@ -325,7 +324,7 @@ impl LocalDrives {
         self.failed.iter().map(|drive| (drive.drive(), drive.path().to_owned())).collect()
     }
 
-    /// The number of damaged chunks on each drive that has any. Nodes of release 0.2.0 expect the errors in this form.
+    /// The number of damaged chunks on each drive that has any.
     pub fn damaged(&self) -> BTreeMap<DriveId, u64> {
         let counts = self.faults.errors().into_iter().map(|(drive, errors)| (drive, errors.checksum));
         counts.filter(|(_, damaged)| *damaged > 0).collect()

@@ -150,10 +150,7 @@ impl LockedDrives {
         for (path, identity) in &discovery.present {
             match DriveDir::open(env.files.clone(), path).and_then(|opened| Ok((opened.member_record()?, opened))) {
                 Ok((record, opened)) => {
-                    if record.is_cluster_node() {
-                        let advice = "start it with --peers, or with its configuration file";
-                        return Err(anyhow!("{} belongs to a cluster node: {advice}", path.display()).into());
-                    }
+                    refuse_member(path, &record)?;
                     dirs.push(Arc::new(opened));
                 }
                 Err(error @ (DirError::Io { .. } | DirError::Corrupt { .. })) if discovery.bootstrapped => {
@@ -441,4 +438,15 @@ impl NodeDirs {
         }
         Ok(result)
     }
+}
+
+/// Refuses the drive of a cluster node, for a standalone server.
+pub fn refuse_member(path: &Path, record: &cairn_storage_node::MemberRecord) -> anyhow::Result<()> {
+    if record.is_cluster_node() {
+        anyhow::bail!(
+            "{} belongs to a cluster node: start it with --peers, or with its configuration file",
+            path.display()
+        );
+    }
+    Ok(())
 }

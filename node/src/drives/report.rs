@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_core::fault::Fault;
-use cairn_core::{DriveId, NodeId, legacy_text};
+use cairn_core::{DriveId, NodeId};
 use cairn_metadata::{MetadataNode, MetadataStatus};
 use cairn_storage_node::{DriveDir, device};
 use minicbor::{Decode, Encode};
@@ -29,38 +29,26 @@ pub struct StorageReport {
     /// mean the same disk, even on different nodes.
     #[n(0)]
     pub disks: BTreeMap<DriveId, Vec<String>>,
-    /// The same faults as `faults`, as the messages that release 0.2.0 sends and parses.
+    /// Sent empty, because release 0.3.0 requires the field.
     #[n(1)]
-    pub fault_texts: BTreeMap<DriveId, String>,
+    #[cbor(default)]
+    pub unused: BTreeMap<DriveId, String>,
     /// `None` if the node has no open log.
     #[n(2)]
     pub log: Option<LogReport>,
     /// For each drive that stopped accepting writes while the node was running, the milliseconds since then.
     #[n(3)]
     pub failed_for_ms: BTreeMap<DriveId, u64>,
-    /// Release 0.2.0 does not send this field, so read faults with [`Self::fault`].
+    /// Why each of these drives does not accept writes.
     #[n(4)]
-    #[cbor(default)]
     pub faults: BTreeMap<DriveId, Fault>,
-    /// Release 0.2.0 does not send this field or the following ones.
     #[n(5)]
-    #[cbor(default)]
     pub errors: BTreeMap<DriveId, DriveErrors>,
     /// The number of the latest scrub of each drive, and whether it has finished.
     #[n(6)]
-    #[cbor(default)]
     pub scrubs: BTreeMap<DriveId, (u64, bool)>,
     #[n(7)]
-    #[cbor(default)]
     pub mounts: MountReport,
-}
-
-impl StorageReport {
-    /// Why a drive does not accept writes.
-    pub fn fault(&self, drive: DriveId) -> Option<Fault> {
-        let from_text = || self.fault_texts.get(&drive).map(|text| legacy_text::read_drive_fault(text));
-        self.faults.get(&drive).cloned().or_else(from_text)
-    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -160,19 +148,4 @@ pub(super) fn local_disk_names(location: device::DeviceLocation, path: &Path) ->
         _ => None,
     }));
     names
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn faults_are_read_from_a_report_of_release_0_2_0() {
-        let texts = BTreeMap::from([(DriveId(1), "detached: /srv/disk full was deleted, moved or unmounted")]);
-        let none = BTreeMap::<DriveId, u64>::new();
-        let sent = minicbor::to_vec((&none, texts, None::<LogReport>, &none)).unwrap();
-        let report: StorageReport = minicbor::decode(&sent).unwrap();
-        assert_eq!(report.fault(DriveId(1)).unwrap().kind, cairn_core::fault::FaultKind::Detached);
-        assert_eq!(report.fault(DriveId(2)), None);
-    }
 }

@@ -229,18 +229,10 @@ pub async fn record_location(
         };
         let drives: Vec<_> = paths.filter(has_moved).collect();
         let row = NodeRow::get(&view, &node)?;
-        let set = |name| {
-            let location = Location { node, address: address.clone(), drives: drives.clone(), name };
-            let is_known =
-                row.as_ref().is_some_and(|row| (&row.address, &row.name) == (&location.address, &location.name));
-            let is_due = !(is_known && drives.is_empty()) && registry.read_only_reason().is_none();
-            async move { if is_due { registry.commit(vec![Operation::SetLocation(location)]).await } else { Ok(()) } }
-        };
         let name = env.host.name.clone().filter(|_| address.is_some());
-        match set(name.clone()).await {
-            // Retry without the new name, because names are refused until the upgrade from release 0.2.0 is finalized.
-            Err(_) if name.is_some() => set(row.as_ref().and_then(|row| row.name.clone())).await?,
-            result => result?,
+        let is_known = row.is_some_and(|row| row.address == address && row.name == name) && drives.is_empty();
+        if !is_known && registry.read_only_reason().is_none() {
+            registry.commit(vec![Operation::SetLocation(Location { node, address, drives, name })]).await?;
         }
         anyhow::Ok(retire_unused_paths(env, locked, &registered).await?)
     };

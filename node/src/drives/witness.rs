@@ -44,7 +44,8 @@ struct Contents {
     limit: Option<u64>,
     #[serde(with = "StoredState")]
     state: LogState,
-    /// Unused, and written empty. Release 0.2.0 requires the field.
+    /// Unused, and written empty. Release 0.3.0 requires the field.
+    #[serde(default)]
     exact_ends: Vec<EpochId>,
     /// False if this file shares a disk with some of the drives, but not with all. That disk could fail and later return with
     /// both a stale drive and a stale witness that confirms it.

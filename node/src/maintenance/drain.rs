@@ -21,7 +21,7 @@ use cairn_state_machine::rows::standby::Site;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row as _};
 
-use crate::api_error::{Result, commit, conflict, invalid, not_found, require_release_0_3, unavailable};
+use crate::api_error::{Result, commit, conflict, invalid, not_found, unavailable};
 use crate::config::key_files::resolve;
 use crate::config::takeover;
 use crate::drives::names::Names;
@@ -56,7 +56,6 @@ pub async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<Drain
 /// Removes a drive that still has chunks, provided that no readable object needs them.
 pub async fn abandon(drainer: Arc<Drainer>, request: DriveRequest) -> Result<DrainPlan> {
     let view = drainer.nodes.client.read().await?;
-    require_release_0_3(&view, "abandoning a drive")?;
     // The state machine checks this too, because the sites can switch while the checks below are running.
     if Site::read(&view)?.is_some_and(|site| !site.is_primary()) {
         return Err(conflict(

@@ -164,7 +164,8 @@ fn evaluate(process: NodeId, own: &EmptyNode, responses: &[(Address, Response)])
         }
     } else if let Some(cluster) = clusters.pop_first() {
         round.decision = Some(Decision::Join(cluster));
-    } else if absent.is_empty() && !returning.is_empty() {
+    } else if absent.is_empty() && round.problems.is_empty() && !returning.is_empty() {
+        // A peer with a problem, such as one that rejects the secret, may well have data.
         round.problems.insert(format!(
             "no peer has data, but {} belonged to a cluster: mount the drives. To form a new cluster instead, stop all nodes and \
              remove cluster.json from their state directories",
@@ -382,6 +383,13 @@ mod tests {
         assert_eq!(round(1, [formatted(1, None), formatted(2, Some(5)), formatted(3, Some(6))]).decision, None);
         let member = |id| Response::State(NodeId(id), PeerState::Member(ClusterId(id.into())));
         assert_eq!(round(1, [formatted(1, None), member(2), member(3)]).decision, None);
+    }
+
+    #[test]
+    fn node_whose_secret_is_rejected_is_not_advised_to_form_a_new_cluster() {
+        let rejection = Response::Problem("does not accept this node's cluster secret".to_owned());
+        let problems = round(2, [rejection, Response::State(NodeId(2), PeerState::Returning)]).problems;
+        assert_eq!(Vec::from_iter(problems), ["n0:1 does not accept this node's cluster secret"]);
     }
 
     #[test]

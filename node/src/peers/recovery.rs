@@ -17,7 +17,6 @@ use std::time::Duration;
 use cairn_backup::{BackupConfig, BackupPeers};
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Keyring, Method, Payload, Pool, ServiceId, Target};
-use cairn_core::legacy_text::WITHHELD_LOG;
 use cairn_core::{ClusterId, DriveId, Drives, LogIndex, NodeId, watch};
 use cairn_metadata::MetadataNode;
 use cairn_metadata::export::{Base, CopyStatus, Entries, Export, MetadataSource, RunPiece, RunRef, SourceError};
@@ -94,9 +93,8 @@ pub enum LogState {
     Unusable {
         #[n(0)]
         reason: String,
-        /// Release 0.2.0 does not send this field, so read it with [`Self::is_withheld`].
         #[n(1)]
-        is_withheld: Option<bool>,
+        is_withheld: bool,
     },
 }
 
@@ -117,12 +115,12 @@ impl LogState {
     }
 
     pub fn unusable(reason: String) -> Self {
-        Self::Unusable { reason, is_withheld: Some(false) }
+        Self::Unusable { reason, is_withheld: false }
     }
 
     /// Whether the node has a log that it does not offer to a recovery, and that may be newer than all other logs.
     pub fn is_withheld(&self) -> bool {
-        matches!(self, Self::Unusable { reason, is_withheld } if is_withheld.unwrap_or(reason == WITHHELD_LOG))
+        matches!(self, Self::Unusable { is_withheld: true, .. })
     }
 
     pub fn copy(&self) -> Option<&CopyStatus> {
@@ -312,7 +310,9 @@ impl RecoveryService {
         match self.inactive_log() {
             InactiveLog::Absent => LogState::unusable("it has no readable log".to_owned()),
             InactiveLog::Opening => LogState::Opening,
-            InactiveLog::Withheld => LogState::Unusable { reason: WITHHELD_LOG.to_owned(), is_withheld: Some(true) },
+            InactiveLog::Withheld => {
+                LogState::Unusable { reason: "it has no usable log".to_owned(), is_withheld: true }
+            }
             InactiveLog::Readable(node) => match LogState::of(&node).await {
                 LogState::Open(copy) => LogState::Open(CopyStatus { member: NO_MEMBER, ..copy }),
                 // The log was closed during the request.

@@ -27,7 +27,7 @@ use crate::peers::rpc::REGISTER;
 /// Why a node that was removed is refused.
 pub const REMOVED: &str = "it was removed from the cluster: to add it again, give it empty drives";
 
-const OUTDATED_PEER: &str = "runs release 0.1.0, which cannot be in one cluster with this release: upgrade it to 0.2.0 first, as \
+const OUTDATED_PEER: &str = "runs a release before 0.3.0, which cannot be in one cluster with this release: upgrade it to 0.3.0 first, as \
     docs/how-to/upgrade.md describes";
 
 /// Long enough to commit a log entry and a membership change.

@@ -28,8 +28,8 @@ use crate::peers::move_chunks;
 use crate::peers::rpc::{CLIENT_LATENCY, NODE_INFO, RELAY_DAMAGE, REPORT_DAMAGE};
 use crate::peers::view::ClusterView;
 
-/// Whether a node is serving client requests, in the form that release 0.2.0 expects: latency histograms of reads and writes.
-/// This release ignores the values, and takes any entry to mean yes.
+/// Whether a node is serving client requests, in the form that release 0.3.0 expects: two maps that were once latency histograms.
+/// Any entry means yes.
 type ClientReport = [BTreeMap<u16, u64>; 2];
 
 fn client_report(has_clients: bool) -> ClientReport {

@@ -88,7 +88,7 @@ pub async fn run(
         (None, Some(SharedSecret::Phrase(secret))) => secret,
         (None, None) if drives == Drives::Blank => bail!(
             "--peers needs a cluster secret: generate one with `openssl rand -hex 32`, and give it to every node in \
-             CAIRN_CLUSTER_SECRET or --cluster-secret-file"
+             CAIRN_CLUSTER_SECRET or --cluster-secret-file. To join an existing cluster, use the output of `cairn node token` instead"
         ),
         (None, None) => return Err(ClusterFileError::Missing { path }.into()),
     };
@@ -141,7 +141,7 @@ fn inspect(env: &Environment, config: &NodeConfig) -> Result<Drives, LockError> 
     }
     if present.iter().any(|(_, identity)| identity.state == Formation::Formed) {
         return Err(LockError::Other(anyhow!(
-            "{} belongs to a standalone server: start it without --peers, or convert it with `cairn init --from-server`",
+            "{} belongs to a standalone server: start it without --peers, or convert it with `cairn node convert`",
             first.display()
         )));
     }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_core::{BucketName, ChunkName, DriveId, StripeId};
 use cairn_core::FaultReporter as _;
+use cairn_core::{BucketName, ChunkName, DriveId, StripeId};
 use cairn_events::TargetError;
 use cairn_migration::Storage;
 use cairn_state_machine::Row;

@@ -296,7 +296,7 @@ impl StatusService {
         for drive in &mut status.drives {
             let Ok(id) = drive.id.parse::<DriveId>() else { continue };
             let report = reports.get(&drive.node);
-            // A node of release 0.2.0 reports only its damaged chunks, and the sum of its errors since its start.
+            // Without a storage report for the drive, only its damaged chunks and the sum of its errors are known.
             let reported = DriveErrors { checksum: drive.damaged_chunks, ..DriveErrors::default() };
             let errors = report.and_then(|report| report.errors.get(&id)).copied();
             drive.errors = errors.map_or(drive.errors, |errors| errors.read + errors.write);
@@ -345,7 +345,7 @@ impl StatusService {
             let owner = status.nodes.iter().find(|node| node.id == drive.node);
             let unreachable = |message: String| Fault::new(FaultKind::Unreachable, message);
             let refusals = [
-                reports.get(&drive.node).and_then(|report| report.fault(id)),
+                reports.get(&drive.node).and_then(|report| report.faults.get(&id).cloned()),
                 self.drives.get(id).ok().and_then(|store| store.writable().err()),
                 owner
                     .filter(|node| !node.responds())

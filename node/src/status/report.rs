@@ -10,7 +10,6 @@ use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::repair::{RepairJob, RepairJobKind, RepairStatus, StalledJob, ThrottleStatus};
 use cairn_admin_api::api::status::{ClusterStatus, DataRedundancy, MetadataRedundancy, Usage};
 use cairn_core::fault::{Fault, FaultKind};
-use cairn_core::legacy_text;
 use cairn_core::{ChunkStore as _, DriveId, Drives, MonotonicTime, WallTime};
 use cairn_repair::StatusTracker;
 use cairn_repair::status::jobs;
@@ -150,7 +149,7 @@ fn drives(rows: &impl RowSource, sources: &Sources<'_>, names: &Names) -> Result
 
 /// Words a fault for a drive's `problem` field in the status.
 pub(super) fn refusal(fault: &Fault) -> Fault {
-    Fault::new(fault.kind, format!("does not accept writes: {}", legacy_text::write_drive_problem(fault)))
+    Fault::new(fault.kind, format!("does not accept writes: {}", fault.message))
 }
 
 fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'_>, names: &Names) -> Drive {

@@ -307,7 +307,7 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
         scan.stripes_degraded.saturating_sub(scan.stripes_lost + scan.stripes_in_backup + scan.stripes_unreachable);
     // The scan counts the chunks of a detached drive as missing. Do not report them as lost, because they may still be copied
     // out, or the drive may be mounted again.
-    let is_detached = |drive: &Drive| drive.chunks > 0 && drive.fault_kind() == Some(FaultKind::Detached);
+    let is_detached = |drive: &Drive| drive.chunks > 0 && drive.fault == Some(FaultKind::Detached);
     let (loss, lack) = if seen.status.drives.iter().any(is_detached) {
         (MayBeUnreadable, "too few chunks without the detached drives".to_owned())
     } else if let Some(drive) = seen.returning_drives.first() {

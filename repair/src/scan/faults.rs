@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_core::FaultReporter;
 use cairn_core::lock::Mutex;
 use cairn_core::{ChunkError, DriveId, StripeId};
-use cairn_core::FaultReporter;
 use tokio::sync::Notify;
 
 use crate::scan::damage::Position;

@@ -14,9 +14,7 @@ use cairn_core::clock::{ManualClock, SimulatedClock};
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::KIB;
 use cairn_core::{LogIndex, ObjectKey, WallTime};
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_journal::WriterMode;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::Client;
 use cairn_metadata::restore::{RestoreTarget, Restored, restore};
@@ -28,6 +26,8 @@ use cairn_state_machine::rows::history::HistorySettings;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::Lease;
 use cairn_state_machine::{Conditions, MapRows, Operation, Outcome, RowSource};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
+use cairn_test_support::memory_drives::DriveFault;
 use tokio::time::sleep;
 
 use crate::cluster::{CLUSTER, TestCluster, attributes, metadata_drives, run, start_daemon};

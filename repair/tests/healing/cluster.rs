@@ -13,10 +13,8 @@ use cairn_core::units::{KIB, MIB};
 use cairn_core::{
     BucketId, BucketName, Clock, ClusterId, DriveId, Geometry, NodeId, ObjectKey, StripeId, WallTime, watch,
 };
-use cairn_test_support::memory_drives::{DriveFault, MemoryDrive, MemoryDrives, seeded_bytes};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_jobs::Jobs;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::export::MetadataSource;
 use cairn_metadata::fixture::VoterFixture;
@@ -38,6 +36,8 @@ use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{Conditions, Operation, Outcome, Row, RowSource, Table};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
+use cairn_test_support::memory_drives::{DriveFault, MemoryDrive, MemoryDrives, seeded_bytes};
 use tokio::time::Instant;
 
 pub const NODE: NodeId = NodeId(1);

@@ -9,12 +9,12 @@ use std::time::Duration;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::units::KIB;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
-use cairn_test_support::memory_drives::{MemoryDrive, seeded_bytes};
 use cairn_placement::BlockSize;
 use cairn_repair::execute::compact::{Candidates, MANY_SMALL_STRIPES};
 use cairn_repair::plan::{Reshape, batches};
 use cairn_repair::status::jobs::RepairJobKind;
 use cairn_repair::{RepairConfig, RepairDaemon};
+use cairn_test_support::memory_drives::{MemoryDrive, seeded_bytes};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 

@@ -3,9 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_core::{ChunkError, ChunkName, ChunkStore as _, DriveId, NodeId, StripeId};
 use cairn_core::FaultReporter;
-use cairn_test_support::memory_drives::DriveFault;
+use cairn_core::{ChunkError, ChunkName, ChunkStore as _, DriveId, NodeId, StripeId};
 use cairn_placement::BlockSize;
 use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BatchReport, MoveTask};
@@ -18,6 +17,7 @@ use cairn_repair::{
 use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::rows::topology::DriveState;
+use cairn_test_support::memory_drives::DriveFault;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 use cairn_core::units::MIB;
 use cairn_core::{ChunkName, DriveId, ObjectKey};
 use cairn_erasure::CodingPool;
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_metadata::query;
 use cairn_objects::budget::MemoryBudget;
 use cairn_objects::{ObjectBody, ObjectReader, ReadAborted, ReadSource};
 use cairn_placement::BlockSize;
 use cairn_repair::NodeLiveness;
+use cairn_test_support::memory_drives::DriveFault;
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep, sleep_until};
 

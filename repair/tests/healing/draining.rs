@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_core::DriveId;
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_placement::BlockSize;
 use cairn_repair::plan::drain::{Devices, DrainPlanError, plan};
 use cairn_repair::status::jobs::RepairJobKind;
 use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Lost, Removed};
+use cairn_test_support::memory_drives::DriveFault;
 
 use crate::cluster::{Daemon, TestCluster, run};
 

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_core::{ChunkName, ChunkRecord, ChunkStore as _, DriveId, ObjectKey};
-use cairn_test_support::memory_drives::{DriveFault, MemoryDrive};
 use cairn_metadata::query;
 use cairn_placement::BlockSize;
 use cairn_repair::{RepairConfig, RepairDaemon};
 use cairn_state_machine::rows::topology::DriveState;
+use cairn_test_support::memory_drives::{DriveFault, MemoryDrive};
 
 use crate::cluster::{Daemon, TestCluster, run};
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::fault::{Fault, FaultKind};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
+use cairn_test_support::memory_drives::DriveFault;
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::units::{GIB, KIB};
 use cairn_core::{BucketId, BucketName, DriveId, LogIndex, NodeId, ObjectKey, WallTime};
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_metadata::query::{self, ListRequest, Moment, StoredAs, VersionEntry, VersionRequest};
 use cairn_objects::encryption::rewrap::KeyScan;
 use cairn_placement::BlockSize;
@@ -26,6 +25,7 @@ use cairn_state_machine::rows::job::{JobCounts, JobRow, JobState};
 use cairn_state_machine::rows::object::Attributes;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Conditions, Operation, Outcome, Row};
+use cairn_test_support::memory_drives::DriveFault;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{TestCluster, attributes, run};

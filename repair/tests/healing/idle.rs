@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_core::{DriveId, ExtentId, Geometry, ObjectKey, StripeId, StripeShape};
-use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::query::{self, ListRequest};
 use cairn_repair::execute::compact::Candidates;
@@ -20,6 +19,7 @@ use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace, VersionCho
 use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::{Conditions, Operation, Outcome, RowSource as _};
+use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 
 use crate::cluster::{TestCluster, run_with};
 use crate::moving::pack;

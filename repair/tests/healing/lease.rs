@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_placement::BlockSize;
 use cairn_repair::{Leadership, NodeLiveness, Redundancy};
 use cairn_state_machine::rows::topology::DriveState::Active;
+use cairn_test_support::memory_drives::DriveFault;
 
 use crate::cluster::{NODE, run};
 

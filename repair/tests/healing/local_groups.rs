@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use cairn_core::{DriveId, NodeId};
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_repair::Redundancy;
 use cairn_repair::margins::{Conditions, Margin, MarginTracker};
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
 use cairn_state_machine::{Operation, Outcome};
+use cairn_test_support::memory_drives::DriveFault;
 
 use crate::cluster::{TestCluster, run};
 

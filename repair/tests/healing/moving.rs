@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::FaultReporter;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::{
     ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, ExtentId, ObjectKey, StripeId,
 };
-use cairn_core::FaultReporter;
 use cairn_placement::BlockSize;
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::error::RepairError;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use cairn_backup::{BackupConfig, BackupDaemon, EncodedPack, pack_name};
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{LogIndex, ObjectKey, SessionId, WallTime, WriteId};
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_metadata::query;
 use cairn_metadata::restore::RestoreTarget;
 use cairn_offsite::Copies;
@@ -25,6 +24,7 @@ use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
 use cairn_state_machine::{Conditions, Operation, Row};
+use cairn_test_support::memory_drives::DriveFault;
 use tokio::time::sleep;
 
 use crate::backup::{COLLECTION_TIME, DIR, External, backup_daemon, change, progress, recover, shipped};

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use cairn_core::WallTime;
 use cairn_core::units::{KIB, MIB};
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_metadata::Client;
 use cairn_placement::BlockSize;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::bucket::BucketLedgerRow;
 use cairn_state_machine::rows::lifecycle::{Day, Expiration, LifecycleRule, TransitionTime};
+use cairn_test_support::memory_drives::DriveFault;
 use tokio::time::sleep;
 
 use crate::backup::put_empty_objects;

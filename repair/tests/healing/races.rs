@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use cairn_core::units::MIB;
 use cairn_core::{Geometry, WallTime};
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_placement::{BlockSize, StripePlacer};
 use cairn_repair::execute::rewriter::{Rewrite, Rewriter, Rewritten};
 use cairn_repair::plan::{Plan, Reshape, batches, check};
@@ -16,6 +15,7 @@ use cairn_repair::scan::drive_timers::DriveStateTimers;
 use cairn_repair::scan::{self, ScanInput};
 use cairn_repair::{MoveWorker, RepairConfig, StatusTracker};
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
+use cairn_test_support::memory_drives::DriveFault;
 
 use crate::cluster::{TestCluster, run};
 

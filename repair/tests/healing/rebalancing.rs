@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use cairn_core::DriveId;
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_repair::plan::rebalance;
 use cairn_state_machine::Row;
 use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
+use cairn_test_support::memory_drives::DriveFault;
 
 use crate::cluster::{TestCluster, run};
 use crate::settings::order;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{BucketId, ChunkName, DriveId, LogIndex, NodeId, ObjectKey, StripeId, WriteId};
-use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_erasure::{CodingPool, Origin};
 use cairn_metadata::export::Export;
 use cairn_metadata::restore::RestoreTarget;
@@ -27,6 +26,7 @@ use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::topology::DriveLedgerRow;
 use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Lost, Removed};
 use cairn_state_machine::{Operation, Outcome, Row};
+use cairn_test_support::memory_drives::seeded_bytes;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Daemon, TestCluster, run};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_core::DriveId;
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_placement::BlockSize;
 use cairn_repair::status::jobs::RepairJobKind;
 use cairn_repair::{NodeLiveness, Redundancy, RepairConfig, RepairDaemon};
 use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
+use cairn_test_support::memory_drives::DriveFault;
 
 use crate::cluster::{Daemon, TestCluster, run};
 use crate::settings::order;

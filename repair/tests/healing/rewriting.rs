@@ -8,7 +8,6 @@ use std::time::Duration;
 use cairn_core::stripe::SMALL_BLOCK_BYTES;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{BucketName, ChunkStore, DriveId, ExtentId, NodeId, ObjectKey, StripeId, WallTime, WriteId};
-use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use cairn_erasure::{EncodedStripe, StripeBuilder, StripeExtent};
 use cairn_jobs::catalog;
 use cairn_metadata::Client;
@@ -25,6 +24,7 @@ use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::rows::topology::DriveState::{Active, Draining};
 use cairn_state_machine::{Conditions, Operation, Outcome};
+use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Daemon, NODE, TestCluster, attributes, run, start_daemon};

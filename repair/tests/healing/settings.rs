@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_repair::status::jobs::RepairJobKind;
 use cairn_state_machine::Operation;
 use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Lost, Removed};
+use cairn_test_support::memory_drives::DriveFault;
 
 use crate::cluster::{TestCluster, run};
 use crate::moving::put_inline;

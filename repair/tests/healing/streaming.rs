@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use cairn_core::DriveId;
-use cairn_test_support::memory_drives::DriveFault;
 use cairn_metadata::Client;
 use cairn_placement::BlockSize;
 use cairn_repair::scan::damage::DamageReport;
@@ -14,6 +13,7 @@ use cairn_state_machine::Row;
 use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::topology::DriveLedgerRow;
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
+use cairn_test_support::memory_drives::DriveFault;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{Daemon, NODE, TestCluster, run};

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use cairn_core::units::KIB;
 use cairn_core::{DriveId, NodeId, ObjectKey};
-use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 use cairn_metadata::query::{self, LocatedPlace, VersionEntry, VersionRequest};
 use cairn_placement::{BlockSize, PendingExtent, PlaceError};
 use cairn_repair::RepairConfig;
@@ -21,6 +20,7 @@ use cairn_state_machine::rows::manifest::ManifestId;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Lost};
 use cairn_state_machine::{Conditions, Operation};
+use cairn_test_support::memory_drives::{DriveFault, seeded_bytes};
 
 use crate::cluster::{Daemon, TestCluster, attributes, run, start_daemon};
 use crate::lifecycle::{configure, propose, rule};

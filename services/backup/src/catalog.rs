@@ -34,8 +34,8 @@ pub struct Catalog {
     pub(crate) bases: BTreeMap<BaseName, Vec<RunName>>,
     /// The hash of the cluster secret in each base that has one.
     pub(crate) secrets: BTreeMap<BaseName, blake3::Hash>,
-    /// [`Base::is_outdated`](cairn_metadata::export::Base::is_outdated) of each base that has rows.
-    pub(crate) outdated: BTreeMap<BaseName, bool>,
+    /// The bases that [may be outdated](cairn_metadata::export::Base::may_be_outdated).
+    pub(crate) outdated: BTreeSet<BaseName>,
     /// The listed bases whose own file could not be read.
     pub(crate) unread_bases: Vec<FileName>,
     /// Why each base that is not in `bases` cannot be used.
@@ -283,7 +283,9 @@ impl Catalog {
         for base in self.bases.keys().filter(|base| !is_replaced(base)) {
             let is_redundant = |before: &&BaseName| {
                 let is_reachable = before.timeline == base.timeline && base.next <= self.next_index(before);
-                is_reachable && base.time.0.saturating_sub(before.time.0) < spacing
+                // The points after `base` may have entries that no release can replay on an outdated base.
+                let replaces_outdated = self.outdated.contains(before) && !self.outdated.contains(base);
+                is_reachable && !replaces_outdated && base.time.0.saturating_sub(before.time.0) < spacing
             };
             if self.newest_base(base.timeline) == Some(*base) || !kept.last().is_some_and(is_redundant) {
                 kept.push(base);

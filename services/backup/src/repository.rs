@@ -151,7 +151,9 @@ impl Repository {
                 FileName::Base(base) => {
                     self.read_base(base).await.inspect_err(|_| catalog.unread_bases.push(name)).and_then(|file| {
                         catalog.secrets.extend(file.cluster_secret.map(|secret| (base, blake3::hash(&*secret))));
-                        catalog.outdated.extend(file.base.is_outdated().map(|is_outdated| (base, is_outdated)));
+                        if file.base.may_be_outdated() {
+                            catalog.outdated.insert(base);
+                        }
                         catalog.add_base(base, &file.base.runs)
                     })
                 }

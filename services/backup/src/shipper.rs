@@ -419,7 +419,7 @@ impl Shipper {
                  deleted or overwritten since"
             );
         }
-        let failure = Some(BackupFailure::new(since, kind, reason, self.client().machine_version()));
+        let failure = Some(BackupFailure::new(since, kind, reason));
         let hold = if releases { None } else { before.hold };
         BackupProgress { hold, failure, upload: None, ..*before }
     }

@@ -273,7 +273,6 @@ impl Pass {
         // `key` failed earlier, the `match` below keeps that finding, which says more than the difference that it caused.
         findings.retain(|(other, _)| *other <= self.last_key || *other >= key);
         self.last_key.clone_from(&key);
-        let finding = finding.map(|finding| finding.stored_in(self.importer.client.machine_version()));
         match (findings.binary_search_by(|(other, _)| other.cmp(&key)), finding) {
             (Ok(at), None) => drop(findings.remove(at)),
             (Ok(at), Some(finding)) if is_remark || !findings[at].1.is_difference() => findings[at].1 = finding,

@@ -13,7 +13,6 @@ use cairn_core::{BucketId, ExtentId};
 use cairn_erasure::TocEntry;
 use cairn_metadata::query::{self, StoredVersion};
 use cairn_placement::placement_of;
-use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::BucketBackup;
 use cairn_state_machine::rows::bucket::BucketRow;
@@ -153,7 +152,7 @@ impl Offsite {
             entries.iter().filter(|entry| is_pack_key(entry.key.as_str())).map(|entry| entry.bucket).collect();
         for bucket in buckets {
             let is_undecided = BucketRow::get(&client.read_stale(), &bucket)?.is_some_and(|row| row.backup.is_none());
-            if is_undecided && client.machine_version() >= RELEASE_0_3_VERSION {
+            if is_undecided {
                 // Ignore the outcome: the operation is rejected only if the bucket has just been deleted.
                 let mark = Operation::Backup(BackupChange::SetBucket(bucket, BucketBackup::HoldsBackup));
                 client.propose(vec![mark]).await.map_err(BackupError::metadata)?;

@@ -8,13 +8,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cairn_core::LogIndex;
 use cairn_jobs::catalog;
 use cairn_metadata::View;
-use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::StandbyChange;
 use cairn_state_machine::row::{read_cbor, write_cbor};
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, BucketBackup};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::change::end_of;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::identity::EntityRow;
 use cairn_state_machine::rows::migration::MigrationRow;
@@ -73,15 +71,12 @@ pub struct FollowPlan {
 /// features.
 fn check_pairable(view: &View) -> Result<()> {
     let is_paired = Site::read(view)?.is_some_and(|site| site.pairing == Pairing::Paired);
-    let is_upgrading = ClusterRow::version(view)? < RELEASE_0_3_VERSION;
     let is_recovering = RecoveryRow::unfinished(view)?.is_some();
     let is_migrating = MigrationRow::all(view)?.iter().any(|(_, row)| !row.state.has_ended());
     let has_remote_class = ProfileRow::all(view)?.iter().any(|(_, row)| row.is_remote());
     let has_excluded_bucket = !BucketBackup::Excluded.buckets(view)?.is_empty();
     let reason = if is_paired {
         "it is paired already, and a site can have only one peer; a primary can run `cairn standby rm`, and any other site must start empty"
-    } else if is_upgrading {
-        "its upgrade is not final; run `cairn upgrade finalize`"
     } else if is_recovering {
         "a recovery or restore is unfinished; see `cairn recover status`"
     } else if is_migrating {

@@ -100,8 +100,8 @@ fn removed_spellings_are_refused_with_their_replacements() {
         ("cairn bucket limit --max 100", "use `limit set --max-buckets N`"),
         ("cairn limit clear --user app", "use `limit rm`"),
         ("cairn group remove-user staff app", "use `group rm-user`"),
-        ("cairn init disk --out node", "use --dir"),
-        ("cairn join disk --out=node", "use --dir"),
+        ("cairn init disk --peer-listen 10.0.0.1:7000", "to form a cluster, start `cairn server`"),
+        ("cairn join disk --token x", "start `cairn server`"),
         ("cairn status --state node", "use --dir"),
         ("cairn server disk --memtable-dir memtables", "omit it"),
     ] {

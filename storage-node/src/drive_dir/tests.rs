@@ -3,8 +3,8 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use cairn_core::{NodeId, WallTime};
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use cairn_journal::files::real::RealFs;
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use tempfile::TempDir;
 
 use super::*;

@@ -14,8 +14,8 @@ use proptest::prelude::*;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::*;
-use cairn_test_support::chunk_conformance::{name, record};
 use crate::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
+use cairn_test_support::chunk_conformance::{name, record};
 
 const DRIVE: DriveId = DriveId(0xD);
 

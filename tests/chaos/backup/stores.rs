@@ -13,9 +13,9 @@ use cairn_core::clock::{ManualClock, SystemClock};
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::units::MIB;
 use cairn_harness::server::Launch;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use cairn_journal::files::real::RealFs;
 use cairn_journal::{FileSystem, WriterMode};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use futures::StreamExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

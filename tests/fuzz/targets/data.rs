@@ -10,7 +10,6 @@ use cairn_core::{
     WallTime, WriteId,
 };
 use cairn_erasure::{Origin, TocEntry, read_toc};
-use cairn_test_support::faulty_fs::FaultyFs;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
 use cairn_journal::{
     Append, BodyReader, Damage, FileSystem, IndexFileOptions, Journal, JournalError, Options, OwnerKind, RecordHeader,
@@ -18,6 +17,7 @@ use cairn_journal::{
 };
 use cairn_storage_node::member_record::MemberStage;
 use cairn_storage_node::{DriveClass, DriveIdentity, Formation, MemberRecord, RaftMember, ScrubProgress, Slot};
+use cairn_test_support::faulty_fs::FaultyFs;
 
 use super::{checksum, dir, disk_with, files_in};
 

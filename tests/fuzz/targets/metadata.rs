@@ -10,7 +10,6 @@ use cairn_backup::store::{DirectoryStore, StoreContext};
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ClusterId, DriveId, LogIndex, NodeId, WallTime};
-use cairn_test_support::faulty_fs::FaultyFs;
 use cairn_journal::{Append, RecordName, WriterMode};
 use cairn_lsm::run::block::BlockBuilder;
 use cairn_lsm::run::format::{BlockIndex, Header, IndexBuilder, RunHash, Trailer, run_hash};
@@ -19,6 +18,7 @@ use cairn_metadata::restore::{RestoreTarget, restore};
 use cairn_metadata::{BlockingMode, MetadataConfig, MetadataNode, StartMode};
 use cairn_oplog::{LogDrive, LogIdentity, LogRecord, OpLog, OpLogError, Recovered, VoterId};
 use cairn_state_machine::{Batch, MapRows, Operation, Outcome, Row, apply};
+use cairn_test_support::faulty_fs::FaultyFs;
 use minicbor::bytes::ByteVec;
 
 use super::data::open_journal;
@@ -316,7 +316,13 @@ pub fn backup_samples() -> Vec<Vec<u8>> {
         let name = format!("log-{:015}-{first:015}-{last:015}-{:013}", 0, FIXTURE.batches.last().unwrap().1.time.0);
         [name.into_bytes(), minicbor::to_vec((frames,)).unwrap()].join(SEPARATOR)
     };
-    let empty = cairn_metadata::export::Base { checkpoint: None, runs: vec![], next: LogIndex(0), time: WallTime(0) };
+    let empty = cairn_metadata::export::Base {
+        checkpoint: None,
+        runs: vec![],
+        next: LogIndex(0),
+        time: WallTime(0),
+        version_min: None,
+    };
     let ((checkpoint, run), next) = (&FIXTURE.checkpoint, FIXTURE.checkpoint.0.next.0 as usize);
     let piece = format!("run-{}-0-0", hex::encode(&checkpoint.runs[0].hash.0[..16])).into_bytes();
     vec![

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_cluster::membership::gossip::GossipService;
 use cairn_cluster::network::BoxStream;
-use cairn_test_support::simulated_network::SimulatedNetwork;
 use cairn_cluster::{
     Call, Class, ConnectionKey, Listener, ListenerOptions, Method, Payload, Pool, RemoteDrive, ServiceId, Services,
 };
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ChunkHeader, ChunkStore, DriveId, NodeId};
 use cairn_metadata::PeerCall;
+use cairn_test_support::simulated_network::SimulatedNetwork;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

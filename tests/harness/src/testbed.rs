@@ -8,7 +8,7 @@
 //! mount DEVICE /srv/disk-1    # disk-2 of three        moves that disk to this machine
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -16,6 +16,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use cairn_node::config::address::Address;
+use cairn_node::config::join_token::JoinToken;
+use cairn_node::config::sources::Settings;
+use clap::{Args as _, FromArgMatches as _};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::server::RARE_BACKUPS;
@@ -32,8 +36,11 @@ const SHORTENED_SETTINGS: [(&str, u32); 3] =
 /// The default time until the drives of an unreachable node are declared lost.
 const GRACE_SECONDS: u32 = 5;
 
-/// The configuration of a machine on which the package is installed. Other machines have the file that `cairn init` writes.
+/// The configuration of a machine on which the package is installed. [`Testbed::configure`] writes [`NODE_CONFIG`] instead.
 const PACKAGE_CONFIG: &str = "/etc/cairn/cairn.toml";
+
+/// Its directory is also the state directory.
+const NODE_CONFIG: &str = "/etc/cairn/node.toml";
 
 /// A set of machines. Dropping it kills all of their nodes.
 #[derive(Debug)]
@@ -42,6 +49,8 @@ pub struct Testbed {
     home: PathBuf,
     network: String,
     running: BTreeMap<String, Child>,
+    /// The cluster secret of each configured machine that has not served yet. Afterwards it has a `cluster.json`.
+    first_secrets: BTreeMap<String, String>,
     grace_seconds: u32,
     /// Variables for the nodes and commands that are started from now on.
     pub env: Vec<(&'static str, &'static str)>,
@@ -57,6 +66,7 @@ impl Testbed {
             home: home.to_owned(),
             network,
             running: BTreeMap::new(),
+            first_secrets: BTreeMap::new(),
             grace_seconds: GRACE_SECONDS,
             env: Vec::new(),
         }
@@ -141,7 +151,9 @@ impl Testbed {
 
     fn start_shell(&mut self, machine: &str, command: &str) -> Child {
         let home = self.home.join(machine);
-        let line = self.real(machine, command);
+        let config = if self.has_package(machine) { PACKAGE_CONFIG } else { NODE_CONFIG };
+        let line =
+            self.real(machine, &command.replace(&format!("--config {PACKAGE_CONFIG}"), &format!("--config {config}")));
         let state = self.path(machine, if self.has_package(machine) { "/var/lib/cairn" } else { "/etc/cairn" });
         let programs = self.program.parent().expect("the program has a parent directory");
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
@@ -186,17 +198,34 @@ impl Testbed {
         }
     }
 
-    /// Forms and starts a cluster, and returns its join token. The first machine must be `one`. `init_args` go to
-    /// `cairn init` and `cairn join`, drives first; `more` goes to `cairn server`.
-    pub fn form(&mut self, machines: &[&str], init_args: &str, more: &[&str]) -> String {
+    /// Writes a machine's configuration from these flags of `cairn server`, which must include `--peer-listen`. With a token, its node
+    /// will join that cluster. Without one, it will create a cluster alone.
+    pub fn configure(&mut self, machine: &str, flags: &str, token: Option<&str>) {
+        let line = self.real(machine, &format!("server {flags}"));
+        let matches = <Settings>::augment_args(clap::Command::new("server")).get_matches_from(line.split_whitespace());
+        let settings = <Settings>::from_arg_matches(&matches).expect("the flags are valid");
+        let mut config = settings.resolve().expect("the settings are valid");
+        config.state = ".".into();
+        let mut peers = BTreeSet::from([config.advertised().expect("the flags have --peer-listen")]);
+        peers.extend(config.peer_addresses());
+        if let Some(token) = token {
+            peers.extend(JoinToken::decode(token).expect("the token is valid").seeds.into_iter().map(Address::from));
+        }
+        config.peers = peers.into_iter().collect();
+        std::fs::create_dir_all(self.path(machine, "/etc/cairn")).expect("/etc is writable");
+        let text = config.to_toml().expect("the configuration serializes");
+        std::fs::write(self.path(machine, NODE_CONFIG), text).expect("node.toml is writable");
+        let secret = token.map_or_else(|| format!("{machine}-{}", "5ec2e7f0".repeat(8)), str::to_owned);
+        self.first_secrets.insert(machine.to_owned(), secret);
+    }
+
+    /// Forms and starts a cluster one node at a time, and returns its join token. The first machine must be `one`. `flags` go to
+    /// [`Self::configure`], and `more` to this start of `cairn server`.
+    pub fn form(&mut self, machines: &[&str], flags: &str, more: &[&str]) -> String {
         let mut token = String::new();
         for (machine, number) in machines.iter().zip(1..) {
-            let place = format!("{init_args} --peer-listen 10.0.0.{number}:7000");
-            if token.is_empty() {
-                self.run_ok(machine, &format!("cairn init {place}"));
-            } else {
-                self.run_ok(machine, &format!("cairn join {place} --token {token}"));
-            }
+            let flags = format!("{flags} --peer-listen 10.0.0.{number}:7000 --peers 10.0.0.{{1..{number}}}");
+            self.configure(machine, &flags, if number == 1 { None } else { Some(&token) });
             self.start_with(machine, more);
             token = self.run_ok("one", "cairn node token").trim().to_owned();
         }
@@ -238,8 +267,7 @@ impl Testbed {
     }
 
     fn spawn(&self, machine: &str, more: &[&str], errors: Stdio) -> Child {
-        let config =
-            self.path(machine, if self.has_package(machine) { PACKAGE_CONFIG } else { "/etc/cairn/node.toml" });
+        let config = self.path(machine, if self.has_package(machine) { PACKAGE_CONFIG } else { NODE_CONFIG });
         let text = std::fs::read_to_string(&config).expect("node.toml exists");
         let line = |line: &str| {
             let grace = [("grace_seconds", self.grace_seconds)];
@@ -258,6 +286,9 @@ impl Testbed {
             .stdout(Stdio::piped())
             .stderr(errors);
         command.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY");
+        if let Some(secret) = self.first_secrets.get(machine) {
+            command.env("CAIRN_CLUSTER_SECRET", secret);
+        }
         // The tests expect the same status in a container as outside of one.
         command.env("CAIRN_PERSISTENT_ROOT", "true");
         command.envs([RARE_BACKUPS]).envs(self.env.clone()).spawn().expect("the program starts")
@@ -279,6 +310,7 @@ impl Testbed {
             drop(child.kill());
             panic!("{machine} does not serve: {first:?}, {:?}", child.wait());
         }
+        self.first_secrets.remove(machine);
         assert!(self.running.insert(machine.to_owned(), child).is_none(), "{machine} runs already");
     }
 
@@ -289,8 +321,35 @@ impl Testbed {
 
     /// Starts the node of a machine without waiting until it serves. Its log goes to `errors`.
     pub fn launch(&mut self, machine: &str, errors: Stdio) {
-        let child = self.spawn(machine, &[], errors);
+        self.launch_with(machine, &[], errors);
+    }
+
+    pub fn launch_with(&mut self, machine: &str, more: &[&str], errors: Stdio) {
+        let child = self.spawn(machine, more, errors);
         assert!(self.running.insert(machine.to_owned(), child).is_none(), "{machine} runs already");
+    }
+
+    /// Runs a node that is expected to keep waiting for its peers. Kills it once it has printed `words`, and returns that line.
+    pub fn start_expecting_notice(&mut self, machine: &str, words: &str) -> String {
+        self.start_expecting_notice_with(machine, &[], words)
+    }
+
+    pub fn start_expecting_notice_with(&mut self, machine: &str, more: &[&str], words: &str) -> String {
+        let mut child = self.spawn(machine, more, Stdio::piped());
+        let lines = BufReader::new(child.stderr.take().expect("its errors are piped")).lines();
+        let (sender, printed) = mpsc::channel();
+        std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| drop(sender.send(line))));
+        assert!(self.running.insert(machine.to_owned(), child).is_none(), "{machine} runs already");
+        let (deadline, mut earlier) = (Instant::now() + TIMEOUT, Vec::new());
+        while let Ok(line) = printed.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            let line = self.documented(&line);
+            if line.contains(words) {
+                self.kill(machine);
+                return line;
+            }
+            earlier.push(line);
+        }
+        panic!("{machine} did not print {words:?}: {earlier:#?}");
     }
 
     /// Runs a node that is expected to exit with an error. Returns its stderr.

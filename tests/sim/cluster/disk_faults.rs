@@ -6,11 +6,11 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_test_support::faulty_fs::FaultPlan;
 use cairn_journal::files::reserve::RESERVE_FILE;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::topology::DriveState;
 use cairn_storage_node::{DirError, DriveDir};
+use cairn_test_support::faulty_fs::FaultPlan;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::{Instant, sleep, timeout};

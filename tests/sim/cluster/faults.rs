@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_test_support::simulated_network::Faults;
-use cairn_test_support::faulty_fs::FaultPlan;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::Operation;
 use cairn_state_machine::rows::topology::DriveState;
+use cairn_test_support::faulty_fs::FaultPlan;
+use cairn_test_support::simulated_network::Faults;
 use futures::future::select;
 use rand::RngExt;
 use rand::rngs::StdRng;

@@ -11,10 +11,10 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use cairn_backup::BackupConfig;
-use cairn_test_support::simulated_network::Faults;
-use cairn_test_support::faulty_fs::Snapshot;
 use cairn_state_machine::Operation;
 use cairn_state_machine::rows::lifecycle::Day;
+use cairn_test_support::faulty_fs::Snapshot;
+use cairn_test_support::simulated_network::Faults;
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

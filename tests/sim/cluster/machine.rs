@@ -10,13 +10,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_cluster::DetectorConfig;
-use cairn_test_support::simulated_network::SimulatedNetwork;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ChunkStore, ClusterId, NodeId, watch};
 use cairn_events::WebhookSink;
 use cairn_gateway::GatewayConfig;
 use cairn_journal::WriterMode;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation, Snapshot};
 use cairn_journal::files::reserve::Reserve;
 use cairn_lsm::LsmSizes;
 use cairn_metadata::{MetadataNode, SessionPolicy};
@@ -35,6 +33,8 @@ use cairn_node::start::member::{MemberOptions, Roles};
 use cairn_node::start::storage_only::StorageNode;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::lifecycle::Day;
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation, Snapshot};
+use cairn_test_support::simulated_network::SimulatedNetwork;
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 

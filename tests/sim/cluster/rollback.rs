@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::Clock as _;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use cairn_node::environment::Environment;
 use cairn_node::recovery::{Refusal, Source, prepare, prepare_rejoin};
 use cairn_storage_node::DriveDir;
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use rand::RngExt;
 use tokio::time::{sleep, timeout};
 

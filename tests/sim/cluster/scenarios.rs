@@ -7,10 +7,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_test_support::simulated_network::Faults;
 use cairn_harness::object_mix::MixRequest;
 use cairn_journal::FileSystem as _;
 use cairn_test_support::faulty_fs::{FaultPlan, SilentFault};
+use cairn_test_support::simulated_network::Faults;
 use tokio::time::{Instant, sleep};
 
 use super::machine::{DRIVE, Machine, ip};

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_test_support::faulty_fs::FaultPlan;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{Operation, Outcome, Row, Table};
+use cairn_test_support::faulty_fs::FaultPlan;
 use rand::RngExt;
 use tokio::time::sleep;
 

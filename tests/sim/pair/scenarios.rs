@@ -8,7 +8,6 @@ use bytes::Bytes;
 use cairn_admin_api::api::standby::StandbyRole;
 use cairn_core::ObjectKey;
 use cairn_harness::seed;
-use cairn_test_support::faulty_fs::FaultPlan;
 use cairn_metadata::query::Moment;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::credentials::Credentials;
@@ -19,6 +18,7 @@ use cairn_state_machine::row::{read_cbor, write_cbor};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
+use cairn_test_support::faulty_fs::FaultPlan;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::clock::SimulatedClock;
 use cairn_harness::seed;
-use cairn_test_support::faulty_fs::FaultPlan;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
 use cairn_node::start::NodeRuntime;
+use cairn_test_support::faulty_fs::FaultPlan;
 use futures::future::join_all;
 use tokio::time::sleep;
 

@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_core::lock::Mutex;
-use cairn_core::{ChunkError, ChunkStore, DriveId, Drives, FaultReporter, NodeId, Ring, RingDrive, SessionId, StripeId, WriteId};
+use cairn_core::{
+    ChunkError, ChunkStore, DriveId, Drives, FaultReporter, NodeId, Ring, RingDrive, SessionId, StripeId, WriteId,
+};
 
 pub use memory_drive::{DriveFault, MemoryDrive};
 

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use cairn_core::fault::FaultKind;
-use cairn_core::legacy_text;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +29,7 @@ pub struct Drive {
     pub replaced: bool,
     /// Why it does not accept writes; null if it does.
     pub problem: Option<String>,
-    /// The kind of `problem`: `full`, `hung`, `detached`, `unreachable`, `missing`, `damaged`, `outdated_copy` or `failed`. Release 0.2.0 omits it.
+    /// The kind of `problem`: `full`, `hung`, `detached`, `unreachable`, `missing`, `damaged`, `outdated_copy` or `failed`.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub fault: Option<FaultKind>,
@@ -64,7 +63,7 @@ pub struct Drive {
     /// cleared.
     #[serde(default)]
     pub damaged_metadata: u64,
-    /// How well it works. Release 0.2.0 omits it.
+    /// How well it works.
     #[serde(default)]
     pub condition: Option<DriveCondition>,
     /// Whether it is draining or lost, and has only chunks of unreadable objects left, which cannot be moved.
@@ -83,12 +82,6 @@ impl Drive {
     /// The failed verifications of its chunks and of its metadata.
     pub fn checksum_errors(&self) -> u64 {
         self.damaged_chunks + self.damaged_metadata
-    }
-
-    /// The kind of its problem, also if the status came from release 0.2.0.
-    pub fn fault_kind(&self) -> Option<FaultKind> {
-        let problem = self.problem.as_deref()?;
-        Some(self.fault.unwrap_or_else(|| legacy_text::read_drive_problem(problem)))
     }
 
     /// Whether it has a problem other than a lack of space, and has not been declared lost yet.

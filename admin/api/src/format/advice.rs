@@ -100,7 +100,7 @@ fn may_have_unread_data(status: &ClusterStatus) -> bool {
     };
     // A restart would close the files of a detached drive for good.
     status.drives.iter().any(|drive| may_have_it(drive) && is_on_live_node(status, drive))
-        && status.drives.iter().all(|drive| drive.fault_kind() != Some(FaultKind::Detached))
+        && status.drives.iter().all(|drive| drive.fault != Some(FaultKind::Detached))
 }
 
 /// The remedies for the protections that have lapsed.
@@ -184,7 +184,7 @@ fn for_drive(status: &ClusterStatus, drive: &Drive, excluded: Option<&ExcludedDr
         );
     }
     let replace = format!("run {}", replace_command(drive));
-    let fault = drive.fault_kind();
+    let fault = drive.fault;
     let is_detached = fault == Some(FaultKind::Detached);
     let verdict = status.verdict();
     let is_tolerated = verdict.data.drives.min(verdict.metadata.drives) >= Some(0);

@@ -3,7 +3,6 @@
 use cairn_admin_api::api::trace::{TraceNode, TraceRecord, TraceRequest};
 use cairn_admin_api::endpoints;
 use cairn_admin_api::format::{bytes, counted};
-use cairn_core::legacy_text;
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -237,8 +236,7 @@ fn details(record: &TraceRecord) -> Markup {
 
 fn access_check(record: &TraceRecord) -> Option<Url> {
     let principal = record.arn.as_deref()?;
-    let denied = record.denied_action.as_deref().zip(record.denied_resource.as_deref());
-    let (action, resource) = denied.or_else(|| legacy_text::read_denial(record.reason.as_deref()?))?;
+    let (action, resource) = (record.denied_action.as_deref()?, record.denied_resource.as_deref()?);
     let has_policies = [":user/", ":assumed-role/"].iter().any(|kind| principal.contains(kind));
     has_policies.then(|| url!("access-check", principal = principal, action = action, resource = resource))
 }
@@ -250,14 +248,11 @@ mod tests {
     #[test]
     fn denial_links_to_the_access_check() {
         let (user, key) = ("arn:aws:iam::1:user/a", "arn:aws:s3:::b/ on x because y");
-        let reason = format!("{user} is not authorized to perform s3:GetObject on {key} because no policy allows it");
         let link = url!("access-check", principal = user, action = "s3:GetObject", resource = key);
         let caller = TraceRecord { arn: Some(user.into()), ..TraceRecord::default() };
-        let of_release_0_2 = TraceRecord { reason: Some(reason), ..caller.clone() };
         let record =
             TraceRecord { denied_action: Some("s3:GetObject".into()), denied_resource: Some(key.into()), ..caller };
         assert_eq!(access_check(&record), Some(link));
-        assert_eq!(access_check(&of_release_0_2), access_check(&record));
         assert_eq!(access_check(&TraceRecord { arn: Some("anonymous".into()), ..record }), None);
     }
 }

@@ -2,7 +2,6 @@
 
 use cairn_objects::encryption::{AES256, KMS};
 use cairn_state_machine::Operation;
-use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use cairn_state_machine::rows::encryption::{DefaultEncryption, KeyHolder};
 use s3s::dto::{
@@ -47,14 +46,7 @@ pub async fn put(
     }
     let change = |decision: &Decision| {
         let stored = DefaultEncryption::read(decision.view(), decision.bucket())?;
-        let mut blocks_customer_keys = sent.blocks_customer_keys.or(stored.blocks_customer_keys);
-        if blocks_customer_keys == Some(true) || sent.holder.is_none() {
-            decision.require_release_0_3("BlockedEncryptionTypes")?;
-        } else if decision.machine_version()? < RELEASE_0_3_VERSION {
-            // Until the upgrade is finalized, behave like release 0.2.0, which accepted the blocked encryption type `NONE` but
-            // did not store it.
-            blocks_customer_keys = None;
-        }
+        let blocks_customer_keys = sent.blocks_customer_keys.or(stored.blocks_customer_keys);
         let default = if sent.holder.is_some() { sent.clone() } else { stored };
         let config = BucketConfig::Encryption(DefaultEncryption { blocks_customer_keys, ..default });
         Ok(Operation::PutBucketConfig { id: decision.bucket(), config })

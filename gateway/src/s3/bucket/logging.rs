@@ -3,7 +3,6 @@
 use cairn_core::{BucketName, ObjectKey, WallTime};
 use cairn_metadata::query;
 use cairn_state_machine::Operation;
-use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use cairn_state_machine::rows::logging::{BucketLogging, LogKeyFormat};
 use s3s::dto::{
@@ -62,10 +61,6 @@ pub async fn put(
     let build = |decision: &Decision| {
         let (view, id, now) = (decision.view(), decision.bucket(), context.clock.wall());
         let (target, _) = query::bucket_by_name(view, &target_name)?.ok_or_else(no_such_target)?;
-        // Until the upgrade is finalized, store a missing format as `Simple`, as release 0.2.0 did. Both give the same log names.
-        let is_finalized = decision.machine_version()? >= RELEASE_0_3_VERSION;
-        let key_format =
-            if key_format == LogKeyFormat::Unspecified && !is_finalized { LogKeyFormat::Simple } else { key_format };
         let config = BucketLogging { target, target_name: target_name.clone(), prefix: prefix.clone(), key_format };
         let (name, account) = (decision.target().row.name.clone(), decision.bucket_access()?.account);
         let source = LoggedBucket { id, name, account, config };

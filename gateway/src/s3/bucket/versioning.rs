@@ -17,7 +17,7 @@ use crate::protocol::error::{GatewayError, unexpected};
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketVersioningInput) -> Result<(), GatewayError> {
     let versioning = from_s3(&input.versioning_configuration)?;
     if input.versioning_configuration.mfa_delete.is_some() {
-        authorized.put_inert_config(BucketConfig::MfaDeleteDisabled).await?;
+        authorized.put_config(BucketConfig::MfaDeleteDisabled).await?;
     }
     match authorized.propose(|decision| Ok(Operation::SetVersioning { id: decision.bucket(), versioning })).await? {
         Outcome::Done => Ok(()),

@@ -41,7 +41,7 @@ use crate::http::url_encoding;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::names;
 use crate::s3::multipart::{checksum, no_such_upload, upload_ref};
-use crate::s3::object::{part, preconditions, replica};
+use crate::s3::object::{part, preconditions};
 use crate::s3::sse::request::{CUSTOMER_KEY_HEADERS, customer_key, validate_repeated};
 use crate::s3::sse::response::customer_key_headers;
 
@@ -129,8 +129,7 @@ pub async fn complete(
 ) -> Result<S3Response<CompleteMultipartUploadOutput>, GatewayError> {
     let S3Request { input, headers, extensions, .. } = request;
     let location = location(scheme(&extensions), &headers, &input.bucket, &input.key);
-    let mut completion = Completion::from_s3(input, location, headers)?;
-    completion.conditions.replica = replica::stamp(&completion.headers, context)?;
+    let completion = Completion::from_s3(input, location, headers)?;
     let key_headers = completion.customer.as_ref().map(customer_key_headers).unwrap_or_default();
     let context = Arc::clone(context);
     // Run in a separate task, so that a client disconnect cannot cancel it halfway.

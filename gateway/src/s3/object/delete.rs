@@ -23,7 +23,7 @@ use crate::http::request_notes;
 use crate::operations::requirements;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::{error_document, names};
-use crate::s3::object::{lock, preconditions, replica};
+use crate::s3::object::{lock, preconditions};
 
 /// The S3 limit on the keys in one request.
 const KEYS_MAX: usize = 1000;
@@ -104,10 +104,6 @@ pub async fn delete(
     let mut conditions = preconditions::for_delete(input.if_match.as_ref(), input.if_match_size, modified)?;
     let revision = text(authorized.headers(), "x-cairn-if-revision").map(str::parse).transpose();
     conditions.revision = revision.map_err(|_| s3_error!(InvalidArgument, "x-cairn-if-revision is not a revision."))?;
-    conditions.replica = replica::stamp(authorized.headers(), context)?;
-    if conditions.replica.is_some() && version != VersionChoice::Newest {
-        return Err(s3_error!(InvalidArgument, "The replica of a delete cannot name a version.").into());
-    }
     let bypass = lock::bypass(input.bypass_governance_retention);
     let requested = conditions.clone();
     let conditions = context.objects.stored_conditions(conditions, (bucket, &key, version), false).await?;

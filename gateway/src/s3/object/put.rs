@@ -24,7 +24,7 @@ use crate::protocol::error::{GatewayError, unexpected};
 use crate::s3::object::attributes::ObjectHeaders;
 use crate::s3::object::request_body::{self, UnknownLength};
 use crate::s3::object::response_headers::ResponseHeaders;
-use crate::s3::object::{lock, preconditions, replica, storage_class};
+use crate::s3::object::{lock, preconditions, storage_class};
 
 /// Stores an object and returns the response headers. Moves the body and attributes out of `input`.
 pub async fn put(
@@ -38,8 +38,7 @@ pub async fn put(
     let body = input.body.take().ok_or_else(|| s3_error!(MissingRequestBodyError))?;
     let object_headers = ObjectHeaders::take(input)?;
     lock::require_future_date(object_headers.lock.as_ref(), context.clock.wall())?;
-    let mut conditions = preconditions::for_put(input.if_match.as_ref(), input.if_none_match.as_ref())?;
-    conditions.replica = replica::stamp(headers, context)?;
+    let conditions = preconditions::for_put(input.if_match.as_ref(), input.if_none_match.as_ref())?;
     let (upload, size) = match extensions.get::<UnknownLength>() {
         Some(unknown_length) => (
             UploadBody::with_unknown_length(

@@ -8,7 +8,6 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, BucketName, ClusterId};
 use cairn_gateway::{Gateway, GatewayConfig};
 use cairn_journal::WriterMode;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_metadata::{Client, query};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::cluster_secret::ClusterSecret;
@@ -19,6 +18,7 @@ use cairn_node::memory::MemoryPlan;
 use cairn_node::start::root_key::RootKeySources;
 use cairn_node::start::{NodeRuntime, ServerHandle};
 use cairn_s3_client::S3Transport;
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use serde_json::Value;
 use tokio::net::TcpListener;
 

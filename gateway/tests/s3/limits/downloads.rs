@@ -2,10 +2,10 @@
 
 use cairn_core::LogIndex;
 use cairn_core::units::MIB;
-use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_gateway::GatewayConfig;
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::session::SessionRow;
+use cairn_test_support::memory_drives::seeded_bytes;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 

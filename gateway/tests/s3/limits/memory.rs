@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_gateway::GatewayConfig;
+use cairn_test_support::memory_drives::seeded_bytes;
 use http_body_util::BodyExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

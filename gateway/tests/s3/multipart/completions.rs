@@ -1,7 +1,7 @@
 //! CompleteMultipartUpload: validation, conditions, many parts and versioning.
 
-use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_state_machine::Table;
+use cairn_test_support::memory_drives::seeded_bytes;
 
 use super::{PART_BYTES_MIN, Upload, assert_body, etag_of, range, server};
 

@@ -1,8 +1,8 @@
 //! The basic multipart operations: create, upload part, list, complete and abort.
 
 use cairn_core::units::MIB;
-use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_state_machine::{Operation, Table};
+use cairn_test_support::memory_drives::seeded_bytes;
 
 use super::{PART_BYTES_MIN, Upload, assert_body, etag_of, multipart_etag, range, server, server_with_small_extents};
 

@@ -1,9 +1,9 @@
 //! UploadPartCopy.
 
 use base64::Engine as _;
-use cairn_test_support::memory_drives::seeded_bytes;
 use cairn_state_machine::rows::bucket::Quota;
 use cairn_state_machine::{Operation, Table};
+use cairn_test_support::memory_drives::seeded_bytes;
 
 use super::{PART_BYTES_MIN, Upload, assert_body, etag_of, range, server, server_with_small_extents};
 use crate::commit::{apply, bucket_id};

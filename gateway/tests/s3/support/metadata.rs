@@ -7,12 +7,12 @@ use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::MIB;
 use cairn_core::{ClusterId, NodeId};
 use cairn_journal::FileSystem as _;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_metadata::fixture::VoterFixture;
 use cairn_metadata::{BlockingMode, Client, MetadataNode, StartError};
 use cairn_oplog::{LogIdentity, VoterId};
 use cairn_state_machine::Operation;
 use cairn_state_machine::rows::session::SessionKind;
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 
 /// The voter and its filesystem, which must outlive the client.
 pub struct TestVoter {

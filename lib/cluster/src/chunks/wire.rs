@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DELETE_CANDIDATES_MAX, DriveHealth, RangeDigest};
 use cairn_core::fault::Fault;
-use cairn_core::{ChunkError, ChunkName, DriveId, legacy_text};
+use cairn_core::{ChunkError, ChunkName, DriveId};
 use minicbor::{Decode, Encode};
 
 use crate::service::Method;
@@ -174,9 +174,7 @@ struct HealthWire {
     process: u64,
     #[n(1)]
     number: u64,
-    /// `fault` as text, in the wording that release 0.2.0 recognizes.
-    #[n(2)]
-    not_writable: Option<String>,
+    // Field 2 is no longer used.
     #[n(3)]
     chunks: u64,
     #[n(4)]
@@ -189,7 +187,7 @@ struct HealthWire {
     total_bytes: u64,
     #[n(8)]
     errors: u64,
-    /// Why the drive rejects writes. Release 0.2.0 neither sends nor reads this field.
+    /// Why the drive rejects writes.
     #[n(9)]
     fault: Option<Fault>,
 }
@@ -234,7 +232,6 @@ impl HealthWire {
         Self {
             process,
             number,
-            not_writable: fault.as_ref().map(legacy_text::write_drive_fault),
             chunks: health.chunks,
             live_bytes: health.live_bytes,
             allocated_bytes: health.allocated_bytes,
@@ -246,9 +243,8 @@ impl HealthWire {
     }
 
     fn report(self) -> HealthReport {
-        let fault = self.fault.or_else(|| self.not_writable.as_deref().map(legacy_text::read_drive_fault));
         let health = DriveHealth {
-            writable: fault.map_or(Ok(()), Err),
+            writable: self.fault.map_or(Ok(()), Err),
             chunks: self.chunks,
             live_bytes: self.live_bytes,
             allocated_bytes: self.allocated_bytes,
@@ -353,31 +349,6 @@ mod tests {
             let response = decode_response(DRIVE, &encode_response(Err(&error), None)).unwrap();
             assert_eq!(format!("{:?}", response.result.unwrap_err()), format!("{error:?}"));
         }
-    }
-
-    #[test]
-    fn health_is_exchanged_with_release_0_2_0() {
-        #[derive(Encode, Decode)]
-        struct Health0_2(
-            #[n(0)] u64,
-            #[n(1)] u64,
-            #[n(2)] Option<String>,
-            #[n(3)] u64,
-            #[n(4)] u64,
-            #[n(5)] u64,
-            #[n(6)] u64,
-            #[n(7)] u64,
-            #[n(8)] u64,
-        );
-
-        let text = "write /srv/d1/chunks/1: No space left on device (os error 28)";
-        let sent = minicbor::to_vec(Health0_2(1, 2, Some(text.to_owned()), 3, 4, 5, 6, 7, 8)).unwrap();
-        let mut report = minicbor::decode::<HealthWire>(&sent).unwrap().report();
-        assert_eq!(report.health.writable, Err(Fault::new(FaultKind::Full, text)));
-
-        report.health.writable = Err(Fault::new(FaultKind::Detached, "new words"));
-        let sent = minicbor::to_vec(HealthWire::new(report)).unwrap();
-        assert_eq!(minicbor::decode::<Health0_2>(&sent).unwrap().2.unwrap(), "detached: new words");
     }
 
     #[test]

@@ -8,9 +8,9 @@ use cairn_cluster::call::{Call, CallError, Target};
 use cairn_cluster::class::Class;
 use cairn_cluster::handshake::HandshakeRejection;
 use cairn_cluster::message::{AUTHENTICATED_BYTES_MAX, FRAME_BYTES_MAX, Payload, StreamError};
-use cairn_test_support::simulated_network::{Faults, SimulatedNetwork};
 use cairn_cluster::service::{Declined, Method, ServiceId};
 use cairn_core::NodeId;
+use cairn_test_support::simulated_network::{Faults, SimulatedNetwork};
 use futures::StreamExt as _;
 use futures::future::join_all;
 

@@ -10,7 +10,6 @@ use std::time::Duration;
 use cairn_cluster::chunks::{ChunkService, HealthReads, RemoteDrive, refresh_health};
 use cairn_cluster::client::pool::Pool;
 use cairn_cluster::network::Network;
-use cairn_test_support::simulated_network::{Faults, SimulatedNetwork};
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::server::{Listener, ListenerOptions};
 use cairn_cluster::service::{Service, ServiceId, Services};
@@ -22,9 +21,10 @@ use cairn_core::{
     NodeId, WallTime,
 };
 use cairn_journal::WriterMode;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
-use cairn_test_support::chunk_conformance::{self, assert_holds, name, record};
 use cairn_storage_node::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
+use cairn_test_support::chunk_conformance::{self, assert_holds, name, record};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
+use cairn_test_support::simulated_network::{Faults, SimulatedNetwork};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 

@@ -9,13 +9,13 @@ use cairn_cluster::client::pool::Pool;
 use cairn_cluster::membership::gossip::{GossipMembership, GossipOptions, GossipService};
 use cairn_cluster::membership::heartbeats::{HeartbeatOptions, Heartbeats};
 use cairn_cluster::membership::{DetectorConfig, DriveSummary, Liveness, Members, Membership, NodeInfo};
-use cairn_test_support::simulated_network::{Faults, SimulatedNetwork};
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::server::{Listener, ListenerOptions};
 use cairn_cluster::service::{Service, ServiceId, Services};
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::{SeededEntropy, SystemEntropy};
 use cairn_core::{Clock, ClusterId, DriveId, MonotonicTime, NodeId, WallTime};
+use cairn_test_support::simulated_network::{Faults, SimulatedNetwork};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{SECRET, key, loopback, machine};

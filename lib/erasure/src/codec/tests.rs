@@ -5,8 +5,8 @@ use cairn_core::geometry::POSITIONS_MAX;
 use proptest::prelude::*;
 
 use super::*;
-use cairn_test_support::memory_drives::seeded_bytes;
 use bytes::Bytes;
+use cairn_test_support::memory_drives::seeded_bytes;
 
 mod lrc;
 

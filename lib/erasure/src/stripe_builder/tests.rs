@@ -5,8 +5,8 @@ use cairn_core::{LogIndex, SessionId};
 use proptest::prelude::*;
 
 use super::*;
-use cairn_test_support::memory_drives::seeded_bytes;
 use crate::toc::read_toc;
+use cairn_test_support::memory_drives::seeded_bytes;
 
 const MIB: usize = 1024 * 1024;
 

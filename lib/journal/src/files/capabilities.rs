@@ -123,8 +123,8 @@ fn supported(result: io::Result<()>) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
     use crate::files::real::RealFs;
+    use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 
     fn probe(plan: FaultPlan) -> (FaultyFs, io::Result<FsCapabilities>) {
         let files = FaultyFs::new(1, plan);

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use super::real::RealFs;
 use super::timeout::TimeoutFs;
 use super::{File, FileSystem};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 
 #[test]
 fn real_fs_conforms() {

@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use cairn_test_support::faulty_fs::{FaultyFs, FileOperation};
 use crate::files::real::RealFs;
 use crate::tests::{Recorder, append, body, disk, name, open, options};
 use crate::{FileSystem, RecoveryReport};
+use cairn_test_support::faulty_fs::{FaultyFs, FileOperation};
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().build().unwrap()

@@ -6,9 +6,9 @@ use proptest::prelude::*;
 
 use super::index_file::{LIMITS, assert_damage_changes_nothing, index_path};
 use super::*;
-use cairn_test_support::faulty_fs::FileOperation;
 use crate::format::is_small;
 use crate::{DamageKind, FileSystem as _, IndexFileOptions};
+use cairn_test_support::faulty_fs::FileOperation;
 
 #[derive(Debug, Clone)]
 enum Step {

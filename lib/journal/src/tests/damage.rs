@@ -1,8 +1,8 @@
 //! Tests of recovery from corruption and I/O errors.
 
 use super::*;
-use cairn_test_support::faulty_fs::FileOperation;
 use crate::{BLOCK_BYTES, DamageKind, FileSystem as _};
+use cairn_test_support::faulty_fs::FileOperation;
 
 /// Appends three records and drops the journal without closing it.
 fn append_three(files: &FaultyFs) -> Vec<RecordLocation> {

@@ -4,13 +4,13 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use cairn_test_support::faulty_fs::FileOperation;
 use crate::files::real::RealFs;
 use crate::files::{DirEntry, Space};
 use crate::index_file::FILE_NAME;
 use crate::segments::Segments;
 use crate::writer::Writer;
 use crate::{File, FileSystem, IndexFileOptions};
+use cairn_test_support::faulty_fs::FileOperation;
 
 /// Small limits, so that a few operations fill the list of changed segments and cause compactions.
 pub(super) const LIMITS: IndexFileOptions = IndexFileOptions { changed_segments_max: 3, compaction_step_bytes: 200 };

@@ -1,8 +1,8 @@
 //! Tests of deleting adjacent records with one hole.
 
 use super::*;
-use cairn_test_support::faulty_fs::FileOperation;
 use crate::{BLOCK_BYTES, DeleteCandidates};
+use cairn_test_support::faulty_fs::FileOperation;
 
 const LONG: usize = 10_000;
 const SEGMENT_BYTES: u64 = 8 << 20;

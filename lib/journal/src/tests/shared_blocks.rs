@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use cairn_test_support::faulty_fs::FileOperation;
 use crate::{BLOCK_BYTES, DamageKind};
+use cairn_test_support::faulty_fs::FileOperation;
 
 /// The envelope, name and header of a test record.
 const FRONT_BYTES: u64 = 80 + 8 + 32;

@@ -8,10 +8,10 @@ use cairn_core::lock::Mutex;
 use cairn_dev_deps::stress::{self, THREADS, Thread, wait};
 
 use super::{append, body, disk, name, open, options, try_open};
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation, Snapshot};
 use crate::{
     BLOCK_BYTES, DamageKind, JournalError, JournalHandle, Options, RecordLocation, RecordName, SharedResult, WriterMode,
 };
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation, Snapshot};
 
 /// The records that each thread appends in one round.
 const RECORDS: u64 = 4;

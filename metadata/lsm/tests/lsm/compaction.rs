@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::harness::*;
-use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 use cairn_lsm::run_set::RUN_SET_BYTES_MAX;
 use cairn_lsm::{CompactionPolicy, LsmError, LsmStore, RunId, RunSet};
+use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 
 const RUN_BYTES: u64 = 16 << 10;
 

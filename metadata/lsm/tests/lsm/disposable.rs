@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use cairn_journal::files::FileSystem;
-use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 use cairn_lsm::{LsmStore, RunSet};
+use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 
 use crate::harness::{Machine, assert_exact, directories, fill, merge, put, run_files, run_set};
 

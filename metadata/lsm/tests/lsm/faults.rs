@@ -7,9 +7,9 @@ use crate::harness::*;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_journal::files::FileSystem as _;
-use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 use cairn_lsm::run::format::RunFileError;
 use cairn_lsm::{CompactionPolicy, LsmError, LsmStore, RunSet};
+use cairn_test_support::faulty_fs::{FaultPlan, FileOperation};
 
 /// A store with one multi-block run, reopened so that nothing is cached.
 fn with_a_run(seed: u64) -> (Machine, LsmStore, RunSet) {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use cairn_core::DriveId;
 use cairn_core::clock::SystemClock;
 use cairn_journal::WriterMode;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 use cairn_journal::files::real::RealFs;
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs, FileOperation};
 
 use super::fixture::{Fixture, entries, identity, vote};
 use crate::{LogDrive, OpLog, Options};

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ClusterId, DriveId, Entropy, NodeId, WallTime};
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_journal::{FileSystem, WriterMode};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 
 use crate::{LogDrive, LogIdentity, LogRecord, OpLog, OpLogError, Options, Recovered, VoterId};
 

@@ -5,7 +5,6 @@ use cairn_core::{BucketId, LogIndex};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{bucket, extent, pack};
-use crate::batch::RELEASE_0_3_VERSION;
 use crate::operation::BackupChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::backup::{
@@ -96,14 +95,7 @@ fn set_bucket(
 }
 
 /// Rejects an object copy that would share the data of a bucket excluded from the backup. The retry rewrites the data instead.
-pub(crate) fn require_included(
-    rows: &mut Transaction<'_>,
-    context: &Context<'_>,
-    source: BucketId,
-) -> Result<(), Stop> {
-    if context.machine_version < RELEASE_0_3_VERSION {
-        return Ok(());
-    }
+pub(crate) fn require_included(rows: &mut Transaction<'_>, source: BucketId) -> Result<(), Stop> {
     let state = match rows.get::<BucketRow>(&source)? {
         Some(row) => row.backup,
         None => rows.get::<DeletedBucketRow>(&source)?.and_then(|deleted| deleted.row.backup),

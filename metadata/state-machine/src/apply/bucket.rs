@@ -13,7 +13,6 @@ use cairn_core::{BucketId, BucketName};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{config, consumer, history, migration, pack, quota, takeover};
-use crate::batch::RELEASE_0_3_VERSION;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use crate::rows::acl::Acl;
@@ -62,7 +61,7 @@ pub(crate) fn create_fork(
     }
     let (name, created) = (name.clone(), context.time);
     // An administrator's permission to use remote classes covers only the source, so the fork does not inherit it.
-    let inherited = row.allows_remote.or(row.has_offloaded).filter(|_| context.machine_version >= RELEASE_0_3_VERSION);
+    let inherited = row.allows_remote.or(row.has_offloaded);
     let row = BucketRow { allows_remote: inherited.map(|_| false), ..row };
     add(
         rows,

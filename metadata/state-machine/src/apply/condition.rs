@@ -1,7 +1,6 @@
 //! Evaluates the preconditions of conditional requests. Doing so in log order makes them atomic with the write.
 
 use crate::apply::clock;
-use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::operation::{Conditions, EtagCondition};
 use crate::outcome::Rejection;
@@ -10,15 +9,14 @@ use crate::rows::object::{Etag, ObjectRow};
 /// Checks `conditions` against the selected version. A delete marker counts as absent.
 pub(crate) fn check_conditions(
     rows: &mut Transaction<'_>,
-    context: &Context<'_>,
     conditions: &Conditions,
     row: Option<&ObjectRow>,
 ) -> Result<(), Stop> {
     if conditions.is_empty() {
         return Ok(());
     }
-    // Reject a replicated write whose stamp is older than the local row's. Version 12 still needs this for sources on release
-    // 0.2.0: after a failover they may send their backlog unchecked, which must not overwrite what a client has written here.
+    // Only a gateway of release 0.3.0 proposes a stamp, for a write from a source of release 0.2.0. Reject the write if its stamp
+    // is older than the local row's, so that it does not overwrite what a client has written here.
     if let Some((stamp, row)) = conditions.replica.zip(row)
         && stamp < row.corrected_stamp(&*clock::read(rows)?)
     {
@@ -26,10 +24,7 @@ pub(crate) fn check_conditions(
     }
     // If a client here has copied a replica, the copy still names the source, and a source on release 0.2.0 takes it for its own.
     // After the rejection above, it retries with a current stamp. Reject that retry too, so that the client's copy survives.
-    if conditions.replica.is_some()
-        && !context.has_stamps()
-        && row.is_some_and(|row| row.names_source() && !row.is_replica())
-    {
+    if conditions.replica.is_some() && row.is_some_and(|row| row.names_source() && !row.is_replica()) {
         return Err(Rejection::Superseded.into());
     }
     let existing = row.and_then(|row| Some((row, row.object()?.0)));

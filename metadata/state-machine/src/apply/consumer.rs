@@ -15,7 +15,6 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{bucket, clock, history, session, target};
 use crate::arithmetic::{Arithmetic, total};
-use crate::batch::RELEASE_0_3_VERSION;
 use crate::operation::{ComparisonStep, ConsumerChange, ConsumerProgress, PROGRESS_KEYS_MAX};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -180,12 +179,9 @@ pub(crate) fn change(
         ConsumerChange::RetryFailures => {
             row.retry = Some(context.version());
             if row.unlisted_failures > 0 {
-                // Some failed keys are not listed, so only a comparison can find them. From version 12, start it as `Gap`: a
-                // repairing `Verify` comparison may overwrite what others wrote to the replica, and needs an operator's
-                // confirmation.
-                let is_gap = context.machine_version >= RELEASE_0_3_VERSION;
-                let cause = if is_gap { ComparisonCause::Gap } else { ComparisonCause::Verify };
-                require_repair(&mut row, context, cause, None);
+                // Some failed keys are not listed, so only a comparison can find them. Start it as `Gap`: a repairing `Verify`
+                // comparison may overwrite what others wrote to the replica, and needs an operator's confirmation.
+                require_repair(&mut row, context, ComparisonCause::Gap, None);
             }
         }
         ConsumerChange::Compare { .. } | ConsumerChange::CompareListings { .. }
@@ -198,7 +194,7 @@ pub(crate) fn change(
         }
         ConsumerChange::CompareListings { repair } => {
             // A target that has failed may have lost what it had received, so do not rely on listings after an error.
-            let trust = trust(rows, context, (id, &row), row.cursor)?.filter(|_| row.error.is_none());
+            let trust = trust(rows, (id, &row), row.cursor)?.filter(|_| row.error.is_none());
             start_comparison(&mut row, context, ComparisonCause::Verify, *repair, trust);
         }
         ConsumerChange::Claim => row.worker = context.session,
@@ -273,7 +269,7 @@ fn advance(
         record_step(rows, context, (id, row), step)?;
     }
     if progress.gap {
-        let trust = trust(rows, context, (id, row), progress.from)?;
+        let trust = trust(rows, (id, row), progress.from)?;
         record_gap(row, context, trust);
     }
     Ok(())
@@ -322,10 +318,9 @@ fn record_failures(
             }
             row.failures.increase(1)?;
         }
-        let stamp_time = (context.has_stamps() && failure.time > context.time).then_some(failure.time);
         rows.put(
             &at,
-            FailureRow { time: context.time, stamp_time, reason: truncate(&failure.reason), ..failure.clone() },
+            FailureRow { time: context.time, stamp_time: None, reason: truncate(&failure.reason), ..failure.clone() },
         )?;
     }
     Ok(())
@@ -363,16 +358,12 @@ struct Trust {
 /// been rolled back or replaced since (invariant 27).
 fn trust(
     rows: &mut Transaction<'_>,
-    context: &Context<'_>,
     (id, row): (&Id, &ConsumerRow),
     delivered_through: VersionId,
 ) -> Result<Option<Trust>, Stop> {
     let last = row.comparison.as_ref().filter(|pass| pass.finished.is_some() || pass.delivered_through.is_some());
     let Some(baseline) = last.and_then(|pass| pass.baseline) else { return Ok(None) };
-    let reveals_rollback = |marker: &ReplicaMarker| marker.current.is_some() || !marker.witnesses.is_empty();
-    let is_valid = (context.machine_version >= RELEASE_0_3_VERSION
-        || row.marker.as_ref().is_some_and(reveals_rollback))
-        && row.mismatch().is_none()
+    let is_valid = row.mismatch().is_none()
         && rows.get::<QuarantineRow>(&())?.is_none_or(|it| it.rollback_before <= baseline)
         && rows.require::<TargetRow>(&id.1)?.changed <= baseline
         && clock::read(rows)?.corrections.last().is_none_or(|it| it.index <= baseline);
@@ -435,10 +426,7 @@ fn record_step(
         pass.baseline = pass.baseline.filter(|_| difference.repaired || difference.kind == DifferenceKind::Extra);
         // An operator reads this list before confirming a repair. When it is full, drop the keys that the replica merely lacks,
         // to make room for those that the repair would overwrite or delete.
-        if context.machine_version >= RELEASE_0_3_VERSION
-            && difference.kind != DifferenceKind::Missing
-            && !has_room(&pass.differences, difference)
-        {
+        if difference.kind != DifferenceKind::Missing && !has_room(&pass.differences, difference) {
             pass.differences.retain(|listed| listed.kind != DifferenceKind::Missing);
         }
         if has_room(&pass.differences, difference) && (!difference.repaired || pass.cause == ComparisonCause::Verify) {
@@ -453,7 +441,7 @@ fn record_step(
             // The finished comparison has repaired every change before its start (`step.id`), so the next one may count those as
             // delivered.
             pass.finished = Some(context.time);
-            let trust = trust(rows, context, (id, row), step.id)?;
+            let trust = trust(rows, (id, row), step.id)?;
             start_comparison(row, context, ComparisonCause::Gap, true, trust);
         }
         None => {

@@ -36,7 +36,7 @@ pub(crate) fn acquire(
     if let NewContent::Shared { bucket, .. } = content
         && *bucket != owner.bucket
     {
-        backup::require_included(rows, context, *bucket)?;
+        backup::require_included(rows, *bucket)?;
     }
     match content {
         NewContent::Extents(extents) => {

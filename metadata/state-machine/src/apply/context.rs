@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::{BucketId, LogIndex, SessionId, StripeId, StripeShape, VersionId, WallTime};
 
 use crate::apply::transaction::{Stop, malformed};
-use crate::batch::{Batch, Proposal, RELEASE_0_3_VERSION};
+use crate::batch::{Batch, Proposal};
 use crate::operation::{Import, Operation};
 use crate::outcome::Rejection;
 use crate::rows::bucket::bucket_id_at;
@@ -71,11 +71,6 @@ impl<'a> Context<'a> {
             rejected_manifests: BTreeSet::new(),
             stripes_valid: None,
         }
-    }
-
-    /// Whether this entry still writes and compares the stamps of two-way replication. State machine version 12 dropped them.
-    pub(crate) fn has_stamps(&self) -> bool {
-        self.machine_version < RELEASE_0_3_VERSION
     }
 
     /// Whether the current operation applies a change from another site.

@@ -18,7 +18,6 @@
 mod foreign_id;
 pub(crate) mod import;
 pub(crate) mod received;
-mod stamp;
 
 use std::rc::Rc;
 
@@ -49,7 +48,7 @@ use crate::rows::identity::EntityId;
 use crate::rows::lock::{BucketLock, Bypass, Retention, VersionLock};
 use crate::rows::migration::ranked_version;
 use crate::rows::object::{Attributes, ObjectRow, OlderVersionRow, VersionKind};
-use crate::rows::replication::Stamp;
+use crate::rows::replication::{Origin, Stamp};
 use crate::rows::upload::{UploadId, UploadRow};
 
 /// The limit for the headers, metadata and tags of one version; well above the S3 request limits.
@@ -70,10 +69,10 @@ pub(crate) fn put(
 ) -> Result<Outcome, Stop> {
     validate_attributes(attributes)?;
     let mut object = ObjectUpdate::open(rows, bucket, key)?;
-    check_conditions(rows, context, conditions, object.newest.as_deref())?;
+    check_conditions(rows, conditions, object.newest.as_deref())?;
     check_alive(rows, session)?;
     object.recorder.admit(rows, context)?;
-    object.recorder.replica = conditions.replica;
+    object.replica = conditions.replica;
     let event = match (upload, content) {
         (Some(_), _) => Event::CompleteUpload,
         (None, NewContent::Shared { .. }) => Event::Copy,
@@ -105,13 +104,12 @@ pub(crate) fn put(
 
 pub(crate) fn check(
     rows: &mut Transaction<'_>,
-    context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     conditions: &Conditions,
 ) -> Result<Outcome, Stop> {
     let newest = select(rows, bucket, key, VersionChoice::Newest)?;
-    check_conditions(rows, context, conditions, newest.as_deref())?;
+    check_conditions(rows, conditions, newest.as_deref())?;
     Ok(Outcome::Done)
 }
 
@@ -145,7 +143,7 @@ pub(crate) fn revert(
                 event = if attributes.acl == acl { event } else { Event::Acl };
                 (attributes.tags, attributes.acl) = (past.tags.clone(), acl);
             }
-            row.origin = object.amended_now(context, &newest, &row);
+            row.origin = replica_origin(&newest);
             (event, object.amend(rows, context, &newest, row)?)
         }
         (_, Some((past, content))) => {
@@ -182,8 +180,7 @@ pub(crate) fn append(
         return Err(malformed("the versions of a key must be copied once, and the newest first"));
     }
     let totals = object.totals(rows, context, false)?;
-    let origin = source.origin.filter(|_| context.has_stamps());
-    let mut row = ObjectRow { older_null: None, writer: context.writer, origin, ..source.clone() };
+    let mut row = ObjectRow { older_null: None, writer: context.writer, origin: None, ..source.clone() };
     if let VersionKind::Object { attributes, content } = &mut row.kind {
         (attributes.lock, attributes.upload, attributes.acl) = (None, None, None);
         content::share(rows, content)?;
@@ -235,10 +232,10 @@ pub(crate) fn delete(
     if conditions.replica.is_some() && choice != VersionChoice::Newest {
         return Err(malformed("the replica of a delete cannot name a version"));
     }
-    object.recorder.replica = conditions.replica;
+    object.replica = conditions.replica;
     let (event, subject) = match (choice, object.versioning) {
         (VersionChoice::Newest, Versioning::Enabled | Versioning::Suspended) => {
-            check_conditions(rows, context, conditions, object.newest.as_deref())?;
+            check_conditions(rows, conditions, object.newest.as_deref())?;
             capacity::admit_row(rows)?;
             object.recorder.admit(rows, context)?;
             let marker = object.add(rows, context, VersionKind::DeleteMarker, context.writer)?;
@@ -252,7 +249,7 @@ pub(crate) fn delete(
         }
         (choice, _) => {
             let row = object.choose(choice).map_or(Ok(None), |version| object.version(rows, version))?;
-            check_conditions(rows, context, conditions, row.as_deref())?;
+            check_conditions(rows, conditions, row.as_deref())?;
             let Some(row) = row else {
                 // Nothing was found here, but during a migration the version may still be at the source. Record the delete, so
                 // that the version is not imported later.
@@ -323,7 +320,7 @@ fn update_attributes(
                 capacity::admit_row(rows)?;
             }
         }
-        row.origin = object.amended_now(context, &before, &row);
+        row.origin = replica_origin(&before);
         let subject = object.amend(rows, context, &before, row)?;
         object.close(rows, context, event, subject)?;
     }
@@ -402,7 +399,8 @@ struct ObjectUpdate<'k> {
     lock: Option<BucketLock>,
     quota: Option<Quota>,
     id_prefix: Option<IdPrefix>,
-    stamp_floor: Option<Stamp>,
+    /// The stamp of the change, if a source of release 0.2.0 sent it.
+    replica: Option<Stamp>,
     before: BucketLedgerRow,
     ledger: BucketLedgerRow,
     account: Option<EntityId>,
@@ -435,7 +433,7 @@ impl<'k> ObjectUpdate<'k> {
             lock,
             quota,
             id_prefix: row.id_prefix,
-            stamp_floor: row.stamp_floor,
+            replica: None,
             before: ledger,
             ledger,
             account,
@@ -530,7 +528,7 @@ impl<'k> ObjectUpdate<'k> {
             foreign_id,
         };
         match ranked {
-            Some(_) => self.add_beneath(rows, context, ObjectRow { origin: stamp::imported(context), ..row }),
+            Some(_) => self.add_beneath(rows, context, row),
             None => self.add_on_top(rows, context, row),
         }
     }
@@ -564,7 +562,7 @@ impl<'k> ObjectUpdate<'k> {
                 self.ledger.objects.decrease(1)?;
             }
         }
-        let row = ObjectRow { older_null, origin: self.added_now(rows, context)?, ..row };
+        let row = ObjectRow { older_null, origin: self.replica.map(Origin::Replica), ..row };
         self.ledger.objects.increase(u64::from(row.object().is_some()))?;
         self.register(rows, &row)?;
         let summary = VersionSummary::of(&row);
@@ -665,7 +663,7 @@ impl<'k> ObjectUpdate<'k> {
         if newest.version != row.version {
             rows.remove_at::<OlderVersionRow>(&older_key(self.bucket, self.key, row.version))?;
             if row.null {
-                let origin = stamp::unchanged(context, &newest);
+                let origin = replica_origin(&newest);
                 self.amend(rows, context, &newest, ObjectRow { older_null: None, origin, ..(*newest).clone() })?;
             }
             return Ok(removed);
@@ -680,7 +678,6 @@ impl<'k> ObjectUpdate<'k> {
             _ => rows.first::<OlderVersionRow>(&prefix, 1)?.pop(),
         };
         let Some((key, next)) = next else {
-            self.keep_last_stamp(rows, context)?;
             return rows.remove_at::<ObjectRow>(&self.newest_key).map(|()| removed);
         };
         rows.remove_at::<OlderVersionRow>(&key)?;
@@ -690,10 +687,17 @@ impl<'k> ObjectUpdate<'k> {
             self.ledger.objects.increase(1)?;
         }
         let older_null = newest.older_null.filter(|&null| null != next.version);
-        let origin = self.uncovered_now(rows, context, row, next)?;
-        rows.put_at(&self.newest_key, ObjectRow { older_null, since: Some(context.version()), origin, ..next.clone() })
-            .map(|()| removed)
+        rows.put_at(
+            &self.newest_key,
+            ObjectRow { older_null, since: Some(context.version()), origin: None, ..next.clone() },
+        )
+        .map(|()| removed)
     }
+}
+
+/// The origin of a row that is rewritten with the same content. Only a replica keeps its stamp.
+fn replica_origin(row: &ObjectRow) -> Option<Origin> {
+    if row.is_replica() { row.origin } else { None }
 }
 
 fn newest_key(bucket: BucketId, key: &ObjectKey) -> Bytes {

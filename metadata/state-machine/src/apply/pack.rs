@@ -12,7 +12,6 @@ use crate::apply::session::{can_commit, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{extent, garbage, manifest, object, recovery, stripe};
 use crate::arithmetic::{Arithmetic, OutOfRange};
-use crate::batch::RELEASE_0_3_VERSION;
 use crate::operation::{PACK_CHANGE_EXTENTS_MAX, PackChange};
 use crate::outcome::Rejection;
 use crate::rows::backup::{BackupDestination, BackupRow, BackupTarget, LogPoint};
@@ -112,7 +111,7 @@ pub(crate) fn configure(
         ledger.cut.take_if(|cut| cut.pending_bytes > 0 || !has_same_packs);
         ledger.sweep = is_enabled.then_some(context.index);
         ledger.behind_since = is_enabled.then_some(context.time);
-        ledger.intact_since = ledger.sweep.filter(|_| context.machine_version >= RELEASE_0_3_VERSION);
+        ledger.intact_since = ledger.sweep;
     }
     if ledger == before { Ok(()) } else { put_ledger(rows, ledger) }
 }

@@ -138,8 +138,8 @@ pub(super) fn update_tracking(
     rows.put(&bucket, HistoryRow { tracking: Some(tracking), ..(*history).clone() })
 }
 
-/// What the bucket records for the other site. Without a pairing this skips the history row, so that entries of state machine
-/// version 11 use the same budget as before.
+/// What the bucket records for the other site. Without a pairing, the history row is not read, and so does not count against the
+/// entry's budget.
 pub(super) fn tracking(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<Option<Tracking>, Stop> {
     if site(rows)?.is_none() {
         return Ok(None);

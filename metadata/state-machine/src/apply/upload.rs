@@ -275,7 +275,7 @@ pub(crate) fn add_shared_page(
     source: content::Source<'_>,
     range: ByteRange,
 ) -> Result<Outcome, Stop> {
-    super::backup::require_included(rows, context, source.0)?;
+    super::backup::require_included(rows, source.0)?;
     let (source, bytes) = content::source(rows, context, source)?;
     manifest::add_shared_page(rows, context, id, page, &source, content::checked_range(range, bytes)?)
 }

@@ -1,8 +1,7 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
-use super::{BackupChange, IdentityChange, MigrationChange, Operation, PackChange, ProfileChange, Received};
-use crate::batch::{RELEASE_0_2_VERSION, RELEASE_0_3_VERSION, RELEASE_0_4_VERSION};
-use crate::rows::migration::Finding;
+use super::{IdentityChange, Operation, Received};
+use crate::batch::{RELEASE_0_3_VERSION, RELEASE_0_4_VERSION};
 
 impl Operation {
     /// The lowest state machine version that supports this operation. An upgrade requires its target version.
@@ -18,30 +17,8 @@ impl Operation {
             | Self::ReplaceCredentialSalt(_)
             | Self::RecordRequest(..) => RELEASE_0_4_VERSION,
             Self::Identity(changes) if changes.iter().any(IdentityChange::restricts_key) => RELEASE_0_4_VERSION,
-            Self::Receive(_, Received::Setting(operation)) => operation.min_version().max(RELEASE_0_3_VERSION),
-            Self::Backup(BackupChange::Report { progress, .. })
-                if progress.failure.as_ref().is_some_and(|failure| failure.kind.is_some()) =>
-            {
-                RELEASE_0_3_VERSION
-            }
-            Self::Migration(_, MigrationChange::Advance { report: Some(report), .. })
-                if report.findings.iter().any(|(_, finding)| matches!(finding, Finding::Conflict(_))) =>
-            {
-                RELEASE_0_3_VERSION
-            }
-            Self::SetLocation(location) if location.name.is_some() => RELEASE_0_3_VERSION,
-            Self::BeginRecovery(start) if start.drill.is_some() => RELEASE_0_3_VERSION,
-            Self::Profile(ProfileChange::RenameClass { .. })
-            | Self::AbandonDrive(..)
-            | Self::SetAlerts(_)
-            | Self::Standby(_)
-            | Self::Receive(..)
-            | Self::Backup(
-                BackupChange::SetBucket(..)
-                | BackupChange::AllowRemote(..)
-                | BackupChange::Pack { change: PackChange::Skip(_), .. },
-            ) => RELEASE_0_3_VERSION,
-            Self::PutBucketConfig { config, .. } => config.min_version(),
+            Self::Receive(_, Received::Setting(operation)) => operation.min_version(),
+            Self::PutBucketConfig { config, .. } => config.kind().min_version(),
             Self::RemoveBucketConfig { kind, .. } => kind.min_version(),
             Self::Bootstrap { .. }
             | Self::PutRootKey { .. }
@@ -115,7 +92,11 @@ impl Operation {
             | Self::Migration(..)
             | Self::Import(..)
             | Self::ExpireCommitTokens(..)
-            | Self::Target(..) => RELEASE_0_2_VERSION,
+            | Self::Target(..)
+            | Self::AbandonDrive(..)
+            | Self::SetAlerts(_)
+            | Self::Standby(_)
+            | Self::Receive(..) => RELEASE_0_3_VERSION,
         }
     }
 

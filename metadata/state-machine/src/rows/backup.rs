@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::{BucketId, ExtentId, LogIndex, WallTime, legacy_text};
+use cairn_core::{BucketId, ExtentId, LogIndex, WallTime};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-use crate::batch::RELEASE_0_3_VERSION;
 use crate::key::Key;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::bucket::BucketRow;
 use crate::rows::history::DeletedBucketRow;
+use crate::rows::legacy_text;
 use crate::rows::object::ExtentRange;
 use crate::source::{RowError, RowSource};
 
@@ -171,15 +171,9 @@ pub enum BackupFailureKind {
 }
 
 impl BackupFailure {
-    /// The failure as this version of the state machine stores it.
-    pub fn new(since: WallTime, kind: BackupFailureKind, reason: String, machine_version: u8) -> Self {
-        let (mut reason, kind) = if machine_version >= RELEASE_0_3_VERSION {
-            (reason, Some(kind))
-        } else {
-            (legacy_text::write_backup_failure(reason, kind == BackupFailureKind::Displaced), None)
-        };
+    pub fn new(since: WallTime, kind: BackupFailureKind, mut reason: String) -> Self {
         reason.truncate(reason.floor_char_boundary(BACKUP_TEXT_BYTES_MAX));
-        Self { since, reason, kind }
+        Self { since, reason, kind: Some(kind) }
     }
 }
 

@@ -3,14 +3,14 @@
 use cairn_core::BucketId;
 use minicbor::{Decode, Encode};
 
-use crate::batch::{RELEASE_0_2_VERSION, RELEASE_0_3_VERSION};
+use crate::batch::RELEASE_0_3_VERSION;
 use crate::key::Key;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::acl::Acl;
 use crate::rows::cors::{CORS_RULES_MAX, CorsRule};
 use crate::rows::encryption::DefaultEncryption;
 use crate::rows::lifecycle::{LIFECYCLE_RULES_MAX, LifecycleRule};
-use crate::rows::logging::{BucketLogging, LogKeyFormat};
+use crate::rows::logging::BucketLogging;
 use crate::rows::notification::{NOTIFICATION_RULES_MAX, NotificationRule};
 use crate::rows::profile::ProfileId;
 use crate::rows::replica_marker::StoredMarker;
@@ -120,8 +120,9 @@ impl ConfigKind {
             | Self::Notification
             | Self::Replication
             | Self::ReplicaMarkers
-            | Self::Compression => RELEASE_0_2_VERSION,
-            Self::AccelerationSuspended | Self::MfaDeleteDisabled => RELEASE_0_3_VERSION,
+            | Self::Compression
+            | Self::AccelerationSuspended
+            | Self::MfaDeleteDisabled => RELEASE_0_3_VERSION,
         }
     }
 
@@ -234,15 +235,6 @@ pub enum BucketConfig {
 }
 
 impl BucketConfig {
-    /// The lowest state machine version that can store this value.
-    pub fn min_version(&self) -> u8 {
-        match self {
-            Self::Encryption(DefaultEncryption { blocks_customer_keys: Some(_), .. })
-            | Self::Logging(BucketLogging { key_format: LogKeyFormat::Unspecified, .. }) => RELEASE_0_3_VERSION,
-            _ => self.kind().min_version(),
-        }
-    }
-
     /// Returns the reason to reject this value, if any. The size limit, [`CONFIG_BYTES_MAX`], is checked separately.
     pub(crate) fn violation(&self) -> Option<&'static str> {
         match self {

@@ -8,11 +8,9 @@
 //! ```
 //! A forced finish goes from Verifying or Verified directly to Finishing.
 
-use cairn_core::legacy_text::CONFLICT;
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
-use crate::batch::RELEASE_0_3_VERSION;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::bucket::BucketRow;
 use crate::rows::encryption::Encryption;
@@ -391,16 +389,6 @@ pub enum Finding {
 }
 
 impl Finding {
-    /// The finding as this version of the state machine stores it.
-    pub fn stored_in(self, machine_version: u8) -> Self {
-        match self {
-            Self::Conflict(reason) if machine_version < RELEASE_0_3_VERSION => {
-                Self::Failed(format!("{}{CONFLICT}", reason.trim_end_matches(CONFLICT)))
-            }
-            finding => finding,
-        }
-    }
-
     pub fn is_difference(&self) -> bool {
         !matches!(self, Self::Leftover | Self::AssumedOlder)
     }

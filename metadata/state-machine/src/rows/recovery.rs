@@ -1,10 +1,11 @@
 //! The most recent disaster recovery. A cluster that was never recovered has no row.
 
-use cairn_core::{LogIndex, WallTime, legacy_text};
+use cairn_core::{LogIndex, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::backup::LogPoint;
+use crate::rows::legacy_text;
 use crate::source::{RowError, RowSource};
 
 /// The error message for requests that are refused because the cluster is a drill.

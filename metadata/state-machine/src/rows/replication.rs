@@ -1,4 +1,5 @@
-//! A bucket's replication configuration, and the stamps by which two sites agreed on the last writer of a key until version 12.
+//! A bucket's replication configuration, and the stamps by which two sites of release 0.2.0 agreed on the last writer of a key.
+//! This release creates no stamps, but older rows and log entries of release 0.3.0 can contain them.
 
 use cairn_core::{VersionId, WallTime};
 use minicbor::{Decode, Encode};
@@ -9,7 +10,7 @@ use crate::rows::object::Attributes;
 /// The metadata entry in which a replica names the cluster and the version that it was made from.
 pub const SOURCE_ENTRY: &str = "cairn-source";
 
-/// The header by which a source marks its writes and deletes. Release 0.2.0 would refuse a name that begins with `x-cairn-`.
+/// The header by which a source marks its writes and deletes.
 pub const SOURCE_HEADER: &str = "cairn-replication";
 
 /// The S3 limit.
@@ -103,26 +104,9 @@ pub struct Amendment {
     pub position: VersionId,
 }
 
-impl Amendment {
-    /// Accompanies [`Stamp::HEADER`], in the same format.
-    pub const HEADER: &str = "cairn-replica-amended";
-
-    pub fn parse(text: &str) -> Option<Self> {
-        Stamp::parse(text).map(|it| Self { clock: it.time.0, position: it.position })
-    }
-}
-
 impl Stamp {
-    /// The HTTP header by which release 0.2.0 marks a write or delete as a replica. Its value is `MILLISECONDS-POSITION`.
-    pub const HEADER: &str = "x-cairn-replica";
-
     pub const fn new(time: WallTime, position: VersionId) -> Self {
         Self { time, position, amended: None }
-    }
-
-    pub fn parse(text: &str) -> Option<Self> {
-        let (time, position) = text.split_once('-')?;
-        Some(Self::new(WallTime(time.parse().ok()?), position.parse().ok()?))
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use cairn_cluster::Network;
-use cairn_test_support::simulated_network::SimulatedNetwork;
+use cairn_cluster::network::isolated::IsolatedNetwork;
 use cairn_journal::FileSystem;
 use cairn_storage_node::{DRILL_MARKER, DriveDir};
 
@@ -34,5 +34,5 @@ pub fn find_marked<'a>(files: &dyn FileSystem, dirs: &'a [PathBuf]) -> Option<&'
 
 /// A network in memory, on which this process is alone.
 pub fn network(own_address: IpAddr) -> Arc<dyn Network> {
-    SimulatedNetwork::new(0).endpoint(own_address)
+    IsolatedNetwork::shared(own_address)
 }

@@ -5,9 +5,9 @@ use std::thread;
 
 use cairn_core::lock::RwLock;
 use cairn_core::{ClusterId, DriveId, EpochId, NodeId, WallTime};
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_oplog::{GroupNumber, LogIdentity, LogState, VoterId};
 use cairn_storage_node::{DirError, DriveDir, Formation};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 
 use super::*;
 

@@ -4,15 +4,17 @@ use anyhow::Context as _;
 use cairn_admin_api::format::shell::quote;
 use cairn_core::DriveId;
 use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
+use cairn_storage_node::DriveDir;
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
+use crate::config::join_token::SharedSecret;
 use crate::config::key_files;
 use crate::config::node::NodeConfig;
 use crate::config::state_dir::CLUSTER_FILE;
 use crate::config::takeover::{KeyMove, refuse_beside_minio};
 use crate::drives::discovery::{self, Discovery, DiscoveryError, SkippedDir};
-use crate::drives::locked::{LockError, LockedDrives, retry_while_locked};
+use crate::drives::locked::{LockError, LockedDrives, refuse_member, retry_while_locked};
 use crate::drives::read_only::id_list;
 use crate::drives::user_state;
 use crate::drives::witness::WitnessFile;
@@ -54,6 +56,7 @@ pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<(
     let mut process = Process::new(config)?;
     // Validate the directories before anything is created.
     let discovery = discover(&process, options.form)?;
+    refuse_cluster_node(&process, &discovery)?;
     process.env.imports.require_minio_stopped()?;
     if !discovery.bootstrapped && !process.config.taken_over.is_empty() {
         takeover::Plan::read(&process.env.imports, process.env.clock.wall())
@@ -182,6 +185,25 @@ fn discover(process: &Process, form: bool) -> anyhow::Result<Discovery> {
         discovery.to_format.iter().chain([&config.state]).try_for_each(|dir| key_files::require_writable(dir))?;
     }
     Ok(discovery)
+}
+
+/// Refuses a start that is meant for a cluster but lacks `--peers`, before it creates a cluster file or formats a drive.
+fn refuse_cluster_node(process: &Process, discovery: &Discovery) -> anyhow::Result<()> {
+    let Process { config, env, .. } = process;
+    if !discovery.bootstrapped && matches!(config.shared_secret()?, Some(SharedSecret::Token(_))) {
+        anyhow::bail!(
+            "the cluster secret is a join token, but --peers is missing: list at least one node of that cluster"
+        );
+    }
+    if !config.cluster_file_path().exists() {
+        for (path, _) in &discovery.present {
+            // A drive that cannot be opened is reported when the drives are locked.
+            if let Ok(record) = DriveDir::open(env.files.clone(), path).and_then(|dir| dir.member_record()) {
+                refuse_member(path, &record)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn lock(process: &Process, discovery: &Discovery, cluster: &ClusterFile) -> Result<LockedDrives, LockError> {

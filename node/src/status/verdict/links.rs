@@ -42,7 +42,7 @@ pub(super) fn unreliable_voters<'a>(seen: &'a Observations<'_>) -> BTreeSet<&'a 
 
 /// Whether a drive counts as failed only because of a broken network link: its own node sees no problem.
 pub(super) fn explains_failure(seen: &Observations<'_>, drive: &Drive) -> bool {
-    let own_problem = || seen.reports.get(&drive.node)?.fault(drive.id.parse().ok()?);
+    let own_problem = || seen.reports.get(&drive.node)?.faults.get(&drive.id.parse().ok()?).cloned();
     is_affected(seen, &drive.node) && own_problem().is_none()
 }
 

@@ -91,6 +91,14 @@ fn old_base_is_deleted_with_the_runs_that_only_it_needs() {
 }
 
 #[test]
+fn first_base_after_an_outdated_one_is_kept() {
+    let mut catalog = two_bases().with_base(0, 30, &[3]);
+    assert_eq!(catalog.clone().pruned(0, 1000).chosen(index(25)), Some(10));
+    catalog.outdated.extend(catalog.bases.keys().next().copied());
+    assert_eq!(catalog.pruned(0, 1000).chosen(index(25)), Some(20));
+}
+
+#[test]
 fn replaced_timeline_is_kept_for_the_window_even_if_the_new_base_is_old() {
     let rolled_back = two_bases().with_base(7, 5, &[]);
     assert_eq!(rolled_back.clone().pruned(999, 0).chosen(index(30)), Some(20), "the new timeline has no date yet");

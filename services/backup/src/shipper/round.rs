@@ -349,6 +349,8 @@ impl<'a> Round<'a> {
             let export = node.export(self.shipper.config.file_bytes);
             let local = Overlap::of(export.base(), &self.catalog);
             let is_left_to_peer = match current {
+                // A peer may run the previous release, whose base could be outdated again.
+                Some(current) if self.may_be_outdated(&current) => false,
                 Some(current) => self.try_peer_base(local, current, beyond).await?,
                 None => false,
             };
@@ -361,7 +363,9 @@ impl<'a> Round<'a> {
                 }
             }
         }
-        self.publish_point().await?;
+        if !self.needs_new_base() {
+            self.publish_point().await?;
+        }
         self.report(self.up_to_date()).await
     }
 
@@ -442,13 +446,13 @@ impl<'a> Round<'a> {
         self.catalog.secrets.get(base).is_some_and(|hash| *hash != blake3::hash(&self.shipper.deps.cluster_secret))
     }
 
-    /// Whether a restore from this base may need entries of release 0.1.0, and would be refused (ADR 0140).
-    ///
-    /// For a base without rows, a restore replays the log from its first entry. A log that this node has never purged has no
-    /// entries of that release.
     fn may_be_outdated(&self, base: &BaseName) -> bool {
-        let is_log_purged = || self.shipper.deps.node.first_log_index() > LogIndex(1);
-        self.catalog.outdated.get(base).copied().unwrap_or_else(is_log_purged)
+        self.catalog.outdated.contains(base)
+    }
+
+    /// Whether the newest base is still one that the previous release wrote.
+    fn needs_new_base(&self) -> bool {
+        self.catalog.newest_base(self.assignment.timeline).is_some_and(|base| self.may_be_outdated(&base))
     }
 
     /// If a new base is due, the log index that its checkpoint must reach: far enough to replace half of the segments after
@@ -586,7 +590,8 @@ impl<'a> Round<'a> {
             _ => row.progress.shortened_to,
         };
         BackupProgress {
-            last,
+            // The previous release can restore the points that it has reported. For later ones, there may be no release that can.
+            last: if self.needs_new_base() { row.progress.last } else { last },
             hold: Some(window_start).max(shortened_to).max(row.progress.hold),
             failure: None,
             upload: None,

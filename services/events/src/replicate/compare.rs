@@ -7,9 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::{ObjectKey, VersionId};
 use cairn_metadata::query::{self, ListEntry, ListRequest, ListStart};
 use cairn_s3_client::{ErrorKind, ListQuery, Listed, S3Error};
-use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::{ComparisonStep, ConsumerChange, PROGRESS_KEYS_MAX};
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::{Comparison, ComparisonCause, ConsumerRow, Difference, Rules};
 use cairn_state_machine::rows::object::ObjectRow;
 
@@ -80,10 +78,7 @@ impl Worker<'_> {
             // that one.
             ComparisonCause::Configured | ComparisonCause::Gap => Trigger::Gap,
         };
-        // Before state machine version 12, a repair can start without an administrator's confirmation. Keep no plan then, so that
-        // such a repair overwrites and deletes nothing.
-        let is_unconfirmed = ClusterRow::version(&self.deps.client.read_stale())? < RELEASE_0_3_VERSION;
-        if is_unconfirmed || (after.is_none() && trigger != Trigger::Repair) {
+        if after.is_none() && trigger != Trigger::Repair {
             self.plan.clear();
         }
         let (remote, remote_end) = self.list_remote(prefix, after).await;

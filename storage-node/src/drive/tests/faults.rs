@@ -1,12 +1,12 @@
 //! Tests with full disks, failed syncs, failed reads and corruption.
 
 use cairn_core::chunk::CHUNK_HEADER_VERSION;
-use cairn_test_support::faulty_fs::FileOperation;
 use cairn_journal::{Append, Journal};
+use cairn_test_support::faulty_fs::FileOperation;
 
 use super::*;
-use cairn_test_support::chunk_conformance::{assert_holds, name, record};
 use crate::verify::record_name;
+use cairn_test_support::chunk_conformance::{assert_holds, name, record};
 
 #[test]
 fn full_drive_accepts_writes_after_space_is_freed() {

@@ -6,8 +6,8 @@ use cairn_journal::files::real::RealFs;
 use tempfile::TempDir;
 
 use super::*;
-use cairn_test_support::chunk_conformance::{assert_holds, name, record};
 use crate::index::SledIndex;
+use cairn_test_support::chunk_conformance::{assert_holds, name, record};
 
 const SLED: IndexKind = IndexKind::Sled { cache_bytes: 1 << 20 };
 

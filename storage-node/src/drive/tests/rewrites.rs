@@ -6,8 +6,8 @@ use cairn_jobs::{Jobs, Runner, catalog};
 use cairn_test_support::faulty_fs::{FileOperation, SilentFault};
 
 use super::*;
-use cairn_test_support::chunk_conformance::{name, record};
 use crate::drive::rewrite::SegmentRewriter;
+use cairn_test_support::chunk_conformance::{name, record};
 
 const CHUNKS: u64 = 40;
 const CHUNK_BYTES: usize = 12_000;

@@ -10,7 +10,6 @@ use cairn_backup::store::{BackupStore, DirectoryStore, StoreContext};
 use cairn_backup::{BackupConfig, BackupKey, Repository};
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{BucketName, ObjectKey};
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_journal::{FileSystem as _, WriterMode};
 use cairn_node::environment::Environment;
 use cairn_node::recovery::{PointChoice, Source, prepare};
@@ -19,6 +18,7 @@ use cairn_state_machine::operation::NewContent;
 use cairn_state_machine::rows::bucket::BucketNameRow;
 use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::{Conditions, Operation, Outcome, Row};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -4,7 +4,6 @@ use std::mem::discriminant;
 
 use cairn_core::units::KIB;
 use cairn_metadata::query;
-use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::rows::lifecycle::{Expiration, LifecycleRule, Transition, TransitionTime};
 use cairn_state_machine::rows::profile::INSTANT_ACCESS_CLASSES;
 use s3s::dto::{
@@ -93,7 +92,6 @@ pub(super) fn validate_classes(rules: &[LifecycleRule], decision: &Decision) -> 
     for Transition { class, .. } in rules.iter().flat_map(LifecycleRule::transitions) {
         let Some((_, profile)) = profiles.iter().find(|(_, row)| row.class == *class) else {
             if INSTANT_ACCESS_CLASSES.contains(&class.as_str()) {
-                decision.require_release_0_3(&format!("A transition to {class}, which has no profile,"))?;
                 continue;
             }
             let defined = profiles.iter().map(|(_, row)| row.class.as_str()).chain(INSTANT_ACCESS_CLASSES);
@@ -103,10 +101,7 @@ pub(super) fn validate_classes(rules: &[LifecycleRule], decision: &Decision) -> 
         // A transition to a remote class needs `allow-remote` on the bucket. A bucket that already moved data to such a class in
         // release 0.2.0 (`has_offloaded`) is exempt.
         let bucket = &decision.target().row;
-        if profile.is_remote()
-            && bucket.allows_remote.or(bucket.has_offloaded) != Some(true)
-            && decision.machine_version()? >= RELEASE_0_3_VERSION
-        {
+        if profile.is_remote() && bucket.allows_remote.or(bucket.has_offloaded) != Some(true) {
             let remedy = format!("An administrator can allow that with `cairn profile allow-remote {}`", bucket.name);
             return Err(s3_error!(
                 AccessDenied,

@@ -11,12 +11,12 @@ use cairn_cluster::client::pool::Pool;
 use cairn_cluster::handshake::{ConnectionKey, Keyring};
 use cairn_cluster::message::{Payload, StreamError};
 use cairn_cluster::network::Network;
-use cairn_test_support::simulated_network::SimulatedNetwork;
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::server::{Listener, ListenerOptions};
 use cairn_cluster::service::{Declined, Reply, Request, Service, ServiceError, ServiceId, Services};
 use cairn_core::entropy::{SeededEntropy, SystemEntropy};
 use cairn_core::{ClusterId, Entropy, NodeId};
+use cairn_test_support::simulated_network::SimulatedNetwork;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 

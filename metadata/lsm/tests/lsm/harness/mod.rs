@@ -7,11 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_core::entropy::SeededEntropy;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_lsm::{
     CompactionPolicy, CompactionWork, KeyRange, LsmError, LsmOptions, LsmSizes, LsmStore, Merge, Purge, Row, RunSet,
     View,
 };
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 
 pub type Map = BTreeMap<Bytes, Bytes>;
 

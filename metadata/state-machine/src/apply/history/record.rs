@@ -1,11 +1,11 @@
 //! Saves the rows that an operation replaces in the version tables, and writes its change row.
 
-use cairn_core::{BucketId, ObjectKey, WallTime};
+use cairn_core::{BucketId, ObjectKey};
 
 use super::usage;
+use crate::apply::content;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
-use crate::apply::{clock, content};
 use crate::arithmetic::Arithmetic;
 use crate::batch::RELEASE_0_4_VERSION;
 use crate::outcome::Rejection;
@@ -15,7 +15,6 @@ use crate::rows::foreign_id::ForeignIdRow;
 use crate::rows::history::{HistoryRow, PastId, PastRow};
 use crate::rows::identity::EntityId;
 use crate::rows::object::ObjectRow;
-use crate::rows::replication::Stamp;
 
 /// The version table that a row is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,10 +39,6 @@ pub(crate) struct Recorder<'k> {
     /// `None` if the bucket does not record changes.
     history: Option<HistoryRow>,
     past: Vec<PastId>,
-    /// Set if another site sent the change.
-    pub(crate) replica: Option<Stamp>,
-    /// The time in the stamp of a delete that leaves no row.
-    pub(crate) stamp_time: Option<WallTime>,
 }
 
 /// Whether new history counts against quotas. It does not count if only a standby needs it, if a standby records it during a
@@ -63,7 +58,7 @@ impl<'k> Recorder<'k> {
     ) -> Result<Self, Stop> {
         let history = rows.get::<HistoryRow>(&bucket)?.filter(|history| history.records_changes());
         let history = history.as_deref().cloned();
-        Ok(Self { bucket, account, key, history, past: Vec::new(), replica: None, stamp_time: None })
+        Ok(Self { bucket, account, key, history, past: Vec::new() })
     }
 
     pub(crate) fn is_recording(&self) -> bool {
@@ -129,11 +124,6 @@ impl<'k> Recorder<'k> {
     ) -> Result<(), Stop> {
         let Some(mut history) = self.history else { return Ok(()) };
         let newest = rows.get_at::<ObjectRow>(newest_key)?;
-        let own = newest.as_deref().filter(|row| context.has_stamps() && !row.is_replica());
-        let stamp_time = match own.filter(|row| row.stamp().time > context.time) {
-            Some(row) => Some(row.corrected_stamp(&*clock::read(rows)?).time),
-            None => self.stamp_time,
-        };
         let current = match newest.as_deref().map(VersionSummary::of).filter(|newest| newest.size.is_some()) {
             None => Current::Absent,
             Some(newest) if newest == subject => Current::Subject,
@@ -152,8 +142,8 @@ impl<'k> Recorder<'k> {
             author: author.and_then(|author| author.key.clone()),
             principal: principal.filter(|_| context.machine_version >= RELEASE_0_4_VERSION),
             group: context.group,
-            replica: self.replica.filter(|_| context.has_stamps()),
-            stamp_time: stamp_time.filter(|time| *time > context.time && self.replica.is_none()),
+            replica: None,
+            stamp_time: None,
             imported: context.import.as_ref().map(|_| true),
             payers: usage::payers(self.account, context.writer).filter(|_| is_charged(&history)),
             round: history.tracking.and_then(|tracking| tracking.round),

@@ -1,6 +1,5 @@
 //! Invariants 26 and 27: targets, consumers and replicas. The harness's clock advances one second per index.
 
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::{
     ComparisonStep, ConsumerChange, ConsumerProgress, HistoryChange, PROGRESS_KEYS_MAX, TargetChange,
 };
@@ -15,6 +14,7 @@ use cairn_state_machine::rows::history::{HistoryRow, HistorySettings, LISTEN_SEC
 use cairn_state_machine::rows::notification::NotificationRule;
 use cairn_state_machine::rows::object::{ObjectRow, VersionKind};
 use cairn_state_machine::rows::replica_marker::{MARKERS_MAX, MarkerToken, StoredMarker};
+use cairn_state_machine::rows::replication::Origin;
 use cairn_state_machine::rows::replication::{Replication, ReplicationRule, Stamp};
 use cairn_state_machine::rows::session::Lease;
 use cairn_state_machine::rows::target::{TargetKind, TargetRow};
@@ -262,15 +262,9 @@ fn retry_of_unlisted_failures_starts_no_verification() {
     assert_eq!(harness.consumer(bucket, "site").running_comparison().unwrap().cause, ComparisonCause::Gap);
 }
 
-/// Like [`with_targets`], but the following entries have version 11.
-fn with_stamps() -> (Harness, BucketId) {
-    let (harness, bucket) = with_targets();
-    (Harness { machine_version: RELEASE_0_2_VERSION, ..harness }, bucket)
-}
-
 #[test]
-fn version_12_keeps_only_the_stamps_that_it_receives() {
-    let (mut stamped, bucket) = with_stamps();
+fn only_received_stamps_are_kept() {
+    let (mut stamped, bucket) = with_targets();
     let versioning = Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled };
     stamped.succeed(vec![replicate(bucket, "site"), versioning, put_empty(bucket, "a")]);
     let newest = |harness: &Harness| harness.get::<ObjectRow>(&(bucket, key("a")));
@@ -288,14 +282,14 @@ fn version_12_keeps_only_the_stamps_that_it_receives() {
         (vec![remove(&received)], None),
         (vec![remove(&first), remove(&received)], None),
     ] {
-        let mut harness = Harness { machine_version: STATE_MACHINE_VERSION, ..stamped.clone() };
+        let mut harness = stamped.clone();
         harness.succeed(operations.clone());
         let (_, change) = all::<ChangeRow>(&harness.rows).pop().unwrap();
         let floor = harness.get::<BucketRow>(&bucket).unwrap().stamp_floor;
         let origin = newest(&harness).and_then(|row| row.origin);
         assert_eq!((origin, change.replica, change.stamp_time, floor), (expected, None, None, None), "{operations:?}");
     }
-    let mut harness = Harness { machine_version: STATE_MACHINE_VERSION, ..stamped };
+    let mut harness = stamped;
     for by_client in [put_empty(bucket, "a"), delete(bucket, "a")] {
         harness.succeed(vec![by_client]);
         assert_eq!(harness.refusal(replica_of(bucket, &first)), Some(Rejection::Superseded));
@@ -317,31 +311,8 @@ fn replica_of(bucket: BucketId, row: &ObjectRow) -> Operation {
 }
 
 #[test]
-fn stamp_from_a_faster_clock_outlives_the_last_version_of_its_key() {
-    let (mut harness, bucket) = with_stamps();
-    harness.succeed(vec![replicate(bucket, "site"), put_empty(bucket, "a")]);
-    let newest = |harness: &Harness| harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap();
-    let mut received = newest(&harness);
-    received.modified = WallTime(received.stamp().time.0 + 60_000).into();
-    harness.succeed(vec![replica_of(bucket, &received), delete(bucket, "a")]);
-    let ((_, position), change) = all::<ChangeRow>(&harness.rows).pop().unwrap();
-    let deleted = Stamp::new(change.stamp_time.unwrap(), position);
-    assert!(deleted > received.stamp());
-
-    let failed = vec![FailureRow { time: deleted.time, ..FailureRow::new(key("a"), position, String::new()) }];
-    let report = harness.advance(bucket, "site", |progress| progress.failed = failed);
-    harness.succeed(vec![report, put_empty(bucket, "a")]);
-    assert_eq!(all::<FailureRow>(&harness.rows)[0].1.stamp_time, Some(deleted.time));
-    assert!(newest(&harness).stamp() > deleted);
-
-    harness.index.0 += 60;
-    harness.succeed(vec![delete(bucket, "a"), put_empty(bucket, "a")]);
-    assert_eq!(newest(&harness).origin, None);
-}
-
-#[test]
 fn completed_upload_is_a_replica_unless_it_is_superseded() {
-    let (mut harness, bucket) = with_stamps();
+    let (mut harness, bucket) = with_targets();
     harness.succeed(vec![replicate(bucket, "site"), put_empty(bucket, "a")]);
     let local = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap().stamp();
     let (upload, manifest) = (harness.upload(bucket, "a"), ManifestId(harness.write(GATEWAY)));
@@ -352,17 +323,7 @@ fn completed_upload_is_a_replica_unless_it_is_superseded() {
     assert_eq!(harness.refusal(sent(at(local.time.0 - 1))), Some(Rejection::Superseded));
     harness.succeed(vec![sent(at(local.time.0 + 1))]);
     let row = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap();
-    assert_eq!(harness.get::<ChangeRow>(&(bucket, row.version)).unwrap().replica, Some(row.stamp()));
-}
-
-#[test]
-fn stamp_rises_within_one_millisecond_although_the_key_loses_its_row() {
-    let (mut harness, bucket) = with_stamps();
-    // The key `b` has no row yet, so its write stands in for a write of `a` after the row of `a` has been removed.
-    let amend = tag(bucket, "a", VersionChoice::Newest, "tag");
-    harness.succeed(vec![put_empty(bucket, "a"), amend, put_empty(bucket, "a"), put_empty(bucket, "b")]);
-    let stamp = |name| harness.get::<ObjectRow>(&(bucket, key(name))).unwrap().stamp();
-    assert!(stamp("a") < stamp("b"));
+    assert_eq!(row.origin, at(local.time.0 + 1).map(Origin::Replica));
 }
 
 fn found_marker(bucket: BucketId, token: Option<MarkerToken>) -> Operation {
@@ -475,13 +436,12 @@ fn comparison_is_deep_whenever_listings_could_hide_a_difference() {
 }
 
 #[test]
-fn comparison_by_listings_needs_a_replica_marker_only_before_version_12() {
-    for ((mut harness, bucket), is_deep) in [(with_stamps(), true), (with_targets(), false)] {
-        harness.succeed(vec![replicate(bucket, "site")]);
-        harness.finish_comparison(bucket, None);
-        harness.succeed(vec![to_site(bucket, VERIFY)]);
-        assert_eq!(harness.delivered_through(bucket).is_none(), is_deep);
-    }
+fn comparison_by_listings_needs_no_replica_marker() {
+    let (mut harness, bucket) = with_targets();
+    harness.succeed(vec![replicate(bucket, "site")]);
+    harness.finish_comparison(bucket, None);
+    harness.succeed(vec![to_site(bucket, VERIFY)]);
+    assert!(harness.delivered_through(bucket).is_some());
 }
 
 #[test]

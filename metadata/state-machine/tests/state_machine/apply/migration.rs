@@ -206,22 +206,6 @@ fn removed_import_without_a_rank_cannot_return_under_one() {
 }
 
 #[test]
-fn write_outranks_an_import_that_is_dated_in_the_future() {
-    let (mut harness, bucket) = Harness::bootstrapped();
-    harness.machine_version = cairn_state_machine::batch::RELEASE_0_2_VERSION;
-    assert_eq!(start(&mut harness, bucket), Outcome::Done);
-    let modified = WallTime(harness.time().0 + 600_000);
-    let first = Import { modified: WallTime(modified.0 - 60_000), ..import(&harness, bucket, ImportPlace::Rank(0)) };
-    let Outcome::Put { version, .. } = harness.one(GATEWAY, first.of(put_empty(bucket, "a"))) else { panic!() };
-    let copy = Import { modified, place: ImportPlace::After(version), ..first }.of(put_empty(bucket, "a"));
-    let [imported, written] = [copy, put_empty(bucket, "a")].map(|operation| {
-        harness.one(GATEWAY, operation);
-        versions(&harness, bucket)[0].stamp()
-    });
-    assert!(imported < written && modified < written.time);
-}
-
-#[test]
 fn largest_records_of_removed_imports_are_cleaned_in_steps() {
     let (mut harness, bucket) = Harness::bootstrapped();
     harness.one(GATEWAY, Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled });

@@ -307,8 +307,10 @@ fn offload_keeps_the_local_copy_unless_it_is_safe() {
     assert!(!is_offloaded_after(&|harness| _ = harness.change_packs([PackChange::SetLost(pack, true)])));
     assert!(!is_offloaded_after(&|harness| _ = harness.add_pack(&[extent], true)));
     assert!(!is_offloaded_after(&|harness| _ = backup::begin_recovery(harness, NODE)));
-    for version in [11, 12] {
-        let failure = Some(BackupFailure::new(WallTime(0), BackupFailureKind::Displaced, "any words".into(), version));
+    let failure = BackupFailure::new(WallTime(0), BackupFailureKind::Displaced, "any words".into());
+    let reason = "another copy of this cluster has written to the backup location".into();
+    let of_release_0_2 = BackupFailure { since: WallTime(0), reason, kind: None };
+    for failure in [Some(failure), Some(of_release_0_2)] {
         let displaced = BackupProgress { failure, ..BackupProgress::default() };
         assert!(!is_offloaded_after(&|harness| harness.report_external(displaced.clone())));
     }

@@ -1,7 +1,7 @@
 //! Examples of the rows, operations and outcomes with foreign version ids.
 
 use cairn_core::{BucketId, ClusterId, WallTime};
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::{Import, ImportPlace, Operation, VersionChoice};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::change::{ChangeRow, VersionSummary};
@@ -38,7 +38,7 @@ pub(super) fn import() -> Operation {
     let (version, conditions) = (VersionChoice::Newest, Conditions::default());
     let operation =
         import.of(Operation::DeleteObject { bucket: BUCKET, key: key(), version, conditions, bypass: None });
-    assert_eq!(operation.min_version(), RELEASE_0_2_VERSION);
+    assert_eq!(operation.min_version(), RELEASE_0_3_VERSION);
     operation
 }
 

@@ -118,6 +118,6 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let oidc = OidcProvider { named_by_administrator: Some(false), ..OidcProvider::default() };
     let provider = Entity::new(ACCOUNT, "o", Detail::Provider(Box::new(Provider::Oidc(oidc))));
     let create_provider = Operation::from(IdentityChange::Create(ID, Box::new(provider), created));
-    assert_eq!(create_provider.min_version(), cairn_state_machine::batch::RELEASE_0_2_VERSION);
+    assert_eq!(create_provider.min_version(), cairn_state_machine::batch::RELEASE_0_3_VERSION);
     vec![("identity", Operation::Identity(changes)), ("identity_provider_named_by_user", create_provider)]
 }

@@ -162,7 +162,7 @@ pub(super) fn rows(on: &mut impl Examples) {
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let version = VersionId { index: LogIndex(12), ordinal: 1 };
     let change = ProfileChange::RenameClass { bucket: BUCKET, key: key(), version, class: "STANDARD_IA".into() };
-    let failure = Some(BackupFailure::new(WallTime(1), BackupFailureKind::Displaced, "a".into(), RELEASE_0_3_VERSION));
+    let failure = Some(BackupFailure::new(WallTime(1), BackupFailureKind::Displaced, "a".into()));
     let progress = BackupProgress { failure, ..BackupProgress::default() };
     let report = BackupChange::Report { target: BackupTarget::External, configured: LogIndex(9), progress };
     let drill =
@@ -201,16 +201,9 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
 }
 
 #[test]
-fn nothing_new_is_proposed_before_version_12() {
+fn operations_of_version_12_need_no_upgrade() {
     let puts = configs().map(|(name, config)| (name, Operation::PutBucketConfig { id: BUCKET, config }));
     for (name, operation) in operations().into_iter().chain(puts) {
         assert_eq!(operation.min_version(), RELEASE_0_3_VERSION, "{name}");
     }
-}
-
-#[test]
-fn conflict_of_a_migration_is_recognizable_in_version_11_in_any_wording() {
-    let conflict = Finding::Conflict("new words".into());
-    assert_eq!(conflict.clone().stored_in(RELEASE_0_3_VERSION), conflict);
-    assert_eq!(conflict.stored_in(RELEASE_0_3_VERSION - 1), Finding::Failed("new words; resolve it by hand".into()));
 }

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::units::MIB;
 use cairn_journal::FileSystem;
-use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 use cairn_journal::files::reserve::Reserve;
 use cairn_lsm::LsmError;
 use cairn_metadata::RunLocations;
 use cairn_metadata::checkpoint::directories::Directories;
 use cairn_metadata::checkpoint::space::{Demand, Plan, measure};
+use cairn_test_support::faulty_fs::{FaultPlan, FaultyFs};
 
 const DEMAND: Demand = Demand { row_bytes: 1000 * MIB, run_bytes: 32 * MIB, copies: 3, is_standalone: true };
 

@@ -1,7 +1,7 @@
 //! Tests of `scan::faults`.
 
-use cairn_core::{ChunkError, ChunkName, DriveId, SessionId, StripeId, WriteId};
 use cairn_core::FaultReporter as _;
+use cairn_core::{ChunkError, ChunkName, DriveId, SessionId, StripeId, WriteId};
 use cairn_repair::FaultQueue;
 use cairn_repair::scan::damage::Position;
 

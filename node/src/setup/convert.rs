@@ -1,33 +1,47 @@
-//! `cairn init --from-server`: converts a standalone server into the first node of a cluster, keeping its data.
+//! `cairn node convert`: converts a standalone server into the first node of a cluster, keeping its data.
 //!
 //! No data is copied: a standalone server already has a cluster id and secret, and its log becomes that of the first
 //! voter. This writes the configuration files and then a member record on each drive. Until that last step, the drives
 //! can still be started as a standalone server.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairn_admin_api::format::counted;
 use cairn_core::DriveId;
+use cairn_gateway::tls::TlsError;
 use cairn_journal::files::FileSystem;
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::member_record::MemberStage;
 use cairn_storage_node::{DirError, DriveDir, MemberRecord, RaftMember};
+use serde::Serialize;
 
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
-use crate::config::key_files;
-use crate::config::node::{NodeConfig, StorageOnlyCreator};
+use crate::config::key_files::{self, InsideDrive};
+use crate::config::node::{Incomplete, NodeConfig, StorageOnlyCreator};
+use crate::config::node_tls::NodeTlsConfig;
 use crate::config::sources::{ConfigError, Settings};
 use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
+use crate::config::tls::TlsConfig;
 use crate::drives::discovery::{self, DiscoveryError};
 use crate::drives::metadata_drives;
 use crate::drives::raft_identity::first_voter;
 use crate::drives::remembered::{self, RememberedError};
 use crate::drives::witness::WitnessFile;
-use crate::setup::{CreatedFile, NodeSetup, SetupOptions, write_node_file};
-use cairn_admin_api::format::counted;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConversionError {
+    #[error(transparent)]
+    Incomplete(#[from] Incomplete),
+    #[error(
+        "give the address at which other nodes reach this one, with --advertise HOST or with a --peer-listen other than 0.0.0.0"
+    )]
+    NoAddress,
+    #[error(transparent)]
+    InsideDrive(#[from] InsideDrive),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     #[error(transparent)]
     Start(#[from] DiscoveryError),
     #[error(transparent)]
@@ -73,8 +87,46 @@ pub enum ConversionError {
     File { path: PathBuf, source: std::io::Error },
 }
 
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct ConvertedNode {
+    pub cluster: String,
+    pub node: String,
+    pub config: PathBuf,
+    pub files: Vec<CreatedFile>,
+    #[serde(skip)]
+    pub summary: String,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct CreatedFile {
+    pub path: PathBuf,
+    pub purpose: &'static str,
+}
+
+#[derive(Debug)]
+pub struct ConversionOptions {
+    pub dir: PathBuf,
+    /// The settings as given. Its peers include this node.
+    pub config: NodeConfig,
+}
+
+impl ConversionOptions {
+    /// Validates the settings, so that the conversion rejects what the node would reject at its start.
+    pub fn new(dir: &Path, mut config: NodeConfig) -> Result<Self, ConversionError> {
+        config.require_complete()?;
+        let own = config.advertised().ok_or(ConversionError::NoAddress)?;
+        if !config.peer_addresses().contains(&own) {
+            config.peers.push(own);
+        }
+        NodeConfig { state: dir.to_owned(), ..config.clone() }.require_keys_outside_drives()?;
+        config.tls.as_ref().map(TlsConfig::open).transpose()?;
+        config.node_tls.as_ref().map(NodeTlsConfig::open).transpose()?;
+        Ok(Self { dir: dir.to_owned(), config })
+    }
+}
+
 /// Converts the drives, and is safe to repeat after an interruption. The `state` setting is the server's state directory.
-pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
+pub fn run(options: &ConversionOptions) -> Result<ConvertedNode, ConversionError> {
     if options.config.is_storage_only() {
         return Err(StorageOnlyCreator.into());
     }
@@ -129,9 +181,9 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
         dir.set_member_record(MemberRecord { starts: 1, generation, membership, ..MemberRecord::default() })?;
     }
     let identity = dirs[0].identity();
-    Ok(NodeSetup {
+    Ok(ConvertedNode {
         cluster: identity.cluster.to_string(),
-        node: Some(identity.node.to_string()),
+        node: identity.node.to_string(),
         summary: format!(
             "converted the server and its {} into the first node of a cluster",
             counted(dirs.len(), "drive")
@@ -141,7 +193,6 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
             CreatedFile { path: node.clone(), purpose: "node configuration" },
         ],
         config: node,
-        next: None,
     })
 }
 
@@ -159,4 +210,14 @@ fn open(files: &Arc<dyn FileSystem>, drives: &[PathBuf]) -> Result<(Vec<DriveDir
         dirs.push(dir);
     }
     Ok((dirs, generation))
+}
+
+/// Replaces `node.toml` atomically and durably. If a crash left it empty, the node could neither start nor be set up again.
+fn write_node_file(path: &Path, text: &str) -> std::io::Result<()> {
+    let temporary = path.with_extension("new");
+    let mut file = std::fs::File::create(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(&temporary, path)?;
+    key_files::sync_parent(path)
 }
