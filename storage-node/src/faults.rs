@@ -26,7 +26,7 @@ pub(crate) struct FaultTracker {
 /// Errors other than failed writes.
 #[derive(Debug, Default)]
 struct Faults {
-    /// Chunks that could not be read or deleted. Each counts once, however often it is requested before it is repaired.
+    /// Chunks that could not be read or deleted, other than for a bad block. Each counts once, however often it is requested before it is repaired.
     /// At most `faults_max` are kept.
     chunks: BTreeSet<ChunkName>,
     /// Errors that concern no particular chunk.
@@ -50,8 +50,15 @@ impl FaultTracker {
         self.errors.load(Ordering::Relaxed)
     }
 
-    /// Records a failed read or hole punch. A few bad sectors are normal, but many indicate a failing drive, which is
-    /// then made read-only.
+    /// Records a read error that is confined to the blocks of one chunk. No number of these makes the drive read-only: its other
+    /// chunks may be the only copies, and repair cannot make them redundant without writing to it.
+    pub(crate) fn record_bad_block(&self, chunk: ChunkName, fault: &Fault) {
+        self.errors.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(drive = %self.drive, %chunk, error = %fault, "drive I/O error");
+    }
+
+    /// Records a failed hole punch, or a failed read while the device as a whole does not respond. Many of these make the drive
+    /// read-only.
     pub(crate) fn record_fault(&self, chunk: Option<ChunkName>, fault: Fault) {
         self.errors.fetch_add(1, Ordering::Relaxed);
         let failed = self.count(chunk);

@@ -42,7 +42,8 @@ pub struct DriveOptions {
     /// The most puts, and separately the most reads, that may wait for admission. Further calls fail with `Busy`. This
     /// bounds the memory held by callers of a hung drive.
     pub waiting_max: usize,
-    /// The drive becomes read-only after this many chunks fail to be read or deleted. One failed write is enough.
+    /// The drive becomes read-only after this many chunks fail to be read or deleted. Bad blocks do not count, and one failed
+    /// write is enough.
     pub faults_max: u64,
 }
 

@@ -371,13 +371,14 @@ impl DriveInner {
                 }
             }
             JournalError::Io { source, .. } => {
-                self.faults.record_fault(Some(name), super::io_fault(source));
                 // Report the chunk as damaged only if the error is confined to its blocks. If other parts of the device cannot be
                 // read either, the error may be transient, so report the drive as unavailable.
                 let is_local = error.is_media_error() || source.kind() == io::ErrorKind::UnexpectedEof;
                 if !is_local || !self.reader().is_device_readable(location) {
+                    self.faults.record_fault(Some(name), super::io_fault(source));
                     return self.unavailable(error.to_string());
                 }
+                self.faults.record_bad_block(name, &super::io_fault(source));
                 let deleted = self.ensure_not_deleted(name, location).err();
                 deleted.unwrap_or_else(|| self.damaged(name, format!("it cannot be read: {error}")))
             }

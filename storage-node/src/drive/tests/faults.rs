@@ -92,19 +92,36 @@ fn arrives_despite_a_failed_sync(seed: u64) -> bool {
 }
 
 #[test]
-fn read_errors_on_many_chunks_make_drive_read_only() {
+fn bad_blocks_never_make_a_drive_read_only() {
     one_thread().block_on(async {
         let disk = Simulated::new(3, FaultPlan { cache_miss: 1.0, ..FaultPlan::default() });
+        let drive = disk.open(1);
+        for counter in 0..3 * simulated().faults_max {
+            drive.put(record(name(counter, 0), 5000)).await.unwrap();
+            // The first error is retried.
+            (0..2).for_each(|_| disk.files.fail_next(FileOperation::Read, ".segment"));
+            let result = drive.get(name(counter, 0), 0..5000).await;
+            assert!(matches!(result, Err(ChunkError::Damaged { .. })), "{result:?}");
+            let health = drive.health();
+            assert_eq!((health.writable, health.errors), (Ok(()), counter + 1));
+        }
+    });
+}
+
+#[test]
+fn device_that_fails_every_read_becomes_read_only() {
+    one_thread().block_on(async {
+        let plan = FaultPlan { cache_miss: 1.0, ..FaultPlan::default() };
+        let disk = Simulated::new(3, plan.clone());
         let drive = disk.open(1);
         let faults_max = simulated().faults_max;
         for counter in 0..faults_max {
             drive.put(record(name(counter, 0), 5000)).await.unwrap();
         }
+        disk.files.set_plan(FaultPlan { read_error: 1.0, ..plan.clone() });
         let fails = async |counter: u64| {
-            // The first error is retried.
-            (0..2).for_each(|_| disk.files.fail_next(FileOperation::Read, ".segment"));
             let result = drive.get(name(counter, 0), 0..5000).await;
-            assert!(matches!(result, Err(ChunkError::Damaged { .. })), "{result:?}");
+            assert!(matches!(result, Err(ChunkError::Unavailable(..))), "{result:?}");
         };
         for failed in 1..=3 * faults_max {
             fails(0).await;
@@ -119,6 +136,7 @@ fn read_errors_on_many_chunks_make_drive_read_only() {
             assert_eq!(drive.health().writable, Ok(()));
             fails(counter).await;
         }
+        disk.files.set_plan(plan);
         assert!(drive.health().writable.is_err());
         assert!(matches!(drive.put(record(name(99, 0), 1)).await, Err(ChunkError::ReadOnly(..))));
         assert_holds(&*drive, &record(name(1, 0), 5000)).await;
