@@ -675,7 +675,8 @@ impl<'k> ObjectUpdate<'k> {
         // A bucket that was never versioned has no older versions.
         let next = match self.versioning {
             Versioning::Off => None,
-            _ => rows.first::<OlderVersionRow>(&prefix, 1)?.pop(),
+            // The rows are ordered newest first. Start at the removed version, and not before the tombstones of all later ones.
+            _ => rows.first_from::<OlderVersionRow>(&prefix, &older_key(self.bucket, self.key, row.version), 1)?.pop(),
         };
         let Some((key, next)) = next else {
             return rows.remove_at::<ObjectRow>(&self.newest_key).map(|()| removed);

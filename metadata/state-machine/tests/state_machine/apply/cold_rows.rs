@@ -4,6 +4,7 @@ use core::ops::ControlFlow;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use super::history::put_empty;
 use super::*;
 
 /// After this many attempts, the test supplies all rows at once, so that a large entry does not take too long.
@@ -112,4 +113,57 @@ fn late_duplicate_is_rejected_when_its_slot_was_cold() {
     // The request numbers 1030 and 6 map to the same one of the session's 1,024 deduplication slots.
     let outcomes = harness.entry(vec![proposal(1030, 10), proposal(6, 5)]);
     assert_eq!(rejection(&outcomes[1][0]), Some(&Rejection::OutsideWindow));
+}
+
+/// Counts the deleted rows that scans would step over in an LSM tree.
+struct Tombstones<'a> {
+    rows: &'a MapRows,
+    deleted: &'a BTreeSet<Bytes>,
+    skipped: std::cell::Cell<usize>,
+}
+
+impl RowSource for Tombstones<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {
+        self.rows.get(key)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), RowError> {
+        let mut end = to.map(<[u8]>::to_vec);
+        self.rows.scan(from, to, &mut |key, value| {
+            let flow = visit(key, value);
+            if flow.is_break() {
+                end = Some(key.to_vec());
+            }
+            flow
+        })?;
+        let is_skipped = |key: &&Bytes| **key >= *from && end.as_ref().is_none_or(|end| **key < **end);
+        self.skipped.set(self.skipped.get() + self.deleted.iter().filter(is_skipped).count());
+        Ok(())
+    }
+}
+
+#[test]
+fn deleting_versions_newest_first_skips_few_tombstones() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    let versioning = cairn_state_machine::rows::bucket::Versioning::Enabled;
+    harness.one(GATEWAY, Operation::SetVersioning { id: bucket, versioning });
+    let versions = harness.propose(GATEWAY, vec![put_empty(bucket, "a"); 50]);
+    let mut deleted = BTreeSet::new();
+    for outcome in versions.into_iter().rev() {
+        let Outcome::Put { version, .. } = outcome else { panic!("{outcome:?}") };
+        let operations = vec![delete_version(bucket, "a", VersionChoice::Exactly(version))];
+        let request = Some(harness.clone().request(GATEWAY));
+        let batch = batch(vec![Proposal { request, operations: operations.clone(), authors: None }]);
+        let rows = Tombstones { rows: &harness.rows, deleted: &deleted, skipped: 0.into() };
+        let applied = apply(&rows as &dyn RowSource, LogIndex(harness.index.0 + 1), &batch).unwrap();
+        assert!(rows.skipped.get() <= 1, "skipped {} of {} tombstones", rows.skipped.get(), deleted.len());
+        deleted.extend(applied.effects.into_iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key));
+        harness.succeed(operations);
+    }
+    assert!(deleted.len() >= 50);
 }
