@@ -5,7 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 /// A per-entry charge, so that the number of small entries is bounded too.
-const ENTRY_OVERHEAD_BYTES: usize = 64;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+/// Entries up to this size are copied. An entry can be a slice of a larger buffer, such as the one in which a follower received it,
+/// and would keep all of that allocated.
+const COPIED_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Debug)]
 pub(crate) struct EntryCache {
@@ -20,6 +24,7 @@ impl EntryCache {
     }
 
     pub fn insert(&mut self, index: u64, entry: Bytes) {
+        let entry = if entry.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(&entry) } else { entry };
         self.bytes += cost(&entry);
         if let Some(before) = self.entries.insert(index, entry) {
             self.bytes -= cost(&before);
@@ -70,6 +75,14 @@ fn cost(entry: &Bytes) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn small_entry_does_not_keep_its_buffer_allocated() {
+        let buffer = Bytes::from(vec![7; 8192]);
+        let mut cache = EntryCache::new(1 << 20);
+        cache.insert(0, buffer.slice(..100));
+        assert!(buffer.is_unique() && cache.get(0).is_some());
+    }
 
     #[test]
     fn eviction_keeps_in_flight_entries() {
