@@ -113,7 +113,7 @@ impl Store {
         if self.allocator.lock().set_size(length) < DATA_START {
             return Ok(());
         }
-        let (slot, table, differ) = match (Table::read(file, 0)?, Table::read(file, 1)?) {
+        let (slot, table, differ) = match read_tables(file)? {
             (Some(first), Some(second)) if first.sequence < second.sequence => (1, second, true),
             (Some(first), second) => (0, first.clone(), second != Some(first)),
             (None, Some(second)) => (1, second, true),
@@ -332,5 +332,15 @@ impl Store {
 impl Writer {
     fn check(&mut self, result: io::Result<()>) -> io::Result<()> {
         result.inspect_err(|error| self.failure = Some((error.kind(), error.to_string())))
+    }
+}
+
+/// Reads both copies of the table. A copy with a bad sector counts as damaged if the other one is valid.
+fn read_tables(file: &dyn File) -> io::Result<(Option<Table>, Option<Table>)> {
+    let is_newer_format = |error: &io::Error| error.kind() == io::ErrorKind::InvalidData;
+    match (Table::read(file, 0), Table::read(file, 1)) {
+        (Err(error), Ok(Some(second))) if !is_newer_format(&error) => Ok((None, Some(second))),
+        (Ok(Some(first)), Err(error)) if !is_newer_format(&error) => Ok((Some(first), None)),
+        (first, second) => Ok((first?, second?)),
     }
 }

@@ -101,6 +101,20 @@ fn one_damaged_table_copy_loses_nothing_and_two_are_an_error() {
 }
 
 #[test]
+fn one_unreadable_table_copy_loses_nothing_and_two_are_an_error() {
+    for slot in [0, 1] {
+        let (disk, reserve) = drive(1);
+        fill(&disk, true);
+        write(&reserve, "log/1", b"kept").unwrap();
+        disk.crash();
+        disk.set_unreadable(&path(RESERVE_FILE), slot * SLOT_BYTES..slot * SLOT_BYTES + 1).unwrap();
+        assert_eq!(read(&load(&disk), "log/1").unwrap(), b"kept");
+        disk.set_unreadable(&path(RESERVE_FILE), 0..2 * SLOT_BYTES).unwrap();
+        assert!(Reserve::load(disk.shared(), Path::new(ROOT)).is_err());
+    }
+}
+
+#[test]
 fn table_has_the_documented_layout() {
     let entry = Entry { name: "a".into(), prefix_bytes: 2, stored_bytes: 3, extents: vec![4..5, 6..7] };
     let bytes = Table { sequence: 9, entries: vec![entry] }.encode();
