@@ -194,6 +194,7 @@ impl Reader {
             let dead_bytes = length - live_bytes - if counts.has_own_extents { counts.punched_bytes } else { 0 };
             (counts.sealed && counts.has_deletes && counts.damaged_bytes == 0).then_some(SparseSegment {
                 dead_bytes,
+                unpunched_bytes: (length - live_bytes).saturating_sub(counts.punched_bytes),
                 ordinal,
                 length,
                 live_bytes,

@@ -32,4 +32,6 @@ pub struct SparseSegment {
     pub live_bytes: u64,
     /// The most space that rewriting the segment can free.
     pub dead_bytes: u64,
+    /// The part of that space for which no hole was punched, such as the headers of groups whose records were all deleted.
+    pub unpunched_bytes: u64,
 }

@@ -1,5 +1,5 @@
-//! Frees the space of deleted chunks on filesystems where hole punching may not free it, by copying the live chunks out of a
-//! partly deleted segment.
+//! Frees the space that hole punching leaves behind, by copying the live chunks out of a partly deleted segment. On some filesystems
+//! that is all the space of the deleted chunks. On the others, it is the header of each group.
 //!
 //! ```text
 //! lock name -> read and verify -> append the copy (write, sync) -> read it back -> index -> delete the old record
@@ -43,6 +43,9 @@ const ROUND_SEGMENTS_MAX: usize = 16;
 /// The size limit of a batch of moved chunks, for which other writes must wait. A batch exceeds it by at most one chunk.
 const BATCH_BYTES: u64 = 4 * MIB;
 
+/// Where holes free space, a segment is rewritten only if that frees at least this much, and at least as much as it copies.
+const UNPUNCHED_BYTES_MIN: u64 = MIB;
+
 /// The percentage of a segment that must be deleted before a rewrite is worthwhile. It falls as the disk fills up.
 fn threshold_percent(space: Space, headroom_bytes: u64) -> u64 {
     (space.available_bytes.saturating_sub(headroom_bytes) / (space.total_bytes / 100).max(1))
@@ -77,12 +80,18 @@ impl Job for SegmentRewriter {
         self.stuck =
             segments.iter().map(|it| (it.ordinal, it.live_bytes)).filter(|it| self.stuck.contains(it)).collect();
         segments.retain(|it| !self.stuck.contains(&(it.ordinal, it.live_bytes)));
+        let punches = self.drive.filesystem.punches;
+        if punches {
+            segments.retain(|it| it.unpunched_bytes >= it.live_bytes.max(UNPUNCHED_BYTES_MIN));
+        }
         if segments.is_empty() || self.drive.write_status().is_err() {
             return Ok(Step::Idle);
         }
         let space = self.drive.space().await?;
         let threshold = threshold_percent(space, self.drive.headroom_bytes);
-        segments.retain(|it| it.dead_bytes * 100 >= it.length * threshold);
+        if !punches {
+            segments.retain(|it| it.dead_bytes * 100 >= it.length * threshold);
+        }
         if segments.is_empty() || self.is_paused(space, threshold) {
             return Ok(Step::Idle);
         }
@@ -98,7 +107,7 @@ impl Job for SegmentRewriter {
                 Err(ChunkError::Full(_)) => break,
                 result => result?,
             }
-            expected_bytes += segment.length * threshold / 200;
+            expected_bytes += if punches { segment.unpunched_bytes / 2 } else { segment.length * threshold / 200 };
         }
         for _ in 0..SETTLE_SECONDS {
             if self.drive.space().await?.available_bytes + self.drive.appended_bytes() > before + expected_bytes {

@@ -67,10 +67,9 @@ impl Scrub {
         clock: Arc<dyn Clock>,
     ) -> Self {
         let runner = Runner::local(jobs);
-        if !drive.filesystem().punches {
-            let sink = sink.clone();
-            runner.spawn(catalog::GARBAGE_COLLECTION, &drive, move |drive| SegmentRewriter::new(&drive, sink.clone()));
-        }
+        let shared_sink = sink.clone();
+        runner
+            .spawn(catalog::GARBAGE_COLLECTION, &drive, move |drive| SegmentRewriter::new(&drive, shared_sink.clone()));
         let cx = runner.register(catalog::SCRUB);
         let (progress, requests) = (drive.scrub_progress(), drive.scrub_requests());
         let task = ScrubTask {

@@ -1,4 +1,4 @@
-//! Filesystems on which holes free nothing, or are reported falsely.
+//! Space that holes do not free, and holes that are reported falsely.
 
 use std::time::Duration;
 
@@ -69,6 +69,26 @@ async fn full_drive_gets_its_space_back_after_a_restart() {
     rewrite_for(&drive, 600).await;
     assert!(drive.health().allocated_bytes < before / 2, "{:?}", drive.health());
     assert_kept(&drive).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn headers_of_deleted_groups_are_freed_where_holes_work() {
+    let disk = Simulated::new(1, FaultPlan::default());
+    let drive = open(disk.dir(), &DriveOptions { segment_bytes: Some(8 << 20), ..simulated() }, 1).unwrap();
+    for number in 0..2000 {
+        drive.put(record(name(number, 0), CHUNK_BYTES)).await.unwrap();
+        if number % 100 != 0 {
+            drive.delete(name(number, 0)).await.unwrap();
+        }
+    }
+    let overhead_bytes = || drive.inner.journal.usage().overhead_bytes;
+    let before = overhead_bytes();
+    rewrite_for(&drive, 600).await;
+    assert!(overhead_bytes() < before / 3, "{} of {before} bytes are left", overhead_bytes());
+    assert_consistent(&drive).await;
+    for number in (0..2000).step_by(100) {
+        drive.read_back(name(number, 0)).await.unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]
