@@ -193,7 +193,7 @@ impl BlockingMode {
 pub struct FlushPolicy {
     /// Flush when the memtable reaches this size.
     pub memtable_bytes: u64,
-    /// Flush when a restart would have to replay this many bytes of the log.
+    /// Flush when the entries that a restart would replay take this much space on a drive.
     pub log_bytes: u64,
     /// Flush when a garbage row, or a large number of tombstones, has been waiting this long.
     pub garbage_age: Duration,
@@ -208,7 +208,9 @@ impl Default for FlushPolicy {
 impl FlushPolicy {
     /// Whether a flush is due, ignoring the age of garbage.
     pub(crate) fn is_due(&self, pressure: &FlushPressure) -> bool {
-        pressure.is_urgent() || pressure.memtable_bytes >= self.memtable_bytes || pressure.log_bytes >= self.log_bytes
+        pressure.is_urgent()
+            || pressure.memtable_bytes >= self.memtable_bytes
+            || pressure.log_bytes_on_disk() >= self.log_bytes
     }
 }
 
@@ -217,7 +219,7 @@ impl FlushPolicy {
 pub struct RetentionPolicy {
     /// Maximum age, measured in quorum-confirmed time.
     pub age: Duration,
-    /// Maximum bytes of entries, typically about 5% of a drive.
+    /// The most space that the entries may take on a drive, typically about 5% of it.
     pub bytes: u64,
 }
 

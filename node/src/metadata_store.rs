@@ -169,7 +169,9 @@ impl MetadataStore {
         config.version_max = member.state_machine_version;
         let rows = lsm_options(env, reserves.clone());
         config.flush.memtable_bytes = rows.sizes.memtable_bytes;
-        config.retention = env.log_retention.policy(smallest_drive_bytes(locked));
+        let drive_bytes = smallest_drive_bytes(locked);
+        config.retention = env.log_retention.policy(drive_bytes);
+        config.flush.log_bytes = crate::config::log_retention::flush_log_bytes(drive_bytes);
         config.trail.keep_days = env.log_retention.audit_days.unwrap_or(config.trail.keep_days);
         config.trail.name_policy = crate::trail::name_grant;
         if env.writer_mode == WriterMode::Task {

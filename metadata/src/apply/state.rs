@@ -20,7 +20,7 @@ use crate::apply::hash_history::{HashHistory, HashSample};
 use crate::apply::rejections::{RejectedOperations, RejectionHistory};
 use crate::apply::row_cache::RowCache;
 use crate::apply::stripe_observers::StripeObservers;
-use crate::checkpoint::space::{APPEND_OVERHEAD_BYTES, SpaceState};
+use crate::checkpoint::space::{SpaceState, log_bytes_on_disk};
 use crate::config::FlushPolicy;
 use crate::leader::clock::Timestamps;
 use crate::raft::{AppliedState, MembershipRecord, Position};
@@ -451,9 +451,13 @@ impl FlushPressure {
         self.urgent
     }
 
+    pub(crate) fn log_bytes_on_disk(&self) -> u64 {
+        log_bytes_on_disk(self.entries, self.log_bytes)
+    }
+
     /// Makes a flush due once the log has grown by `LOW_SPACE_LOG_BYTES`, so that the log keeps fitting into the reserve.
     fn limit_log(&mut self) {
-        self.urgent |= self.log_bytes + self.entries * APPEND_OVERHEAD_BYTES >= LOW_SPACE_LOG_BYTES;
+        self.urgent |= self.log_bytes_on_disk() >= LOW_SPACE_LOG_BYTES;
     }
 
     /// Starts the flush timer at the first deletion, because a deleted row frees its space only after a flush and a compaction.

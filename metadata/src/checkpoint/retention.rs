@@ -11,6 +11,7 @@
 use cairn_core::{LogIndex, WallTime};
 use cairn_state_machine::rows::clock::ClockRow;
 
+use super::space::log_bytes_on_disk;
 use crate::config::RetentionPolicy;
 use crate::raft::{AppliedState, PURGE_POINTS_MAX, Position, PurgePoint};
 
@@ -54,8 +55,9 @@ pub fn plan(before: &[PurgePoint], applied: &AppliedState, policy: RetentionPoli
     let written = |point: &PurgePoint| clock.period_start(point.time.into(), LogIndex(point.last.index));
     // Drop the oldest purge point while the entries up to the next one are too old, or the log from it onward is too large. Those
     // entries are dated by the later point, which is the time of the newest of them.
-    let exceeds_limits =
-        |pair: &[PurgePoint]| written(&pair[1]) < oldest_time || newest.log_bytes - pair[0].log_bytes > policy.bytes;
+    let bytes_after =
+        |point: &PurgePoint| log_bytes_on_disk(last.index - point.last.index, newest.log_bytes - point.log_bytes);
+    let exceeds_limits = |pair: &[PurgePoint]| written(&pair[1]) < oldest_time || bytes_after(&pair[0]) > policy.bytes;
     let beyond = purge_points.windows(2).take_while(|pair| exceeds_limits(pair)).count();
     let excess = purge_points.len().saturating_sub(PURGE_POINTS_MAX);
     purge_points.drain(..beyond.max(excess));

@@ -53,7 +53,7 @@ const FULL_BELOW_BYTES: u64 = 8 * MIB;
 const RESUME_FROM_BYTES: u64 = 24 * MIB;
 
 /// The most space that one append takes on a drive in addition to its entries: a block for the group's header, and padding.
-pub(crate) const APPEND_OVERHEAD_BYTES: u64 = 8 * KIB;
+pub const APPEND_OVERHEAD_BYTES: u64 = 8 * KIB;
 
 /// The longest delay of one append. Shorter than an election timeout, because Raft waits meanwhile.
 pub(crate) const DELAY_MAX: Duration = Duration::from_millis(500);
@@ -63,6 +63,11 @@ const BASE_BYTES: u64 = LOG_SHARE_BYTES + 8 * MIB;
 
 /// The runs that compaction needs room for on any drive: its output, and the inputs that it has partly consumed.
 const WORKING_RUNS: u64 = 6;
+
+/// The most space that entries with these many bytes take in one copy of the log. Each entry may have been a separate append.
+pub(crate) fn log_bytes_on_disk(entries: u64, entry_bytes: u64) -> u64 {
+    entry_bytes + entries * APPEND_OVERHEAD_BYTES
+}
 
 /// What the reserves must hold.
 #[derive(Debug, Clone, Copy)]

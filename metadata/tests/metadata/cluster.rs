@@ -286,7 +286,7 @@ impl Cluster {
         config.start_mode = machine.start_mode;
         config.peers = Arc::new(Endpoint { from: node, net: self.net.clone() });
         config.flush =
-            FlushPolicy { memtable_bytes: 16 << 10, log_bytes: 32 << 10, garbage_age: Duration::from_secs(600) };
+            FlushPolicy { memtable_bytes: 16 << 10, log_bytes: 2 << 20, garbage_age: Duration::from_secs(600) };
         config.retention = RetentionPolicy { age: Duration::from_secs(3600), bytes: history_bytes };
         config.request_timeout = Duration::from_secs(5);
         (config.piece_bytes, config.runs_in_flight) = (1, self.runs_in_flight);

@@ -72,8 +72,8 @@ impl World {
         config.blocking = BlockingMode::Inline;
         // Small enough that a few dozen proposals cause a flush, and a few flushes cause a log purge.
         config.flush =
-            FlushPolicy { memtable_bytes: 8 << 10, log_bytes: 16 << 10, garbage_age: Duration::from_secs(600) };
-        config.retention = RetentionPolicy { age: Duration::from_secs(3600), bytes: 24 << 10 };
+            FlushPolicy { memtable_bytes: 8 << 10, log_bytes: 1 << 20, garbage_age: Duration::from_secs(600) };
+        config.retention = RetentionPolicy { age: Duration::from_secs(3600), bytes: 3 << 19 };
         Self {
             files,
             config,

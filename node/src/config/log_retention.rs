@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_metadata::RetentionPolicy;
+use cairn_core::units::MIB;
+use cairn_metadata::{FlushPolicy, RetentionPolicy};
 use serde::{Deserialize, Serialize};
 
 /// The retained log uses at most one twentieth of the smallest drive.
@@ -29,6 +30,12 @@ impl LogRetention {
             bytes: self.mib.map_or(default.bytes, |mib| u64::from(mib) << 20).min(drive_bytes / DRIVE_SHARE_DIVISOR),
         }
     }
+}
+
+/// The growth of the log after which a checkpoint is written. The log is purged only then, so on a small drive this is a quarter of
+/// the log's share.
+pub fn flush_log_bytes(drive_bytes: u64) -> u64 {
+    (drive_bytes / DRIVE_SHARE_DIVISOR / 4).clamp(4 * MIB, FlushPolicy::default().log_bytes)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_core::WallTime;
 use cairn_metadata::RetentionPolicy;
 use cairn_metadata::checkpoint::retention::{GENESIS, plan};
+use cairn_metadata::checkpoint::space::APPEND_OVERHEAD_BYTES;
 use cairn_metadata::raft::format::{AppliedState, PURGE_POINTS_MAX, Position, PurgePoint};
 use cairn_state_machine::rows::clock::ClockRow;
 
@@ -17,7 +18,12 @@ fn applied(index: u64, seconds: u64, log_bytes: u64) -> AppliedState {
     AppliedState { last: Some(last), time, log_bytes, ..AppliedState::default() }
 }
 
-const POLICY: RetentionPolicy = RetentionPolicy { age: Duration::from_secs(100), bytes: 1000 };
+/// Retains this many entries, if they have 1,000 bytes together.
+const fn policy(entries: u64) -> RetentionPolicy {
+    RetentionPolicy { age: Duration::from_secs(100), bytes: 1000 + entries * APPEND_OVERHEAD_BYTES }
+}
+
+const POLICY: RetentionPolicy = policy(1000);
 
 #[test]
 fn first_flush_retains_whole_log() {
@@ -38,7 +44,9 @@ fn history_beyond_age_or_size_limit_is_purged() {
         [before[1], before[2], purge_point(40, 160, 1000)],
         "some entries after 20 are within the age limit"
     );
-    let large = plan(&before, &applied(40, 100, 1300), POLICY, &ClockRow::default());
+    let many = plan(&before, &applied(40, 100, 1000), policy(20), &ClockRow::default());
+    assert_eq!(many.purge_up_to(), Some(before[1].last), "each small entry takes two blocks");
+    let large = plan(&before, &applied(40, 100, 1300), policy(20), &ClockRow::default());
     assert_eq!(large.purge_points, [before[2], purge_point(40, 100, 1300)]);
     assert_eq!(large.purge_up_to(), Some(before[2].last));
 }
