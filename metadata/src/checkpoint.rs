@@ -269,7 +269,7 @@ impl Checkpointer {
             plan.extend_purge_to(index);
         }
         let purge_up_to = plan.purge_up_to();
-        store.write_checkpoint(&guard, &state, plan.purge_points).await?;
+        store.write_checkpoint(&guard, &state, plan.purge_points, store::CheckpointCause::Flush).await?;
         let durable = store.latest_checkpoint.runs().set().index();
         assert!(purge_up_to.is_none_or(|it| it.index <= durable.0), "only entries that a checkpoint covers are purged");
         drop(guard);

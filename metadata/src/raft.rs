@@ -143,6 +143,16 @@ pub(crate) enum RaftStartError {
     Raft(String),
 }
 
+/// The checkpoint's state, limited to the entries whose positions in it are certain to be those in the log. A cluster member's checkpoint
+/// may come from a snapshot, but the past of its log has only entries that the member has applied itself.
+fn known_positions(state: AppliedState, config: &MetadataConfig, recovered: &Recovered) -> Option<AppliedState> {
+    if config.is_log_committed {
+        return Some(state);
+    }
+    let last = state.position_of(recovered.past_end? - 1)?;
+    Some(AppliedState { last: Some(last), ..state })
+}
+
 impl Raft {
     /// Starts Raft from the recovered log. Entries known to be committed are applied before this returns, and the rest
     /// once there is a leader.
@@ -166,9 +176,9 @@ impl Raft {
         };
         // With a read-only log, this voter's vote and entries are kept only in memory.
         let read_only = recovered.report.read_only;
-        // While a standalone server starts, the log store takes entry positions from the checkpoint instead of reading the
-        // entries. It gets only a weak reference, so this ends when the function returns, before any member can be added.
-        let checkpointed = config.is_log_committed.then(|| Arc::new(applied.state()));
+        // During the start, the log store takes the positions of old entries from the checkpoint instead of reading the entries. It
+        // gets only a weak reference, so this ends when the function returns.
+        let checkpointed = known_positions(applied.state(), config, recovered).map(Arc::new);
         let during_start = checkpointed.as_ref().map(Arc::downgrade).unwrap_or_default();
         let log_store =
             LogStore::open(log.clone(), recovered, failure.clone(), tasks.clone(), read_only, hooks, during_start)

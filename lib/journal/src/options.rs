@@ -73,6 +73,8 @@ pub struct Options {
     pub cached_bytes_max: u64,
     /// Whether to keep an index file. A journal that has one must always be opened with it, or the file becomes stale.
     pub index_file: Option<IndexFileOptions>,
+    /// Whether the owner ever deletes single records. If not, a start trusts the footers, and reads no record of a sealed segment.
+    pub deletes_records: bool,
     pub filesystem: FsCapabilities,
     /// The source of the timestamps in records, on which nothing depends.
     pub clock: Arc<dyn Clock>,
@@ -97,6 +99,7 @@ impl Options {
             open_files_max: 256,
             cached_bytes_max: 64 * KIB,
             index_file: None,
+            deletes_records: true,
             filesystem: FsCapabilities::ALL,
             clock,
             entropy,

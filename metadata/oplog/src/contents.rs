@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::group::GroupNumber;
+use crate::past::{Mark, Past, Summary};
 use crate::record::{LogRecord, RecordHead};
 
 /// The entries of one append that have not been truncated.
@@ -22,6 +23,8 @@ pub struct EntrySpan {
 /// The state that results from applying the log's records. It takes about 60 bytes for each append that is not yet purged.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Contents {
+    /// The live entries before those in `spans`.
+    past: Past,
     spans: BTreeMap<u64, EntrySpan>,
     next_index: Option<u64>,
     purged: Option<(u64, Bytes)>,
@@ -74,6 +77,7 @@ impl Contents {
         if self.next_index.is_none_or(|next| next <= from_index) {
             return;
         }
+        assert!(self.past.end().is_none_or(|end| end <= from_index), "no entry that a checkpoint covers is truncated");
         self.next_index = Some(from_index);
         self.spans.split_off(&from_index);
         if let Some(mut last) = self.spans.last_entry() {
@@ -97,6 +101,7 @@ impl Contents {
 
     fn drop_purged(&mut self) {
         let Some(&(up_to_index, _)) = self.purged.as_ref() else { return };
+        self.past.purge(up_to_index);
         while let Some(first) = self.spans.first_entry() {
             let span = first.get();
             if span.first_index + span.count > up_to_index + 1 {
@@ -104,6 +109,36 @@ impl Contents {
             }
             first.remove();
         }
+    }
+
+    /// Adds the entries before those that were replayed, after a replay that began at the group `replay_from`.
+    pub fn add_past(&mut self, summary: &Summary, replay_from: GroupNumber, floor: GroupNumber) {
+        let end = self.spans.first_key_value().map_or(summary.next_index, |(&first, _)| first);
+        self.past = Past::new(&summary.marks, Mark { index: end, group: replay_from }, floor);
+        if self.next_index.is_none() {
+            let after_purge = self.purged.as_ref().map_or(0, |(up_to_index, _)| up_to_index + 1);
+            self.next_index = Some(end.max(after_purge));
+        }
+        self.drop_purged();
+    }
+
+    /// For a checkpoint that covers the entries up to `index`, returns the first group that a start must read, which is at most
+    /// `replay_from_max`, and the summary of the earlier ones. `None` if that would not shorten the replay.
+    pub fn summarize(&self, index: u64, replay_from_max: GroupNumber) -> Option<(GroupNumber, Summary)> {
+        let is_live = self.first_index()? <= index && index <= self.last_index()?;
+        if !is_live || self.past.end().is_some_and(|end| index + 1 < end) {
+            return None;
+        }
+        let replay_from = match self.find(index + 1) {
+            Some(uncovered) => uncovered.group.min(replay_from_max),
+            None => replay_from_max,
+        };
+        let replayed = self.spans.values().map(|span| Mark { index: span.first_index, group: span.group });
+        Some((replay_from, Summary::new(index + 1, self.past.starts().chain(replayed), replay_from)))
+    }
+
+    pub const fn past(&self) -> &Past {
+        &self.past
     }
 
     /// Ends replay. Afterwards the next index is known even if all entries were purged.
@@ -114,7 +149,10 @@ impl Contents {
     }
 
     pub fn first_index(&self) -> Option<u64> {
-        let first = self.spans.first_key_value().map(|(&first, _)| first)?;
+        let first = match self.past.first() {
+            Some(mark) => mark.index,
+            None => *self.spans.first_key_value()?.0,
+        };
         Some(self.purged.as_ref().map_or(first, |(up_to, _)| first.max(up_to + 1)))
     }
 
@@ -124,9 +162,13 @@ impl Contents {
     }
 
     pub fn last_index(&self) -> Option<u64> {
-        self.spans.last_key_value().map(|(_, span)| span.first_index + span.count - 1)
+        match self.spans.last_key_value() {
+            Some((_, span)) => Some(span.first_index + span.count - 1),
+            None => Some(self.past.end()? - 1),
+        }
     }
 
+    /// `None` if the entry is not live, or is in the past.
     pub fn find(&self, index: u64) -> Option<EntrySpan> {
         if self.purged.as_ref().is_some_and(|(up_to, _)| index <= *up_to) {
             return None;
@@ -141,16 +183,22 @@ impl Contents {
         pairs.all(|(span, next)| span.first_index + span.count == next.first_index && span.group <= next.group)
     }
 
-    /// The first group that contains a live entry.
+    /// The first group that may contain a live entry.
     pub fn first_group(&self) -> Option<GroupNumber> {
-        self.spans.first_key_value().map(|(_, span)| span.group)
+        match self.past.first() {
+            Some(mark) => Some(mark.group),
+            None => Some(self.spans.first_key_value()?.1.group),
+        }
     }
 
     /// The lowest index up to which the log must be purged so that `group` is no longer needed. The result is never an index that
     /// is already purged, because groups are released only when a new purge is written.
     pub fn index_to_purge(&self, group: GroupNumber) -> Option<u64> {
         let last = self.spans.values().rfind(|span| span.group <= group);
-        last.map(|span| span.first_index + span.count - 1).or(self.first_index()).or(self.next_index)
+        last.map(|span| span.first_index + span.count - 1)
+            .or(self.past.index_to_purge(group))
+            .or(self.first_index())
+            .or(self.next_index)
     }
 
     pub fn vote(&self) -> Option<&Bytes> {

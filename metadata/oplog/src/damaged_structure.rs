@@ -48,7 +48,9 @@ pub(crate) fn overlook_damage(
 fn infer_epoch(scans: &[&DriveScan], identity: LogIdentity) -> Option<EpochRecord> {
     let mut epochs = BTreeMap::<EpochId, Ancestor>::new();
     let groups = || scans.iter().flat_map(|scan| &scan.groups);
-    for name in groups().map(|group| &group.name).chain(scans.iter().flat_map(|scan| &scan.damaged)) {
+    for name in
+        groups().map(|group| &group.name).chain(scans.iter().flat_map(|scan| scan.unread.iter().chain(&scan.damaged)))
+    {
         let only_this = Ancestor { epoch: name.epoch, first: name.number, last: name.number, forced: false };
         let epoch = epochs.entry(name.epoch).or_insert(only_this);
         epoch.first = epoch.first.min(name.number);

@@ -1,7 +1,7 @@
 //! One drive's part of the log during recovery: opens and scans its journal, and reads and writes records
 //! synchronously.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use cairn_journal::{
 
 use crate::epoch::{EpochDecodeError, EpochRecord};
 use crate::error::OpLogError;
-use crate::group::{GroupDecodeError, GroupDigest, GroupHead, GroupName, GroupNumber, StoredName};
+use crate::group::{GroupDecodeError, GroupHead, GroupName, GroupNumber, StoredName};
 use crate::options::{LOG_DIR, LogDrive, OWNER, Options};
 use crate::scan::{DriveScan, ScannedGroup};
 use crate::segments::Rewrite;
@@ -28,7 +28,7 @@ pub(crate) struct DriveLog {
     pub was_torn: bool,
     /// Whether the newest group was written after all damage that cannot be attributed to a record.
     pub has_intact_end: bool,
-    /// `Some` if the scan was [incomplete](DriveScan::incomplete), so that all segments of this drive must be replaced.
+    /// `Some` if records may have been lost without a trace, so that all segments of this drive must be replaced.
     pub rewrite: Option<Rewrite>,
     journal: Option<Journal>,
     options: JournalOptions,
@@ -115,6 +115,7 @@ impl DriveLog {
         journal_options.reserve_bytes = options.reserve_bytes;
         // Write with direct I/O. The log has its own entry cache, so the page cache would only hold one more copy for each drive.
         journal_options.cached_bytes_max = 0;
+        journal_options.deletes_records = false;
         let mut scan = DriveScan::empty(drive.id);
         let mut log = Self {
             drive,
@@ -141,37 +142,97 @@ impl DriveLog {
             tracing::warn!(dir = %log.dir().display(), "the newest segment of the operation log is corrupt");
             scan.incomplete = true;
         }
-        let mut lost = Vec::new();
-        for record in &collector.records {
-            match log.reader().read_header(record.location, &record.name) {
-                Ok(head) => log.add_record(record, &head.header, &mut scan)?,
-                Err(error) => {
-                    tracing::warn!(drive = %log.drive.id, %error, "cannot read an operation log record");
-                    lost.push(Some(record.name));
-                }
-            }
-        }
         // Ignore torn records: they follow the last completed sync, so they were never acknowledged.
-        collector.damages.retain(|damage| damage.kind != DamageKind::Torn);
-        lost.extend(collector.damages.iter().map(|damage| damage.name));
-        let newest = log.locations.groups.iter().map(|(name, at)| (name.number, (at.segment, at.offset))).max();
-        let unnamed = collector.damages.iter().filter(|damage| damage.name.is_none());
-        let last_damage = unnamed.map(|damage| (damage.segment, damage.offset)).max();
-        log.has_intact_end = !newest_overwritten && last_damage < newest.map(|(_, position)| position);
-        for name in lost {
-            match name.as_ref().and_then(StoredName::decode) {
-                Some(StoredName::Group(name)) => scan.damaged.push(name),
-                // A damaged epoch record is harmless if this drive has a second copy of it. The rewrite of a damaged log begins
-                // by appending such a copy.
-                Some(StoredName::Epoch(id)) if log.locations.epochs.contains_key(&id) => {}
-                Some(StoredName::Epoch(_)) | None => scan.incomplete = true,
-            }
-        }
-        if scan.incomplete {
+        let mut lost = collector.damages;
+        lost.retain(|damage| damage.kind != DamageKind::Torn);
+        let replay_from = log.read_records(collector.records, options, &mut scan, &mut lost)?;
+        log.add_damage(&lost, replay_from, &mut scan);
+        log.has_intact_end &= !newest_overwritten;
+        if scan.incomplete || log.rewrite.is_some() {
             tracing::warn!(dir = %log.dir().display(), "records of the operation log are damaged; check the disk");
             log.rewrite = Some(Rewrite::Wanted);
         }
         Ok((log, scan))
+    }
+
+    /// Reads the headers of the records, except those of the past, and adds the unreadable ones to `lost`. Returns the first group after
+    /// the past, according to the last group on this drive.
+    fn read_records(
+        &mut self,
+        mut records: Vec<RecordInfo>,
+        options: &Options,
+        scan: &mut DriveScan,
+        lost: &mut Vec<Damage>,
+    ) -> Result<GroupNumber, ScanError> {
+        let group_name = |record: &RecordInfo| match StoredName::decode(&record.name) {
+            Some(StoredName::Group(name)) => Some(name),
+            Some(StoredName::Epoch(_)) | None => None,
+        };
+        // Go backward through the groups. The sort is stable, so the later of two copies still replaces the earlier one.
+        records.sort_by_key(|record| std::cmp::Reverse(group_name(record).map(|name| name.number)));
+        let mut epochs_read = HashSet::new();
+        let mut replay_from = GroupNumber::ZERO;
+        for record in &records {
+            if let Some(name) = group_name(record)
+                && name.number < replay_from
+                && epochs_read.contains(&name.epoch)
+            {
+                self.locations.groups.insert(name, record.location);
+                scan.unread.push(name);
+                continue;
+            }
+            match self.reader().read_header(record.location, &record.name) {
+                Ok(head) => self.add_record(record, &head.header, scan)?,
+                Err(error) => {
+                    tracing::warn!(drive = %self.drive.id, %error, "cannot read an operation log record");
+                    let RecordLocation { segment, offset, length } = record.location;
+                    lost.push(Damage {
+                        kind: DamageKind::Unreadable,
+                        name: Some(record.name),
+                        segment,
+                        offset,
+                        length,
+                    });
+                }
+            }
+            epochs_read.extend(scan.groups.last().map(|group| group.name.epoch));
+            // If a loss is accepted, the log may end at an earlier group, which needs more of its past.
+            if !options.directives.accept_loss {
+                replay_from = scan.groups.first().and_then(|last| last.replay_from).unwrap_or_default();
+            }
+        }
+        Ok(replay_from)
+    }
+
+    /// Adds the lost records to the scan.
+    ///
+    /// An unidentified record could be the last group, so it makes the scan incomplete, unless it was written before all groups from
+    /// `replay_from` on. If a start needs such a record, its absence shows as a gap before later groups.
+    fn add_damage(&mut self, lost: &[Damage], replay_from: GroupNumber, scan: &mut DriveScan) {
+        let groups = || self.locations.groups.iter().map(|(name, at)| (name.number, (at.segment, at.offset)));
+        let first_replayed = groups().filter(|(number, _)| *number >= replay_from).map(|(_, position)| position).min();
+        let is_in_past = |damage: &Damage| {
+            let position = (damage.segment, damage.offset);
+            replay_from > GroupNumber::ZERO && first_replayed.is_some_and(|first| position < first)
+        };
+        for damage in lost {
+            match damage.name.as_ref().and_then(StoredName::decode) {
+                Some(StoredName::Group(name)) => scan.damaged.push(name),
+                // A damaged epoch record is harmless if this drive has a second copy of it. Each checkpoint appends such a copy,
+                // and so does the rewrite of a damaged log.
+                Some(StoredName::Epoch(id)) if self.locations.epochs.contains_key(&id) => {}
+                Some(StoredName::Epoch(id))
+                    if is_in_past(damage) && scan.epochs.iter().any(|it| it.descends_from(id)) =>
+                {
+                    self.rewrite = Some(Rewrite::Wanted);
+                }
+                None if is_in_past(damage) => self.rewrite = Some(Rewrite::Wanted),
+                Some(StoredName::Epoch(_)) | None => scan.incomplete = true,
+            }
+        }
+        let unnamed = lost.iter().filter(|damage| damage.name.is_none());
+        let last_damage = unnamed.map(|damage| (damage.segment, damage.offset)).max();
+        self.has_intact_end = last_damage < groups().max().map(|(_, position)| position);
     }
 
     pub fn dir(&self) -> PathBuf {
@@ -218,7 +279,7 @@ impl DriveLog {
             Some(StoredName::Group(name)) => match GroupHead::decode(head) {
                 Ok(group) if group.name() == name && group.body_bytes() == record.body_bytes() => {
                     self.locations.groups.insert(name, record.location);
-                    scan.groups.push(found(&group, head));
+                    scan.groups.push(ScannedGroup::of(&group, head));
                 }
                 Err(source @ GroupDecodeError::Newer { .. }) => return fatal(OpLogError::NewerGroup { drive, source }),
                 Ok(_) | Err(GroupDecodeError::Malformed(_)) => scan.damaged.push(name),
@@ -278,15 +339,6 @@ impl DriveLog {
     /// The journal is `None` if the drive has none.
     pub fn into_parts(self) -> (DriveId, Option<Journal>, RecordLocations) {
         (self.drive.id, self.journal, self.locations)
-    }
-}
-
-fn found(group: &GroupHead, head: &[u8]) -> ScannedGroup {
-    ScannedGroup {
-        name: group.name(),
-        acknowledged: group.acknowledged,
-        floor: group.floor,
-        digest: GroupDigest::of(head),
     }
 }
 

@@ -8,7 +8,7 @@ use cairn_journal::JournalError;
 
 use crate::contents::NotConsecutive;
 use crate::epoch::EpochDecodeError;
-use crate::group::{GroupDecodeError, GroupName};
+use crate::group::{GroupDecodeError, GroupName, GroupNumber};
 use crate::in_flight::TooFewDrives;
 use crate::record::TooLarge;
 use crate::rejection::RecoveryRejection;
@@ -106,4 +106,7 @@ pub enum OpLogError {
     /// The groups are intact but their entries are not consecutive. A crash cannot cause this.
     #[error("operation log group {name} is inconsistent with the preceding groups: {source}")]
     Inconsistent { name: GroupName, source: NotConsecutive },
+    /// A crash cannot cause this either.
+    #[error("the operation log has no summary of the groups before group {replay_from}")]
+    NoSummary { replay_from: GroupNumber },
 }

@@ -16,6 +16,7 @@ use cairn_core::EpochId;
 use cairn_journal::RecordName;
 use minicbor::{Decode, Encode};
 
+use crate::past::Summary;
 use crate::record::RecordHead;
 
 /// The format version that this release writes, and the newest that it can read.
@@ -171,6 +172,13 @@ pub struct GroupHead {
     /// The records in order. Entry data is stored in the body.
     #[n(4)]
     pub records: Vec<RecordHead>,
+    /// The first group that a start must read if it keeps this one. Like the floor, it is at most `acknowledged + 1`. If it is absent,
+    /// the start reads all groups.
+    #[n(5)]
+    pub replay_from: Option<GroupNumber>,
+    /// Present in each group that sets a new `replay_from`. Such a group also repeats the control records.
+    #[n(6)]
+    pub summary: Option<Summary>,
 }
 
 /// Why a group header could not be decoded.
@@ -223,6 +231,10 @@ impl GroupHead {
         }
         if head.floor.0 == 0 || head.floor > head.acknowledged.next() {
             return Err(malformed(&"the floor is beyond the durable end"));
+        }
+        let replay_from = head.replay_from.unwrap_or_default();
+        if replay_from > head.acknowledged.next() || head.summary.as_ref().is_some_and(|it| !it.is_valid(replay_from)) {
+            return Err(malformed(&"the summary of the past is inconsistent"));
         }
         if head.records.iter().any(|record| matches!(record, RecordHead::Purge { up_to_index: u64::MAX, .. })) {
             return Err(malformed(&"no index follows the purged entries"));

@@ -20,6 +20,7 @@
 //! - `epoch`, `group`, `record`: the on-disk format, specified in `docs/formats/oplog.md`
 //! - `start`, `pipeline` and `in_flight`: the order of writes at startup and during operation
 //! - `contents`: the logical state that results from the records
+//! - `past`: the entries that a checkpoint covers, whose groups are read only on demand
 //!
 //! Terms:
 //! - **drive set**: the drives that store the log
@@ -29,6 +30,7 @@
 //! - **proven** epoch: one for which a group was found. An epoch without groups is treated as an incomplete **attempt**
 //! - **durable end**: the last acknowledged group at the time a group was formed, recorded in each group
 //! - **floor**: the first group that has not been purged
+//! - **past**: the retained groups before `replay_from`. A start needs none of them
 //! - **void** group: one that is not part of the current history and is ignored if found
 //! - **blank** drive: one without any record of this log. A blank member of the drive set has lost its data
 
@@ -45,6 +47,7 @@ mod in_flight;
 mod lineage;
 mod oplog;
 mod options;
+mod past;
 mod pipeline;
 mod quorum;
 mod read;

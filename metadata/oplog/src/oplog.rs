@@ -40,6 +40,9 @@ use crate::witness::recorder::{Recorder, Update};
 /// How long to wait for a journal to close. One that takes longer is recovered at the next startup, as after a crash.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The longest that a slow drive, or a change of the drive set, can delay a checkpoint.
+const REPEAT_EPOCH_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The operation log of one voter. Cheap to clone.
 #[derive(Clone)]
 pub struct OpLog {
@@ -199,6 +202,7 @@ impl OpLog {
             stored,
             segments,
             floor: kept.floor,
+            replay_from: kept.replay_from,
             limits: options.limits(),
             cache_bytes: options.cache_bytes,
             queue_bytes: options.queue_bytes,
@@ -239,7 +243,17 @@ impl OpLog {
         records: Vec<LogRecord>,
         done: impl FnOnce(Result<(), OpLogError>) + Send + 'static,
     ) -> Result<(), OpLogError> {
-        let request = to_request(records, Box::new(done))?;
+        self.append_covering(records, None, done)
+    }
+
+    /// Like [`Self::append_with`]. `covers` is the last entry that a checkpoint among the records covers.
+    pub(crate) fn append_covering(
+        &self,
+        records: Vec<LogRecord>,
+        covers: Option<u64>,
+        done: impl FnOnce(Result<(), OpLogError>) + Send + 'static,
+    ) -> Result<(), OpLogError> {
+        let request = to_request(records, covers, Box::new(done))?;
         let mut effects = Effects::default();
         let taken = self.shared.pipeline().enqueue(request, self.shared.clock().elapsed(), &mut effects);
         apply_effects(&self.shared, effects);
@@ -252,6 +266,47 @@ impl OpLog {
         // The send fails if the caller has dropped the future.
         self.append_with(records, move |result| drop(done.send(result)))?;
         Ok(Completion { receiver })
+    }
+
+    /// Durably appends a checkpoint that covers this log's entries up to `index`. Later starts neither read nor need those entries,
+    /// which must never be truncated.
+    ///
+    /// Fails like [`Self::append_with`].
+    pub async fn checkpoint(&self, index: u64, payload: Bytes) -> Result<(), OpLogError> {
+        let (done, receiver) = oneshot::channel();
+        let records = vec![LogRecord::Checkpoint { payload }];
+        self.append_covering(records, Some(index), move |result| drop(done.send(result)))?;
+        Completion { receiver }.await?;
+        if tokio::time::timeout(REPEAT_EPOCH_TIMEOUT, self.repeat_epoch_record()).await.is_err() {
+            tracing::debug!("timed out repeating the epoch record after a checkpoint");
+        }
+        Ok(())
+    }
+
+    /// Appends the epoch record to each drive again, because the earlier copy is now among the groups of the past. If that fails, a
+    /// start uses the earlier copy.
+    async fn repeat_epoch_record(&self) {
+        // The lock blocks epoch changes.
+        let _guard = self.shared.reclaim_lock.lock().await;
+        let (epoch, healthy) = {
+            let pipeline = self.shared.pipeline();
+            (pipeline.epoch.clone(), pipeline.tracker.healthy().to_vec())
+        };
+        let mut appends = Vec::new();
+        for drive in healthy {
+            let Some(handle) = self.shared.drive(drive).handle().cloned() else { continue };
+            let record = epoch_append(&epoch);
+            appends.push((drive, tokio::spawn(async move { handle.append(record).await })));
+        }
+        for (drive, append) in appends {
+            match append.await {
+                Ok(Ok(location)) => self.shared.pipeline().segments[drive].record_epoch(location.segment),
+                // The next group that is written to this drive excludes it.
+                Ok(Err(error)) => tracing::debug!(drive, %error, "cannot repeat the epoch record"),
+                // The runtime is shutting down.
+                Err(_) => {}
+            }
+        }
     }
 
     /// Waits until the queue has capacity. This reserves nothing, so an append may still return [`OpLogError::Busy`].
@@ -609,10 +664,15 @@ fn locate_groups(logs: &[DriveLog], names: impl Iterator<Item = GroupName>) -> B
     stored
 }
 
-fn to_request(records: Vec<LogRecord>, callback: Callback) -> Result<AppendRequest, OpLogError> {
+fn to_request(records: Vec<LogRecord>, covers: Option<u64>, callback: Callback) -> Result<AppendRequest, OpLogError> {
     assert!(!records.is_empty(), "an append must contain at least one record");
-    let mut request =
-        AppendRequest { heads: Vec::with_capacity(records.len()), body: Vec::new(), entries: Vec::new(), callback };
+    let mut request = AppendRequest {
+        heads: Vec::with_capacity(records.len()),
+        body: Vec::new(),
+        entries: Vec::new(),
+        covers,
+        callback,
+    };
     for record in records {
         if let LogRecord::Append { first_index, entries } = &record {
             request.entries.extend((*first_index..).zip(entries.iter().cloned()));
@@ -624,17 +684,25 @@ fn to_request(records: Vec<LogRecord>, callback: Callback) -> Result<AppendReque
     Ok(request)
 }
 
-/// Computes the log's contents by replaying the groups that recovery has kept.
+/// Computes the log's contents by replaying the groups that recovery has kept, except those of the past.
 fn read_contents(started: &Started) -> Result<Contents, OpLogError> {
-    let KeptGroups { groups, .. } = &started.kept;
+    let KeptGroups { groups, floor, replay_from, .. } = &started.kept;
     let mut contents = Contents::default();
-    for group in groups {
+    let mut summary = None;
+    for group in groups.iter().filter(|group| Some(group.name.number) >= *replay_from) {
         let head = read_group_head(&started.drives, group)?;
         for (ordinal, record) in head.records.iter().enumerate() {
             contents
                 .apply(record, group.name.number, ordinal)
                 .map_err(|source| OpLogError::Inconsistent { name: group.name, source })?;
         }
+        if head.summary.is_some() && head.replay_from == *replay_from {
+            summary = head.summary;
+        }
+    }
+    if let Some(replay_from) = *replay_from {
+        let summary = summary.ok_or(OpLogError::NoSummary { replay_from })?;
+        contents.add_past(&summary, replay_from, *floor);
     }
     contents.finish_replay();
     Ok(contents)

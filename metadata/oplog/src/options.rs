@@ -13,6 +13,7 @@ use cairn_journal::{BLOCK_BYTES, FileSystem, OwnerKind};
 use crate::group::GroupNumber;
 use crate::group::{GROUP_BODY_BYTES_MAX, GROUP_HEAD_BYTES_MAX};
 use crate::hedging::Timeouts;
+use crate::past::SUMMARY_BYTES_MAX;
 use crate::record::CONTROL_BYTES_MAX;
 use crate::recover::RecoveryDirectives;
 use crate::witness::Witness;
@@ -112,7 +113,7 @@ impl Options {
         // Leave space in the header for the four control records (vote, committed, checkpoint, purge) that are written again with
         // each purge.
         let rewritten = 4 * (control + 64) + 128;
-        Limits { body: (record / 2).min(GROUP_BODY_BYTES_MAX), head: head - rewritten, control }
+        Limits { body: (record / 2).min(GROUP_BODY_BYTES_MAX), head: head - rewritten - SUMMARY_BYTES_MAX, control }
     }
 }
 

@@ -30,10 +30,11 @@ use crate::contents::{Contents, NotConsecutive};
 use crate::drive_mask::DriveMask;
 use crate::epoch::EpochRecord;
 use crate::error::{DriveFailure, OpLogError};
-use crate::group::{GroupHead, GroupName, GroupNumber, StoredName};
+use crate::group::{GroupHead, GroupNumber, StoredName};
 use crate::hedging::{Timeouts, WriteTimers};
 use crate::in_flight::{GroupWrite, InFlightGroups, TooFewDrives};
 use crate::options::Limits;
+use crate::past::{Section, Summary};
 use crate::record::{RecordHead, TooLarge};
 use crate::segments::{Reclaim, SegmentUsage};
 
@@ -56,10 +57,13 @@ pub(crate) struct AppendRequest {
     pub body: Vec<Bytes>,
     /// The entries with their indexes, for the cache.
     pub entries: Vec<(u64, Bytes)>,
+    /// If the records include a checkpoint, the last entry that it covers.
+    pub covers: Option<u64>,
     pub callback: Callback,
 }
 
 struct Queued {
+    covers: Option<u64>,
     heads: Vec<RecordHead>,
     body: Vec<Bytes>,
     lowest_index: Option<u64>,
@@ -119,6 +123,8 @@ pub(crate) struct Pipeline {
     pub tracker: InFlightGroups,
     pub contents: Contents,
     pub cache: EntryCache,
+    /// The section of the past that was read last. Reads are usually sequential.
+    pub section: Option<Section>,
     pub stored: BTreeMap<GroupNumber, GroupLocations>,
     pub segments: Vec<SegmentUsage>,
     pub counters: Counters,
@@ -162,6 +168,7 @@ pub(crate) struct Pipeline {
     pub last_formed: GroupNumber,
     /// The floor recorded in the last group formed.
     floor: GroupNumber,
+    replay_from: Option<GroupNumber>,
     limits: Limits,
     stopped: Option<OpLogError>,
 }
@@ -176,6 +183,7 @@ pub(crate) struct PipelineInit {
     pub stored: BTreeMap<GroupNumber, GroupLocations>,
     pub segments: Vec<SegmentUsage>,
     pub floor: GroupNumber,
+    pub replay_from: Option<GroupNumber>,
     pub limits: Limits,
     pub cache_bytes: usize,
     pub queue_bytes: usize,
@@ -220,6 +228,8 @@ impl Pipeline {
             in_flight: VecDeque::new(),
             in_flight_max: init.groups_in_flight,
             floor: init.floor,
+            replay_from: init.replay_from,
+            section: None,
             limits: init.limits,
             stopped: init.stopped,
         };
@@ -307,6 +317,7 @@ impl Pipeline {
         self.update_cache(&request.heads, request.entries);
         self.queued_bytes += head_bytes + body_bytes;
         self.queue.push_back(Queued {
+            covers: request.covers,
             heads: request.heads,
             body: request.body,
             lowest_index,
@@ -390,7 +401,8 @@ impl Pipeline {
         let number = self.last_formed.next();
         let mut heads: Vec<RecordHead> = requests.iter().flat_map(|request| request.heads.iter().cloned()).collect();
         let purges = heads.iter().any(|head| matches!(head, RecordHead::Purge { .. }));
-        if purges {
+        let covers = requests.iter().rev().find_map(|request| request.covers);
+        if purges || covers.is_some() {
             let rewritten = self.contents.control_records().into_iter();
             let rewritten = rewritten.map(|record| record.split().expect("the record was accepted before").0);
             heads.splice(0..0, rewritten.collect::<Vec<_>>());
@@ -404,6 +416,7 @@ impl Pipeline {
             let first_live = self.contents.first_group().unwrap_or(number);
             self.floor = first_live.min(self.tracker.acknowledged().next()).max(self.floor);
         }
+        let summary = covers.and_then(|index| self.advance_replay(index));
         self.counters.groups += 1;
         self.counters.records += heads.len() as u64;
         let acknowledged = self.tracker.acknowledged();
@@ -411,7 +424,15 @@ impl Pipeline {
         assert!(!self.paused, "no group is formed during an epoch change");
         assert!(self.floor <= acknowledged.next(), "the floor passes only acknowledged groups");
         assert!(self.is_live_from(self.floor), "the floor passes no group with a live entry");
-        let head = GroupHead { epoch, number, acknowledged, floor: self.floor, records: heads };
+        let head = GroupHead {
+            epoch,
+            number,
+            acknowledged,
+            floor: self.floor,
+            records: heads,
+            replay_from: self.replay_from,
+            summary,
+        };
         let lowest_index = requests.iter().filter_map(|request| request.lowest_index).min();
         let (body, callbacks): (Vec<Vec<Bytes>>, Vec<Callback>) =
             requests.into_iter().map(|request| (request.body, request.callback)).unzip();
@@ -444,6 +465,13 @@ impl Pipeline {
             }
             Err(too_few) => self.stop(too_few, effects),
         }
+    }
+
+    /// Moves the entries up to `index` into the past, for the next start. The group that is being formed repeats the control records.
+    fn advance_replay(&mut self, index: u64) -> Option<Summary> {
+        let (replay_from, summary) = self.contents.summarize(index, self.tracker.acknowledged().next())?;
+        self.replay_from = Some(replay_from);
+        Some(summary)
     }
 
     /// Whether all live entries are in this group or in later ones.
@@ -605,18 +633,6 @@ impl Pipeline {
         self.stopped = Some(error);
     }
 
-    pub fn locate(&self, index: u64) -> Option<EntryLocation> {
-        let span = self.contents.find(index)?;
-        let stored = self.stored.get(&span.group)?;
-        Some(EntryLocation {
-            name: GroupName { epoch: stored.epoch, number: span.group },
-            ordinal: span.ordinal,
-            first_index: span.first_index,
-            count: span.count,
-            locations: self.in_read_order(stored),
-        })
-    }
-
     /// Forgets purged groups and returns the segments that may be removed from each drive.
     pub fn reclaim(&mut self) -> Vec<Reclaim> {
         let floor = self.floor_acknowledged;
@@ -634,15 +650,6 @@ impl Pipeline {
         let drives = self.segments.iter().enumerate().filter(|(drive, _)| healthy.contains(*drive));
         drives.filter_map(|(drive, segments)| segments.reclaim(drive, floor)).collect()
     }
-}
-
-#[derive(Debug)]
-pub(crate) struct EntryLocation {
-    pub name: GroupName,
-    pub ordinal: usize,
-    pub first_index: u64,
-    pub count: u64,
-    pub locations: Vec<(usize, RecordLocation)>,
 }
 
 fn coalesce(parts: Vec<Bytes>) -> Vec<Bytes> {

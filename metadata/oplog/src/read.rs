@@ -7,38 +7,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_journal::{Reader, RecordLocation, WriterMode};
 
+use crate::contents::EntrySpan;
 use crate::drive_log::{StoredGroup, check_group, read_group};
 use crate::error::OpLogError;
-use crate::group::{GroupName, StoredName};
+use crate::group::{GroupName, GroupNumber, StoredName};
 use crate::oplog::{Shared, apply_effects};
-use crate::pipeline::{Effects, EntryLocation};
+use crate::past::Section;
+use crate::pipeline::Effects;
 
 /// See [`crate::OpLog::read`].
 pub(crate) async fn read(shared: &Arc<Shared>, range: Range<u64>, bytes_max: usize) -> Result<Vec<Bytes>, OpLogError> {
     let mut entries: Vec<Bytes> = Vec::new();
     let mut bytes = 0;
-    let (mut index, mut has_retried) = (range.start, false);
+    let mut index = range.start;
     while index < range.end && (entries.is_empty() || bytes < bytes_max) {
-        let found = lookup(shared, index, range.end)?;
-        let batch = match found {
-            Found::Cached(batch) => batch,
-            Found::Stored(located) => {
-                let has_moved = || {
-                    shared
-                        .pipeline()
-                        .locate(index)
-                        .is_some_and(|now| now.locations.iter().any(|copy| !located.locations.contains(copy)))
-                };
-                match read_stored(shared, located.name, &located.locations).await {
-                    Ok(group) => extract_entries(&group, &located, index, range.end),
-                    // Retry once if the group has new copies: the repair of a damaged drive may have removed the old segment
-                    // after the lookup.
-                    Err(_) if !std::mem::replace(&mut has_retried, true) && has_moved() => continue,
-                    // Return the entries read so far, so that an error always refers to the first requested entry.
-                    Err(_) if !entries.is_empty() => break,
-                    Err(error) => return Err(error),
-                }
-            }
+        let batch = match read_batch(shared, index, range.end).await {
+            Ok(batch) => batch,
+            // Return the entries read so far, so that this error always refers to the first requested entry.
+            Err(OpLogError::Unreadable { .. }) if !entries.is_empty() => break,
+            Err(error) => return Err(error),
         };
         for entry in batch {
             if !entries.is_empty() && bytes + entry.len() > bytes_max {
@@ -52,13 +39,25 @@ pub(crate) async fn read(shared: &Arc<Shared>, range: Range<u64>, bytes_max: usi
     Ok(entries)
 }
 
+/// Reads the entry at `index`, and the following ones before `end` that are cached with it or were appended with it.
+async fn read_batch(shared: &Arc<Shared>, index: u64, end: u64) -> Result<Vec<Bytes>, OpLogError> {
+    let span = match lookup(shared, index, end)? {
+        Found::Cached(batch) => return Ok(batch),
+        Found::Stored(span) => span,
+        Found::Past(section) => find_in_past(shared, section, index).await?,
+    };
+    let group = read_numbered(shared, span.group, index).await?;
+    Ok(extract_entries(&group, span, index, end))
+}
+
 enum Found {
     Cached(Vec<Bytes>),
-    Stored(EntryLocation),
+    Stored(EntrySpan),
+    Past(Section),
 }
 
 fn lookup(shared: &Shared, index: u64, end: u64) -> Result<Found, OpLogError> {
-    let pipeline = shared.pipeline();
+    let mut pipeline = shared.pipeline();
     if !pipeline.contains(index) {
         return Err(OpLogError::NotFound { index });
     }
@@ -68,15 +67,54 @@ fn lookup(shared: &Shared, index: u64, end: u64) -> Result<Found, OpLogError> {
     if !cached.is_empty() {
         return Ok(Found::Cached(cached));
     }
-    let located = pipeline.locate(index).ok_or(OpLogError::NotFound { index })?;
-    assert!(located.name.number <= pipeline.tracker.acknowledged(), "an entry stays cached until it is durable");
-    Ok(Found::Stored(located))
+    if let Some(unread) = pipeline.contents.past().section(index) {
+        let known = pipeline.section.take_if(|section| section.contains(index));
+        return Ok(Found::Past(known.unwrap_or(unread)));
+    }
+    let span = pipeline.contents.find(index).ok_or(OpLogError::NotFound { index })?;
+    assert!(span.group <= pipeline.tracker.acknowledged(), "an entry stays cached until it is durable");
+    Ok(Found::Stored(span))
 }
 
-fn extract_entries(group: &StoredGroup, located: &EntryLocation, index: u64, end: u64) -> Vec<Bytes> {
-    let entries = group.head.records[located.ordinal].entries(&group.body_of(located.ordinal));
-    let live_end = located.first_index + located.count;
-    let indexes = located.first_index..live_end.min(end);
+/// Reads the groups of a section backward, until the one with the entry `index` is known.
+async fn find_in_past(shared: &Arc<Shared>, mut section: Section, index: u64) -> Result<EntrySpan, OpLogError> {
+    let found = loop {
+        if let Some(span) = section.find(index) {
+            break Ok(span);
+        }
+        let Some(number) = section.next_group() else { break Err(OpLogError::NotFound { index }) };
+        match read_numbered(shared, number, index).await {
+            Ok(group) => section.add(&group.head),
+            Err(error) => break Err(error),
+        }
+    };
+    shared.pipeline().section = Some(section);
+    found
+}
+
+/// Reads a retained group on behalf of the entry `index`.
+async fn read_numbered(shared: &Arc<Shared>, number: GroupNumber, index: u64) -> Result<StoredGroup, OpLogError> {
+    let locate = || -> Result<_, OpLogError> {
+        let pipeline = shared.pipeline();
+        let stored = pipeline.stored.get(&number).ok_or(OpLogError::NotFound { index })?;
+        Ok((GroupName { epoch: stored.epoch, number }, pipeline.in_read_order(stored)))
+    };
+    let (name, locations) = locate()?;
+    let result = read_stored(shared, name, &locations).await;
+    // Retry once if the group has new copies: the repair of a damaged drive may have removed the old segment after the lookup.
+    if result.is_err() {
+        let (_, current) = locate()?;
+        if current.iter().any(|copy| !locations.contains(copy)) {
+            return read_stored(shared, name, &current).await;
+        }
+    }
+    result
+}
+
+fn extract_entries(group: &StoredGroup, span: EntrySpan, index: u64, end: u64) -> Vec<Bytes> {
+    let entries = group.head.records[span.ordinal].entries(&group.body_of(span.ordinal));
+    let live_end = span.first_index + span.count;
+    let indexes = span.first_index..live_end.min(end);
     indexes.zip(entries).filter(|(at, _)| *at >= index).map(|(_, entry)| entry).collect()
 }
 

@@ -72,7 +72,7 @@ pub struct RecoveryParams {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeptGroup {
     pub name: GroupName,
-    /// The drives with an intact copy, as positions in the scans.
+    /// The drives with a copy, as positions in the scans. A group of the past may have none, and its copies were not verified.
     pub holders: DriveMask,
 }
 
@@ -91,6 +91,8 @@ pub struct GroupCopy {
 pub struct KeptGroups {
     /// The first group that has not been purged. Earlier ones may still exist on disk.
     pub floor: GroupNumber,
+    /// The first group that a start must read, if that is after `floor`. The earlier ones are the past.
+    pub replay_from: Option<GroupNumber>,
     /// All later groups are void.
     pub last: GroupNumber,
     /// The groups from `floor` to `last`, in order.
@@ -170,7 +172,7 @@ fn try_decide(found: &[DriveScan], params: &RecoveryParams) -> Result<Decision, 
         if params.initialized && !directives.accept_loss {
             return Err(RecoveryRejection::LogLost { drives });
         }
-        let kept = KeptGroups { floor: GroupNumber(1), last: GroupNumber::ZERO, groups: Vec::new() };
+        let kept = KeptGroups { floor: GroupNumber(1), replay_from: None, last: GroupNumber::ZERO, groups: Vec::new() };
         return next_epoch::plan_next_epoch(&own, usable, params, &lineage, kept, GroupNumber::ZERO);
     };
     let declared_lost = |drive| directives.accept_loss && directives.declared_lost.contains(&drive);

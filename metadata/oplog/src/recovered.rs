@@ -65,6 +65,8 @@ pub struct Recovered {
     pub report: StartReport,
     pub failed: Vec<DriveFailure>,
     pub first_index: Option<u64>,
+    /// If the start has skipped a past, the index after its last entry. Reading an earlier entry takes many reads.
+    pub past_end: Option<u64>,
     /// The last live entry. Use [`OpLog::read`] to read entries.
     pub last_index: Option<u64>,
     /// The index at which the next append must start, or `None` if any index is allowed.
@@ -87,6 +89,7 @@ impl Recovered {
             report,
             failed,
             first_index: contents.first_index(),
+            past_end: contents.past().end(),
             last_index: contents.last_index(),
             next_index: contents.next_index(),
             purged: contents.purged().map(|(index, payload)| (index, payload.clone())),

@@ -22,7 +22,7 @@ use crate::drive_log::{DriveLog, ScanError, StoredGroup};
 use crate::drive_mask::DriveMask;
 use crate::epoch::{EpochRecord, LogIdentity};
 use crate::error::{DriveFailure, OpLogError};
-use crate::group::{GroupDigest, GroupHead, GroupName, GroupNumber, StoredName};
+use crate::group::{GroupHead, GroupName, GroupNumber, StoredName};
 use crate::options::{LogDrive, Options};
 use crate::recover::{Decision, GroupCopy, KeptGroups, RecoveryParams, StartPlan, decide};
 use crate::rejection::RecoveryRejection;
@@ -79,7 +79,7 @@ fn decide_and_start(
     options: &Options,
     entropy: &Arc<dyn Entropy>,
 ) -> Result<Started, OpLogError> {
-    // Each retry excludes a drive or a corrupt copy, so the loop ends. The limit guards against drives that keep
+    // Each retry excludes a drive or corrupt copies, so the loop ends. The limit guards against drives that keep
     // corrupting data during recovery.
     let rounds = 64 + recovery.logs.len();
     let mut epoch = EpochId(0);
@@ -293,17 +293,22 @@ impl Recovery {
             return Ok(None);
         }
         let Some(has_epoch) = self.write_epoch(plan)? else { return Ok(None) };
-        self.write_first_group(&plan.epoch, has_epoch)?;
+        self.write_first_group(plan, has_epoch)?;
         Ok(Some(has_epoch))
     }
 
     fn copy(&mut self, copies: &[GroupCopy]) -> bool {
         let targets: BTreeSet<usize> = copies.iter().map(|copy| copy.to).collect();
+        let mut is_complete = true;
         for target in targets {
             let mut batch: Vec<StoredGroup> = Vec::new();
             let mut bytes = 0;
             for copy in copies.iter().filter(|copy| copy.to == target) {
-                let Some(group) = self.read(copy.name, copy.from) else { return false };
+                // The scan has not read the past, which may have many corrupt groups. Find them all in one round.
+                let Some(group) = self.read(copy.name, copy.from) else {
+                    is_complete = false;
+                    continue;
+                };
                 bytes += group.body.len() + group.head_bytes.len();
                 batch.push(group);
                 if bytes >= COPY_BYTES_MAX {
@@ -317,7 +322,7 @@ impl Recovery {
                 return false;
             }
         }
-        true
+        is_complete
     }
 
     fn write_copies(&mut self, target: usize, batch: Vec<StoredGroup>) -> bool {
@@ -333,12 +338,7 @@ impl Recovery {
         for group in batch {
             let StoredGroup { head, head_bytes, .. } = group;
             let name = head.name();
-            self.scans[target].groups.push(ScannedGroup {
-                name,
-                acknowledged: head.acknowledged,
-                floor: head.floor,
-                digest: GroupDigest::of(&head_bytes),
-            });
+            self.scans[target].groups.push(ScannedGroup::of(&head, &head_bytes));
             self.scans[target].damaged.retain(|damaged| *damaged != name);
         }
         true
@@ -353,6 +353,7 @@ impl Recovery {
                     let scan = &mut self.scans[position];
                     tracing::warn!(drive = %scan.drive, %name, detail, "operation log group is corrupt");
                     scan.groups.retain(|group| group.name != name);
+                    scan.unread.retain(|unread| *unread != name);
                     scan.damaged.push(name);
                 }
             }
@@ -410,13 +411,16 @@ impl Recovery {
     }
 
     /// Writes the epoch's first group, which is empty. Its presence proves to a later recovery that all quorums synced the epoch.
-    fn write_first_group(&mut self, epoch: &EpochRecord, has_epoch: DriveMask) -> Result<(), OpLogError> {
+    fn write_first_group(&mut self, plan: &StartPlan, has_epoch: DriveMask) -> Result<(), OpLogError> {
+        let epoch = &plan.epoch;
         let head = GroupHead {
             epoch: epoch.id,
             number: epoch.kept.next(),
             acknowledged: epoch.kept,
             floor: epoch.floor,
             records: Vec::new(),
+            replay_from: plan.kept.replay_from,
+            summary: None,
         };
         let name = StoredName::Group(head.name());
         let record = Append::new(name.encode(), head.encode(), Vec::new());

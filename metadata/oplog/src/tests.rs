@@ -4,6 +4,7 @@ mod crashes;
 mod drive_faults;
 mod fixture;
 mod model;
+mod past;
 mod real_disks;
 mod reconfiguration;
 mod recovery;

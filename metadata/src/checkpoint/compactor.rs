@@ -155,6 +155,13 @@ impl Compactor {
         // index, and the lock excludes a flush that has written its runs but not yet its checkpoint.
         let guard = store.lock_checkpoint().await?;
         let newest = store.latest_checkpoint.get().expect("runs imply a checkpoint");
-        store.write_checkpoint(&guard, &newest.applied, newest.purge_points.clone()).await
+        store
+            .write_checkpoint(
+                &guard,
+                &newest.applied,
+                newest.purge_points.clone(),
+                super::store::CheckpointCause::Compaction,
+            )
+            .await
     }
 }

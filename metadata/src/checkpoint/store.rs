@@ -46,6 +46,13 @@ pub(crate) struct RunStore {
 
 cairn_core::opaque_debug!(RunStore);
 
+#[derive(Debug, Clone, Copy)]
+pub(super) enum CheckpointCause {
+    Flush,
+    /// The runs may come from a snapshot, and this member's log may then have other entries at their indexes until it is purged.
+    Compaction,
+}
+
 impl RunStore {
     /// Acquires the checkpoint lock. Fails once the node has failed, because it is then unknown which checkpoint the
     /// log holds.
@@ -54,12 +61,14 @@ impl RunStore {
         if self.failure.has_failed() { Err(CheckpointError::Closing) } else { Ok(guard) }
     }
 
-    /// Records the current run set in the log, and then removes the files that it replaces.
+    /// Records the current run set in the log, and then removes the files that it replaces. After a flush, the log no longer
+    /// needs the flushed entries for a start.
     pub(super) async fn write_checkpoint(
         &self,
         _guard: &AsyncMutexGuard<'_, ()>,
         state: &AppliedState,
         purge_points: Vec<PurgePoint>,
+        cause: CheckpointCause,
     ) -> Result<(), CheckpointError> {
         let runs = self.rows.pin();
         let set = runs.set();
@@ -69,8 +78,14 @@ impl RunStore {
             "checkpoint and run set must be at the same index"
         );
         let checkpoint = CheckpointRecord { run_set: set.encode().into(), applied: state.clone(), purge_points };
-        let record = LogRecord::Checkpoint { payload: checkpoint.to_bytes() };
-        if let Err(error) = async { self.log.append(vec![record])?.await }.await {
+        let payload = checkpoint.to_bytes();
+        let written = match cause {
+            CheckpointCause::Flush => self.log.checkpoint(set.index().0, payload).await,
+            CheckpointCause::Compaction => {
+                async { self.log.append(vec![LogRecord::Checkpoint { payload }])?.await }.await
+            }
+        };
+        if let Err(error) = written {
             // The log may hold this checkpoint despite the error. Fail the node before releasing the lock, so that no other task
             // deletes a run that the checkpoint names.
             self.failure.fail(NodeFailure::Log(error.to_string()));

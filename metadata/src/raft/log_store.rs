@@ -300,7 +300,7 @@ pub(super) struct LogReader {
     volatile: Option<VolatileEntries>,
     failure: FailureSignal,
     guard: Arc<CommitGuard>,
-    /// The state at the latest checkpoint, only while a standalone server starts.
+    /// The state at the latest checkpoint, only during the start.
     checkpointed: Weak<AppliedState>,
 }
 
@@ -377,7 +377,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         };
         // At startup, Raft reads single retained entries to find where each term begins, and uses only their positions. The
         // checkpoint knows these, so return a blank entry with that position, and a damaged entry cannot prevent the start. The
-        // blank is never applied or sent, because the replay begins after the checkpoint and there is no other member.
+        // blank is never applied or sent, because the replay begins after the checkpoint, and replication uses `limited_get_log_entries`.
         if end == start + 1
             && let Some(position) = self.checkpointed.upgrade().and_then(|state| state.position_of(start))
         {

@@ -346,7 +346,10 @@ impl Opener<'_> {
         let mut checker = PresenceChecker::new(&*file);
         let mut findings = Vec::with_capacity(footer.entries.len());
         for entry in &mut footer.entries {
-            findings.push(check_footer_entry(&mut checker, &key, entry, holes));
+            findings.push(match entry.info(ordinal) {
+                Some(info) if !self.options.deletes_records && entry.kind == EntryKind::Record => Finding::Found(info),
+                _ => check_footer_entry(&mut checker, &key, entry, holes),
+            });
         }
         if !findings.is_empty() && findings.iter().all(|findings| *findings == Finding::Gone) {
             self.recovery.records_deleted += findings.len() as u64;

@@ -14,6 +14,8 @@ fn group_of(records: Vec<LogRecord>) -> (GroupHead, Bytes) {
         parts.iter().for_each(|part| body.extend_from_slice(part));
     }
     let head = GroupHead {
+        replay_from: None,
+        summary: None,
         epoch: EpochId(5),
         number: GroupNumber(12),
         acknowledged: GroupNumber(11),

@@ -1,5 +1,5 @@
 //! Selects the groups to keep: the valid groups of the base epoch and its ancestors, up to the first gap after the
-//! highest recorded durable end.
+//! highest recorded durable end. Gaps in the past do not count.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -17,6 +17,8 @@ use crate::scan::DriveScan;
 struct Slot {
     epoch: EpochId,
     floor: GroupNumber,
+    replay_from: Option<GroupNumber>,
+    /// `None` if no header of this group was read.
     digest: Option<GroupDigest>,
     holders: DriveMask,
     damaged: DriveMask,
@@ -38,31 +40,34 @@ pub(super) fn select_groups(
     // A group's floor purges all groups below it once that group is acknowledged. Only groups up to `last` can have been
     // acknowledged, so the floors of later ones are ignored.
     let floor = slots.range(..=last).map(|(_, slot)| slot.floor).fold(base.floor, GroupNumber::max);
-    let mut hole = None;
-    let mut number = floor;
-    while number <= durable {
-        if !is_intact(number) {
-            hole = Some(number);
-            break;
-        }
-        number = number.next();
-    }
+    let replay_from = |last: GroupNumber| {
+        let (_, newest_read) = slots.range(..=last).rfind(|(_, slot)| slot.digest.is_some())?;
+        newest_read.replay_from.filter(|first| *first > floor)
+    };
+    let first_hole = |last: GroupNumber| {
+        let first = replay_from(last).unwrap_or(floor);
+        (first.0..=durable.min(last).0).map(GroupNumber).find(|number| !is_intact(*number))
+    };
     let loss_check = LossCheck { found, base, slots: &slots };
-    if let Some(number) = hole {
+    // A log that is cut at a gap ends with an earlier checkpoint, and so needs more of its past. That part can have a gap too.
+    while let Some(number) = first_hole(last) {
         if !directives.accept_loss || (directives.keep_after_damage && loss_check.may_be_damage(number)) {
             return Err(loss_check.hole(number, durable));
         }
         last = number.previous();
-    } else if !directives.accept_loss {
+    }
+    if !directives.accept_loss {
         loss_check.check_tail(last)?;
     }
-    let groups = slots
-        .range(floor..)
-        .take_while(|(number, _)| **number <= last)
-        .map(|(&number, slot)| KeptGroup { name: GroupName { epoch: slot.epoch, number }, holders: slot.holders })
-        .collect::<Vec<_>>();
-    assert_eq!(groups.len() as u64, (last.0 + 1).saturating_sub(floor.0), "the kept groups are consecutive");
-    Ok((KeptGroups { floor, last, groups }, durable.min(last)))
+    let mut groups = Vec::new();
+    for number in (floor.0..=last.0).map(GroupNumber) {
+        groups.push(match slots.get(&number) {
+            Some(slot) => KeptGroup { name: GroupName { epoch: slot.epoch, number }, holders: slot.holders },
+            // The epoch of a group without a copy is never used.
+            None => KeptGroup { name: GroupName { epoch: base.id, number }, holders: DriveMask::EMPTY },
+        });
+    }
+    Ok((KeptGroups { floor, replay_from: replay_from(last), last, groups }, durable.min(last)))
 }
 
 fn collect_slots(
@@ -84,11 +89,15 @@ fn collect_slots(
             assert_eq!(slot.epoch, group.name.epoch, "each group number is valid in only one epoch");
             slot.holders.insert(position);
             slot.floor = group.floor;
+            slot.replay_from = group.replay_from;
             if slot.digest.replace(group.digest).is_some_and(|digest| digest != group.digest) {
                 let drives = slot.holders.iter().map(|holder| found[holder].drive).collect();
                 return Err(RecoveryRejection::Conflict { reason: group.name.to_string(), drives });
             }
             durable = durable.max(group.acknowledged);
+        }
+        for &name in scan.unread.iter().filter(|name| is_valid(**name)) {
+            slots.entry(name.number).or_insert_with(|| Slot::of(name.epoch)).holders.insert(position);
         }
         for &name in scan.damaged.iter().filter(|name| is_valid(**name)) {
             slots.entry(name.number).or_insert_with(|| Slot::of(name.epoch)).damaged.insert(position);
@@ -99,7 +108,14 @@ fn collect_slots(
 
 impl Slot {
     const fn of(epoch: EpochId) -> Self {
-        Self { epoch, floor: GroupNumber::ZERO, digest: None, holders: DriveMask::EMPTY, damaged: DriveMask::EMPTY }
+        Self {
+            epoch,
+            floor: GroupNumber::ZERO,
+            replay_from: None,
+            digest: None,
+            holders: DriveMask::EMPTY,
+            damaged: DriveMask::EMPTY,
+        }
     }
 }
 

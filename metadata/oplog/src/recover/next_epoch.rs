@@ -144,7 +144,8 @@ fn plan_copies(
     let mut copies = Vec::new();
     for group in &kept.groups {
         let needs_check = copy_all || group.name.number > durable || damaged.contains(&group.name);
-        if !needs_check {
+        // A group of the past that has no copy left is purged after the start.
+        if !needs_check || group.holders.is_empty() {
             continue;
         }
         let held = group.holders.intersection(member_set).len();

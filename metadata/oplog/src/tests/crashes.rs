@@ -45,20 +45,25 @@ impl LogState {
         }
     }
 
-    async fn of(log: &OpLog, recovered: &Recovered) -> Self {
+    async fn of(log: &OpLog, recovered: &Recovered) -> Result<Self, OpLogError> {
         let mut entries = BTreeMap::new();
         if let (Some(first), Some(last)) = (recovered.first_index, recovered.last_index) {
-            let read = log.read(first..last + 1, usize::MAX).await.unwrap();
+            let read = log.read(first..last + 1, usize::MAX).await?;
             entries.extend((first..).zip(read));
+            // A read ends before an unreadable entry, and reports the error only if that entry is requested first.
+            let next = first + entries.len() as u64;
+            if next <= last {
+                log.read(next..last + 1, usize::MAX).await?;
+            }
             assert_eq!(entries.keys().next_back(), Some(&last));
         }
-        Self {
+        Ok(Self {
             entries,
             next: recovered.next_index.unwrap_or(0),
             vote: recovered.vote.clone(),
             checkpoint: recovered.checkpoint.clone(),
             purged: recovered.purged.as_ref().map(|(index, _)| *index),
-        }
+        })
     }
 }
 
@@ -68,6 +73,8 @@ struct Model {
     appends: Vec<(Vec<LogRecord>, LogState)>,
     acknowledged: usize,
     unique: u64,
+    /// No entry before this index is truncated, because a checkpoint may cover it.
+    covered_end: u64,
 }
 
 impl Model {
@@ -92,7 +99,8 @@ impl Model {
         self.acknowledged = count;
     }
 
-    fn next_append(&mut self, fixture: &Fixture) -> Vec<LogRecord> {
+    /// Returns the records, and the last entry that they declare as covered.
+    fn next_append(&mut self, fixture: &Fixture) -> (Vec<LogRecord>, Option<u64>) {
         let mut state = self.last();
         let mut records = Vec::new();
         for _ in 0..=fixture.below(3) {
@@ -102,11 +110,11 @@ impl Model {
                 0 | 1 => LogRecord::Vote { payload: unique },
                 2 => LogRecord::Checkpoint { payload: unique },
                 3 => {
-                    let first = state.purged.map_or(0, |purged| purged + 1);
+                    let first = state.purged.map_or(0, |purged| purged + 1).max(self.covered_end).min(state.next);
                     let from_index = first + fixture.below(state.next - first + 1);
                     LogRecord::Truncate { from_index }
                 }
-                4 if !state.entries.is_empty() => {
+                4 if !state.entries.is_empty() && fixture.below(2) == 0 => {
                     let first = *state.entries.keys().next().unwrap();
                     let up_to_index = first + fixture.below(state.next - first);
                     LogRecord::Purge { up_to_index, payload: unique }
@@ -125,8 +133,10 @@ impl Model {
         let marker = LogRecord::Vote { payload: Bytes::from(format!("{}", self.unique)) };
         state.apply(&marker);
         records.push(marker);
+        let covers = if fixture.below(5) == 0 { state.next.checked_sub(1 + fixture.below(6)) } else { None };
+        self.covered_end = self.covered_end.max(covers.map_or(0, |index| index + 1));
         self.appends.push((records.clone(), state));
-        records
+        (records, covers)
     }
 }
 
@@ -186,7 +196,7 @@ async fn run_workload(fixture: &mut Fixture, model: &mut Model, log: &OpLog) -> 
         if fixture.below(10) == 0 {
             change(fixture, log, &changed);
         }
-        let append = model.next_append(fixture);
+        let (append, covers) = model.next_append(fixture);
         let count = model.appends.len();
         let reached = acknowledged.clone();
         let done = move |result: Result<(), OpLogError>| {
@@ -196,7 +206,7 @@ async fn run_workload(fixture: &mut Fixture, model: &mut Model, log: &OpLog) -> 
                 *reached = count;
             }
         };
-        match log.append_with(append, done) {
+        match log.append_covering(append, covers, done) {
             Ok(()) => {}
             Err(OpLogError::Stopped { .. }) => {
                 model.appends.pop();
@@ -268,17 +278,19 @@ async fn round(seed: u64) -> (u64, u64, u64) {
             }
         }
         match fixture.open_with(|drive| !unavailable.contains(&drive)).await {
+            Ok((_, recovered)) if recovered.report.read_only => opened += 1,
             Ok((log, recovered)) => {
                 opened += 1;
-                if recovered.report.read_only {
-                    drop(log);
-                } else {
-                    let found = LogState::of(&log, &recovered).await;
-                    model.check_recovered(&found);
-                    fixture.options.initialized = true;
-                    drop(recovered);
-                    remove_retired_drives(&mut fixture, &log);
-                    changed += run_workload(&mut fixture, &mut model, &log).await;
+                match LogState::of(&log, &recovered).await {
+                    Ok(found) => {
+                        model.check_recovered(&found);
+                        fixture.options.initialized = true;
+                        drop(recovered);
+                        remove_retired_drives(&mut fixture, &log);
+                        changed += run_workload(&mut fixture, &mut model, &log).await;
+                    }
+                    // The log writes in the background, so the power can fail before the entries have been read.
+                    Err(error) => assert!(error.to_string().contains("the power is off"), "{error}"),
                 }
             }
             Err(error) => {
@@ -294,7 +306,7 @@ async fn round(seed: u64) -> (u64, u64, u64) {
     }
     // Without faults, recovery from all drives succeeds.
     let (log, mut recovered) = fixture.open().await.unwrap();
-    let found = LogState::of(&log, &recovered).await;
+    let found = LogState::of(&log, &recovered).await.unwrap();
     model.check_recovered(&found);
     super::fixture::read_all(&mut recovered).await;
     log.close().await.unwrap();
@@ -359,7 +371,7 @@ async fn split_drives(seed: u64) -> Option<u64> {
     let mut logs = Vec::new();
     for half in [true, false] {
         if let Ok((log, recovered)) = fixture.open_with(|drive| halves.contains(&drive) == half).await {
-            let found = LogState::of(&log, &recovered).await;
+            let found = LogState::of(&log, &recovered).await.unwrap();
             logs.push((log, found, recovered.report.read_only));
         }
     }
@@ -392,7 +404,7 @@ async fn split_drives(seed: u64) -> Option<u64> {
             assert_eq!(recovered.next_index, Some(next + 1));
             assert_eq!(log.read(next..next + 1, 100).await.unwrap(), ["of one half"]);
         }
-        None => model.check_recovered(&LogState::of(&log, &recovered).await),
+        None => model.check_recovered(&LogState::of(&log, &recovered).await.unwrap()),
     }
     wrote
 }

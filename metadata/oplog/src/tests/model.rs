@@ -142,7 +142,10 @@ fn subsets(drives: &[DriveId]) -> Vec<Vec<DriveId>> {
 /// One group is in flight at a time, so each one records that its predecessor was acknowledged.
 fn write_group(drive: DriveId, name: GroupName) -> Step {
     let acknowledged = name.number.previous();
-    Step::Group(drive, ScannedGroup { name, acknowledged, floor: GroupNumber(1), digest: GroupDigest([0; 16]) })
+    Step::Group(
+        drive,
+        ScannedGroup { name, acknowledged, floor: GroupNumber(1), replay_from: None, digest: GroupDigest([0; 16]) },
+    )
 }
 
 fn keeps(kept: &KeptGroups, name: GroupName) -> bool {

@@ -55,6 +55,7 @@ fn name(epoch: u64, number: u64) -> GroupName {
 
 fn group(epoch: u64, number: u64, acknowledged: u64) -> ScannedGroup {
     ScannedGroup {
+        replay_from: None,
         name: name(epoch, number),
         acknowledged: GroupNumber(acknowledged),
         floor: GroupNumber(1),
@@ -64,6 +65,7 @@ fn group(epoch: u64, number: u64, acknowledged: u64) -> ScannedGroup {
 
 fn drive(id: u64, epochs: &[&EpochRecord], groups: &[ScannedGroup]) -> DriveScan {
     DriveScan {
+        unread: Vec::new(),
         epochs: epochs.iter().map(|&epoch| epoch.clone()).collect(),
         groups: groups.to_vec(),
         ..DriveScan::empty(DriveId(id))

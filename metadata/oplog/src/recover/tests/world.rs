@@ -320,7 +320,7 @@ impl World {
         let crashes = self.random.one_in(5);
         let name = GroupName { epoch: epoch.id, number: epoch.kept.next() };
         let digest = GroupDigest(u128::from(self.random.next()).to_be_bytes());
-        let group = ScannedGroup { name, acknowledged: epoch.kept, floor: epoch.floor, digest };
+        let group = ScannedGroup { name, acknowledged: epoch.kept, floor: epoch.floor, replay_from: None, digest };
         let mut targets: Vec<DriveId> = ready.iter().copied().filter(|&drive| epoch.quorum.contains(drive)).collect();
         self.random.shuffle(&mut targets);
         for drive in targets.into_iter().take(epoch.quorum.copies_len()) {
@@ -371,7 +371,7 @@ impl World {
                 }
                 let digest = GroupDigest(u128::from(self.random.next()).to_be_bytes());
                 let name = GroupName { epoch: epoch.id, number };
-                let group = ScannedGroup { name, acknowledged: named, floor, digest };
+                let group = ScannedGroup { name, acknowledged: named, floor, replay_from: None, digest };
                 let mut targets = ready.clone();
                 self.random.shuffle(&mut targets);
                 let mut synced = 0;
