@@ -8,6 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::capacity::Fullness;
 use cairn_core::lock::Mutex;
 use cairn_core::{DriveId, Drives};
+use cairn_state_machine::rows::topology::DriveLedgerRow;
+
+/// Whether a full drive will have room for a stripe once its garbage is collected. Less than 2 % of garbage does not count, because
+/// the metadata backup leaves a little on every drive, also on one that is really full.
+pub(crate) fn is_full_of_garbage(ledger: &DriveLedgerRow, stripe_bytes: usize) -> bool {
+    ledger.garbage_bytes >= (ledger.bytes / 50).max(stripe_bytes as u64)
+}
 
 /// For each drive, the size of the smallest stripe that it has refused.
 #[derive(Debug, Default)]

@@ -40,6 +40,9 @@ pub enum PlaceError {
     /// An operator must delete objects or add drives.
     #[error("too few drives have free space")]
     Full,
+    /// Like `Full`, but garbage collection is about to free space. Retry.
+    #[error("too few drives have free space until deleted data is freed")]
+    FullOfGarbage,
     /// A chunk had to move off an inactive drive before the commit, and could not be read back. Retry.
     #[error("failed to read back the written stripe")]
     Unreadable(#[from] ReadStripeError),

@@ -28,14 +28,16 @@ use cairn_erasure::{
 use cairn_metadata::{Client, WriteTicket};
 use cairn_state_machine::operation::{Guard, NewExtent, NewPlace, Operation, ProfileChange};
 use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::REPAIR_SESSION_MIN;
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::rows::stripe::StripeRow;
-use cairn_state_machine::{Outcome, Rejection, RowError};
+use cairn_state_machine::rows::topology::DriveLedgerRow;
+use cairn_state_machine::{Outcome, Rejection, Row as _, RowError};
 
 use crate::PlaceError;
 use crate::encrypt;
-use crate::full_drives::FullDrives;
+use crate::full_drives::{FullDrives, is_full_of_garbage};
 use crate::topology::{ImpairedDrives, Layout, Topology, UsableDrives};
 
 /// Limits the retries after drive failures. Each retry excludes at least one more drive and uses a geometry that fits the
@@ -166,8 +168,11 @@ impl StripePlacer {
                 slow: self.writer.stragglers().pending_or_cooling_down(),
             };
             let (ring, usable) = layout.targets(profile, requested, self.topology.usable(&layout), impaired);
-            let geometry = fit_geometry(requested, usable.count())
-                .map_err(|few| if full.is_empty() { few } else { PlaceError::Full })?;
+            let geometry = match fit_geometry(requested, usable.count()) {
+                Ok(geometry) => geometry,
+                Err(few) if full.is_empty() => return Err(few),
+                Err(_) => return Err(self.refusal(&full, stripe_bytes)?),
+            };
             assert!(geometry.tolerance() >= requested.tolerance(), "a narrower stripe survives as many losses");
             self.last_geometry.lock().insert(profile, geometry);
             match self.write_stripe((profile, geometry), block_size, pending, &ring, &usable).await {
@@ -194,7 +199,22 @@ impl StripePlacer {
                 }
             }
         }
-        Err(if full.is_empty() { PlaceError::TooFewDrives(last) } else { PlaceError::Full })
+        Err(if full.is_empty() { PlaceError::TooFewDrives(last) } else { self.refusal(&full, stripe_bytes)? })
+    }
+
+    /// The error for a stripe that the `full` drives have refused.
+    fn refusal(&self, full: &BTreeSet<DriveId>, stripe_bytes: usize) -> Result<PlaceError, RowError> {
+        let rows = self.client.read_stale();
+        // No garbage is collected until an operator finishes the recovery.
+        if RecoveryRow::unfinished(&rows)?.is_some() {
+            return Ok(PlaceError::Full);
+        }
+        for drive in full {
+            if DriveLedgerRow::get(&rows, drive)?.is_some_and(|ledger| is_full_of_garbage(&ledger, stripe_bytes)) {
+                return Ok(PlaceError::FullOfGarbage);
+            }
+        }
+        Ok(PlaceError::Full)
     }
 
     /// The writable drives that have no timed-out put in flight.

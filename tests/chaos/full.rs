@@ -106,6 +106,7 @@ async fn fill(s3: &S3, size: usize) -> Vec<(usize, usize)> {
             let path = format!("/{BUCKET}/{}", key(size, number));
             match s3.request("PUT", &path, "", &[("content-disposition", &padding)], body(size, number)).await {
                 response if response.is_success() => written.push((size, number)),
+                response if response.waits_for_space() => tokio::time::sleep(Duration::from_millis(100)).await,
                 refused => {
                     assert_refused("an object", &refused);
                     return written;
@@ -221,7 +222,9 @@ async fn put_when_admitted(s3: &S3, size: usize, number: usize) {
         if response.is_success() {
             return;
         }
-        assert_refused("an object", &response);
+        if !response.waits_for_space() {
+            assert_refused("an object", &response);
+        }
         assert!(started.elapsed() < TIMEOUT, "writes are still refused");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

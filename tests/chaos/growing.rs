@@ -103,9 +103,14 @@ fn body(number: u64) -> Bytes {
     bytes.into()
 }
 
-/// Returns whether there was space for the object.
+/// Returns whether there was space for the object, if necessary after garbage collection.
 async fn put(s3: &S3, number: u64) -> bool {
-    let response = s3.put(BUCKET, &number.to_string(), body(number)).await;
+    let started = Instant::now();
+    let mut response = s3.put(BUCKET, &number.to_string(), body(number)).await;
+    while response.waits_for_space() && started.elapsed() < TIMEOUT {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        response = s3.put(BUCKET, &number.to_string(), body(number)).await;
+    }
     assert!(response.is_success() || response.status() == Some(507), "{response:?}");
     response.is_success()
 }
@@ -118,6 +123,20 @@ async fn read_back(s3: &S3, numbers: std::ops::Range<u64>) {
 
 fn run(name: &str, test: impl AsyncFnOnce(&Path)) {
     in_mount_namespace(name, |home| tokio::runtime::Runtime::new().unwrap().block_on(test(home)));
+}
+
+#[test]
+fn garbage_alone_does_not_make_a_disk_full() {
+    run("growing::garbage_alone_does_not_make_a_disk_full", async |home| {
+        let disk = new_disk(home, "only", 300);
+        let server = Launch::server(CAIRN, &home.join("state"), &[disk]).start();
+        let s3 = server.s3();
+        s3.make_bucket(BUCKET).await.ok();
+        for round in 0..100 {
+            assert!(put(&s3, round % 4).await, "507 after {round} writes of four objects");
+        }
+        read_back(&s3, 0..4).await;
+    });
 }
 
 #[test]

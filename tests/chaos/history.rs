@@ -319,7 +319,7 @@ async fn attack(owner: &S3) {
     owner.make_bucket("photos").await.ok();
     for number in 0.. {
         let response = owner.put("photos", &number.to_string(), original(3)).await;
-        if !response.is_success() {
+        if !response.is_success() && !response.waits_for_space() {
             return assert_eq!(response.status(), Some(507), "{response:?}");
         }
     }

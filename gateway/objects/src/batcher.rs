@@ -369,6 +369,7 @@ fn clone_error(error: &ObjectError) -> ObjectError {
     match error {
         ObjectError::Busy => ObjectError::Busy,
         ObjectError::Full => ObjectError::Full,
+        ObjectError::FullOfGarbage => ObjectError::FullOfGarbage,
         ObjectError::TooFewDrives(_) => ObjectError::TooFewDrives(None),
         ObjectError::Unknown(reason) => ObjectError::Unknown(reason.clone()),
         other => ObjectError::Unavailable(other.to_string()),
@@ -408,7 +409,7 @@ async fn flush(
     let mut outcomes = span
         .finish(stored)
         .inspect_err(|error| {
-            if !matches!(error, ObjectError::Full) {
+            if !matches!(error, ObjectError::Full | ObjectError::FullOfGarbage) {
                 tracing::warn!(%error, count, "a flush of small objects failed");
             }
         })

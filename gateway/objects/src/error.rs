@@ -64,6 +64,9 @@ pub enum ObjectError {
     TooFewDrives(#[source] Option<WriteStripeError>),
     #[error("drives are full")]
     Full,
+    /// The drives are full only until garbage collection has caught up.
+    #[error("drives are full until deleted data is freed")]
+    FullOfGarbage,
     /// Stored data is unreadable, at least until a drive returns.
     #[error("object data cannot be read")]
     Unreadable(#[from] ReadStripeError),
@@ -182,6 +185,7 @@ impl From<PlaceError> for ObjectError {
             PlaceError::Busy => Self::Busy,
             PlaceError::TooFewDrives(cause) => Self::TooFewDrives(cause),
             PlaceError::Full => Self::Full,
+            PlaceError::FullOfGarbage => Self::FullOfGarbage,
             PlaceError::Unreadable(error) => Self::Unreadable(error),
             PlaceError::Rows(error) => error.into(),
             PlaceError::Propose(error) => error.into(),

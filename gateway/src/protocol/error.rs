@@ -2,6 +2,8 @@
 //!
 //! The object store, `cairn-iam` and the request body have typed errors of their own, which are all translated here.
 
+use std::time::Duration;
+
 use cairn_core::{LogIndex, WallTime};
 use cairn_iam::policy::PolicyError;
 use cairn_iam::{CredentialError, Denial};
@@ -37,7 +39,7 @@ pub enum GatewayError {
     #[error(
         "The rate limit of the {scope} is exceeded. Please reduce your request rate. The operator can raise the limit: see `cairn limit set --help`."
     )]
-    Throttled { scope: &'static str, retry_after: std::time::Duration },
+    Throttled { scope: &'static str, retry_after: Duration },
     #[error(transparent)]
     Credential(CredentialError),
     #[error(transparent)]
@@ -196,16 +198,7 @@ impl From<GatewayError> for S3Error {
                 error.set_headers(with_headers(headers));
                 error
             }
-            GatewayError::Throttled { retry_after, .. } => {
-                let mut slow_down = s3_error!(SlowDown, "{error}");
-                let seconds = retry_after.as_secs_f64().ceil() as u64;
-                // Also send `x-amz-retry-after`, or boto3 would retry too soon: it ignores `Retry-After`, and cannot see SlowDown
-                // in the response to a HEAD.
-                let millis = HeaderValue::from(seconds.saturating_mul(1000));
-                let headers = [("retry-after", HeaderValue::from(seconds)), ("x-amz-retry-after", millis)];
-                slow_down.set_headers(with_headers(headers));
-                slow_down
-            }
+            GatewayError::Throttled { retry_after, .. } => slow_down(&error.to_string(), retry_after),
             GatewayError::InvalidRange { size } => {
                 let mut error = s3_error!(InvalidRange);
                 let range = HeaderValue::try_from(format!("bytes */{size}")).expect("digits are a valid header value");
@@ -249,6 +242,10 @@ fn object_error(error: ObjectError) -> S3Error {
             s3_error!(ServiceUnavailable)
         }
         ObjectError::Full => insufficient_capacity(),
+        ObjectError::FullOfGarbage => slow_down(
+            "The storage drives are full until the space of deleted data is freed. Please try again in a few seconds.",
+            GARBAGE_RETRY_AFTER,
+        ),
         ObjectError::NeedsOperator(reason) => s3_error!(ServiceUnavailable, "{reason}"),
         // Respond with 500 instead of 503, because a retry cannot help.
         ObjectError::Lost(_) => {
@@ -402,6 +399,19 @@ fn missing_trailer() -> S3Error {
     let message =
         "The request contained trailing data that was not well-formed or did not conform to our published schema.";
     custom_error(StatusCode::BAD_REQUEST, "MalformedTrailerError", message.into())
+}
+
+/// With this pause, the five attempts of a typical SDK last about as long as garbage collection needs on a full drive.
+const GARBAGE_RETRY_AFTER: Duration = Duration::from_secs(5);
+
+fn slow_down(message: &str, retry_after: Duration) -> S3Error {
+    let mut error = s3_error!(SlowDown, "{message}");
+    let seconds = retry_after.as_secs_f64().ceil() as u64;
+    // Also send `x-amz-retry-after`, or boto3 would retry too soon: it ignores `Retry-After`, and cannot see SlowDown in the response
+    // to a HEAD.
+    let millis = HeaderValue::from(seconds.saturating_mul(1000));
+    error.set_headers(with_headers([("retry-after", HeaderValue::from(seconds)), ("x-amz-retry-after", millis)]));
+    error
 }
 
 /// 507, because repeating the request does not help until space is freed.

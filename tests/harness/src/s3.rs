@@ -39,6 +39,12 @@ impl Response {
         matches!(self, Self::Received(status, _) if status.is_success())
     }
 
+    /// Whether a write was refused only until garbage collection has freed space.
+    pub fn waits_for_space(&self) -> bool {
+        let Self::Received(StatusCode::SERVICE_UNAVAILABLE, body) = self else { return false };
+        String::from_utf8_lossy(body).contains("space of deleted data")
+    }
+
     /// The status, if a response arrived.
     pub fn status(&self) -> Option<u16> {
         match self {

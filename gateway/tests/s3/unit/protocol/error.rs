@@ -30,6 +30,7 @@ fn errors_map_to_s3_codes_and_statuses() {
         (RowError::Storage("damaged".into()).into(), "InternalError", 500),
         (GatewayError::from(Rejection::InsufficientCapacity), "InsufficientCapacity", 507),
         (ObjectError::from(cairn_placement::PlaceError::Full).into(), "InsufficientCapacity", 507),
+        (ObjectError::from(cairn_placement::PlaceError::FullOfGarbage).into(), "SlowDown", 503),
         (GatewayError::Object(ObjectError::TooFewDrives(None)), "ServiceUnavailable", 503),
         (GatewayError::Object(ObjectError::NoMasterKey { name: "gone".into() }), "KMS.NotFoundException", 400),
         (GatewayError::Object(ObjectError::Unknown(String::new())), "ServiceUnavailable", 503),
