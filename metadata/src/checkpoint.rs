@@ -49,9 +49,6 @@ pub(crate) use store::RunStore;
 /// Delay before retrying. A full or failing drive does not recover quickly.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The retained log while the data drives are nearly full: about 500 small entries.
-const URGENT_RETENTION_BYTES: u64 = 4 << 20;
-
 /// How long a shutdown waits for the repair of a damaged log, and how often it checks.
 const STOP_REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 const STOP_REPAIR_INTERVAL: Duration = Duration::from_millis(250);
@@ -287,14 +284,11 @@ impl Checkpointer {
         let RunStore { applied, config, transfers, .. } = &*self.store;
         if applied.is_low_on_space() {
             RetentionPolicy::NONE
-        } else if !transfers.outgoing().is_empty() {
+        } else if transfers.outgoing().is_empty() {
+            config.retention
+        } else {
             let bytes = config.retention.bytes.max(config.flush.log_bytes.saturating_mul(2));
             RetentionPolicy { age: Duration::MAX, bytes }
-        } else if applied.is_reclaim_urgent() {
-            // Give up the past before objects are refused. The rest lets the backup and the followers continue from the log.
-            RetentionPolicy { bytes: config.retention.bytes.min(URGENT_RETENTION_BYTES), ..config.retention }
-        } else {
-            config.retention
         }
     }
 

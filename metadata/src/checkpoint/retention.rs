@@ -57,7 +57,12 @@ pub fn plan(before: &[PurgePoint], applied: &AppliedState, policy: RetentionPoli
     // entries are dated by the later point, which is the time of the newest of them.
     let bytes_after =
         |point: &PurgePoint| log_bytes_on_disk(last.index - point.last.index, newest.log_bytes - point.log_bytes);
-    let exceeds_limits = |pair: &[PurgePoint]| written(&pair[1]) < oldest_time || bytes_after(&pair[0]) > policy.bytes;
+    let is_too_large = |pair: &[PurgePoint]| {
+        // The backup and the followers may still need the entries since the previous flush, so only a limit of zero drops those.
+        let is_newest = pair[1].last == last;
+        bytes_after(&pair[0]) > policy.bytes && (!is_newest || policy.bytes == 0)
+    };
+    let exceeds_limits = |pair: &[PurgePoint]| written(&pair[1]) < oldest_time || is_too_large(pair);
     let beyond = purge_points.windows(2).take_while(|pair| exceeds_limits(pair)).count();
     let excess = purge_points.len().saturating_sub(PURGE_POINTS_MAX);
     purge_points.drain(..beyond.max(excess));

@@ -60,6 +60,13 @@ fn zero_retention_purges_all_flushed_entries() {
 }
 
 #[test]
+fn entries_since_the_previous_flush_are_kept_even_if_they_exceed_the_size_limit() {
+    let before = [GENESIS, purge_point(20, 50, 200)];
+    let planned = plan(&before, &applied(40, 100, 1000), policy(1), &ClockRow::default());
+    assert_eq!(planned.purge_up_to(), Some(before[1].last));
+}
+
+#[test]
 fn purge_points_are_bounded() {
     let before: Vec<_> = (1..=PURGE_POINTS_MAX as u64).map(|n| purge_point(n, 50, 50)).collect();
     let planned = plan(&before, &applied(1000, 50, 50), POLICY, &ClockRow::default());
