@@ -212,7 +212,7 @@ impl Checkpointer {
         }
     }
 
-    /// Finishes work that a crash may have interrupted: deletes unreferenced files and reports the last checkpoint.
+    /// Finishes work that a crash may have interrupted: deletes unreferenced files, purges the log and reports the last checkpoint.
     async fn recover(&mut self) {
         let store = self.store.clone();
         if store.remove_unused().await.is_err() {
@@ -220,6 +220,8 @@ impl Checkpointer {
         }
         let Some(checkpoint) = store.latest_checkpoint.get() else { return };
         let Some(last) = checkpoint.applied.last else { return };
+        let planned = retention::RetentionPlan { purge_points: checkpoint.purge_points.clone() }.purge_up_to();
+        self.purge(planned.filter(|position| self.raft.purged_index() < Some(position.index))).await;
         let reported = VoterRow::get(&RowsAt(store.rows.view()), &store.config.voter);
         let behind = |row: VoterRow| row.checkpoint_index < LogIndex(last.index);
         match reported {
@@ -296,7 +298,7 @@ impl Checkpointer {
         if let Some(position) = up_to
             && let Err(reason) = self.raft.purge(position).await
         {
-            // A purge fails only if Raft has stopped. The first flush after a restart then purges the log.
+            // A purge fails only if Raft has stopped. The next start then purges the log.
             tracing::warn!(%reason, "cannot purge the operation log");
         }
     }

@@ -37,7 +37,7 @@ const LOW_SPACE_LOG_BYTES: u64 = 4 << 20;
 const TOMBSTONES_MAX: u64 = 256;
 
 /// How many term starts are remembered. A member can miss this many elections and still check its log against a snapshot.
-const TERM_STARTS_MAX: usize = 64;
+pub(crate) const TERM_STARTS_MAX: usize = 64;
 
 /// The node's applied state. It has one writer task and any number of readers.
 #[derive(Debug)]

@@ -12,8 +12,13 @@ use cairn_core::{LogIndex, WallTime};
 use cairn_state_machine::rows::clock::ClockRow;
 
 use super::space::log_bytes_on_disk;
+use crate::apply::state::TERM_STARTS_MAX;
 use crate::config::RetentionPolicy;
 use crate::raft::{AppliedState, PURGE_POINTS_MAX, Position, PurgePoint};
+
+/// The retained log spans about this many terms at most. A start needs to know where each retained term begins. A checkpoint records
+/// that for somewhat more terms; for any others, the start would have to read old entries.
+const TERMS_MAX: usize = TERM_STARTS_MAX * 3 / 4;
 
 /// The purge points after a flush.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,7 +47,7 @@ impl RetentionPlan {
 /// The start of every log: the initial membership entry.
 pub const GENESIS: PurgePoint = PurgePoint { last: Position { term: 0, index: 0 }, time: WallTime(0), log_bytes: 0 };
 
-/// Adds a purge point for the new run and drops those beyond the limits on age, size and count.
+/// Adds a purge point for the new run and drops those beyond the limits on age, size, count and terms.
 pub fn plan(before: &[PurgePoint], applied: &AppliedState, policy: RetentionPolicy, clock: &ClockRow) -> RetentionPlan {
     let Some(last) = applied.last else { return RetentionPlan { purge_points: before.to_vec() } };
     let newest = PurgePoint { last, time: applied.time, log_bytes: applied.log_bytes };
@@ -66,5 +71,9 @@ pub fn plan(before: &[PurgePoint], applied: &AppliedState, policy: RetentionPoli
     let beyond = purge_points.windows(2).take_while(|pair| exceeds_limits(pair)).count();
     let excess = purge_points.len().saturating_sub(PURGE_POINTS_MAX);
     purge_points.drain(..beyond.max(excess));
-    RetentionPlan { purge_points }
+    let mut plan = RetentionPlan { purge_points };
+    if let Some(oldest_term) = applied.term_starts.iter().flatten().nth_back(TERMS_MAX) {
+        plan.extend_purge_to(oldest_term.index);
+    }
+    plan
 }

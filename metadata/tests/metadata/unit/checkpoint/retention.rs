@@ -67,6 +67,16 @@ fn entries_since_the_previous_flush_are_kept_even_if_they_exceed_the_size_limit(
 }
 
 #[test]
+fn log_keeps_no_term_that_the_checkpoint_is_about_to_forget() {
+    let before: Vec<_> = (1..100).map(|index| purge_point(index, 50, 50)).collect();
+    for (terms, purged) in [(48, 1), (64, 52)] {
+        let term_starts = Some((101 - terms..=100).map(|index| Position { term: index, index }).collect());
+        let state = AppliedState { term_starts, ..applied(100, 50, 50) };
+        assert_eq!(plan(&before, &state, POLICY, &ClockRow::default()).purge_up_to().unwrap().index, purged);
+    }
+}
+
+#[test]
 fn purge_points_are_bounded() {
     let before: Vec<_> = (1..=PURGE_POINTS_MAX as u64).map(|n| purge_point(n, 50, 50)).collect();
     let planned = plan(&before, &applied(1000, 50, 50), POLICY, &ClockRow::default());
