@@ -107,7 +107,9 @@ async fn every_job_survives_a_panic_a_pause_a_restart_and_a_change_of_leader() {
         node.reaches(job, JobState::Idle).await;
         env.jobs.inject_panic(job);
         assert_eq!(node.reaches(job, JobState::Failing).await.reason, Some(format!("panic: failpoint {}", job.name)));
-        assert_eq!(node.reaches(job, JobState::Idle).await.panics, 1);
+        // Garbage collection has a second instance, which rewrites the segments of the only drive.
+        let instances = if job.name == catalog::GARBAGE_COLLECTION.name { 2 } else { 1 };
+        assert_eq!(node.reaches(job, JobState::Idle).await.panics, instances);
         assert_eq!(node.control("pause", job).await, job.cannot_pause.is_none());
         assert_eq!(node.is_problem(job).await, job.cannot_pause.is_none().then_some(job.protects_data));
     }
