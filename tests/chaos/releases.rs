@@ -261,6 +261,7 @@ async fn finalized_store_of_0_2_0_is_served_and_loses_its_need_for_old_entries()
     assert!(log.contains("\nlog ") && !log.contains("\nlog 1 to "), "the old entries were not purged:\n{log}");
     server.s3().make_bucket("after-the-upgrade").await.ok();
     cli(&server, "backup status --wait").await;
+    cli(&server, "backup verify").await;
     cli(&server, "audit --physical").await;
     drop(server);
     let restored = scan();

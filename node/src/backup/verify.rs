@@ -105,6 +105,11 @@ async fn run(
     let result = repository.verify(&report).await.inspect(report);
     sender.send_modify(|it| it.problems.extend(displaced));
     let found = result?;
+    if found.has_outdated_base {
+        let problem = "the backup does not yet have the new copy of the metadata that it gets after an upgrade, so this release may be \
+            unable to restore it: run `cairn backup status --wait`, and verify again";
+        sender.send_modify(|it| it.problems.push(problem.to_owned()));
+    }
     if let Some(external) = &external
         && external.copies.replace_metadata(&found, &*external.entropy).await?
     {

@@ -56,6 +56,8 @@ pub struct Verification {
     pub total_bytes: u64,
     /// Empty if every file is intact, the segments form a chain, and the newest point can be restored.
     pub problems: Vec<String>,
+    /// Whether the previous release wrote the base of the newest point, so that this release may be unable to restore that point.
+    pub has_outdated_base: bool,
     /// Whether files that the newest point needs are missing.
     is_incomplete: bool,
     /// The files with wrong or unreadable contents, and their sizes.
@@ -214,7 +216,9 @@ impl Repository {
             progress(&result);
         }
         let catalog = self.catalog().await?;
-        let incomplete = catalog.select(RestoreTarget::Latest).err().map(|error| error.to_string());
+        let newest = catalog.select(RestoreTarget::Latest);
+        result.has_outdated_base = newest.as_ref().is_ok_and(|base| catalog.outdated.contains(base));
+        let incomplete = newest.err().map(|error| error.to_string());
         result.is_incomplete = incomplete.is_some();
         let gaps = gaps(&catalog, &linked);
         for problem in catalog.problems.into_iter().chain(incomplete).chain(gaps) {
