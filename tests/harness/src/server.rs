@@ -119,10 +119,18 @@ impl Launch {
 
     /// Runs a server that is expected to fail at startup. Returns its exit status and stderr.
     pub fn start_expecting_failure(&self) -> (ExitStatus, String) {
-        let output = self.command().stdin(Stdio::null()).output().expect("the program starts");
+        let stderr = tempfile::NamedTempFile::new().expect("a temporary file can be created");
+        let mut command = self.command();
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr.reopen().expect("the file exists"));
+        let mut child = command.spawn().expect("the program starts");
+        let status = wait_timeout(&mut child, START_TIMEOUT);
+        let printed = std::fs::read_to_string(stderr.path()).expect("the messages are text");
+        let Some(status) = status else {
+            child.kill().expect("the child has not been waited for");
+            panic!("the start was expected to fail, but the server still runs after {START_TIMEOUT:?}: {printed}");
+        };
         // Drop the notice that `CAIRN_PORTABLE` causes, because tests count the lines of an error.
-        let printed = String::from_utf8_lossy(&output.stderr);
-        (output.status, printed.split_inclusive('\n').filter(|line| !line.contains("portable mode")).collect())
+        (status, printed.split_inclusive('\n').filter(|line| !line.contains("portable mode")).collect())
     }
 }
 
