@@ -2,6 +2,7 @@
 
 use core::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
@@ -51,16 +52,22 @@ pub struct View {
     index: LogIndex,
     sources: Arc<Sources>,
     class: ReadClass,
+    tombstone_count: Option<Arc<AtomicU64>>,
 }
 
 impl View {
     pub(crate) fn new(index: LogIndex, sources: Arc<Sources>) -> Self {
-        Self { index, sources, class: ReadClass::Essential }
+        Self { index, sources, class: ReadClass::Essential, tombstone_count: None }
     }
 
     /// Chooses what reads do when a block is not in memory. The default is [`ReadClass::Essential`].
     pub fn with_class(self, class: ReadClass) -> Self {
         Self { class, ..self }
+    }
+
+    /// Makes the scans of this view add to `count` the tombstones that they step over in memtables. Only a flush removes those.
+    pub fn counting_tombstones(self, count: Arc<AtomicU64>) -> Self {
+        Self { tombstone_count: Some(count), ..self }
     }
 
     pub fn index(&self) -> LogIndex {
@@ -89,7 +96,12 @@ impl View {
         for level in &self.sources.tree.levels {
             sources.push(Source::Level(LevelCursor::seek_in(level.clone(), from, CacheMode::Cached(self.class))?));
         }
-        Ok(Cursor { iterator: MergeIterator::new(sources), to, purges: self.sources.purges.clone() })
+        Ok(Cursor {
+            iterator: MergeIterator::new(sources),
+            to,
+            purges: self.sources.purges.clone(),
+            tombstone_count: self.tombstone_count.clone(),
+        })
     }
 
     /// Visits the rows in `[from, to)` in key order until the visitor breaks.
@@ -115,6 +127,7 @@ pub struct Cursor {
     iterator: MergeIterator,
     to: Option<Bytes>,
     purges: Arc<Mutex<Purges>>,
+    tombstone_count: Option<Arc<AtomicU64>>,
 }
 
 impl Cursor {
@@ -131,7 +144,12 @@ impl Cursor {
                     skipped = Some(KeyRange { first, last: key });
                     tombstones += 1;
                 }
-                Some((_, None)) | None => {}
+                Some((_, None)) => {
+                    if let Some(count) = &self.tombstone_count {
+                        count.fetch_add(1, Ordering::Relaxed);
+                    }
+                }
+                None => {}
             }
         }
         if let Some(KeyRange { first, last }) = skipped.filter(|_| tombstones >= REPORTED_TOMBSTONES_MIN) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::LogIndex;
+use cairn_core::{LogIndex, checks};
 use cairn_lsm::{LsmStore, View};
 use cairn_state_machine::operation::{Received, RoundStep};
 use cairn_state_machine::{ApplyError, Batch, Operation, Outcome, RowError, apply};
@@ -38,6 +38,11 @@ pub struct Evaluation {
     pub(crate) needs_backup: bool,
     pub(crate) sets_retain_until: bool,
 }
+
+/// The tombstones in the memtable that one entry may step over, which takes about a millisecond. A scan normally begins after the
+/// rows that were deleted, so the simulator fails at this limit. But a client can delete the middle versions of a key, and then write
+/// and delete its newest version again and again. A flush ends that, because the tree purges the tombstones that scans meet in runs.
+const TOMBSTONES_MAX: u64 = 8192;
 
 /// Evaluates entries. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -144,12 +149,18 @@ impl Evaluator {
             let writes_key = operations.any(|it| it.unguarded().describe().key.is_some_and(|it| it.as_str() == key));
             assert!(!writes_key, "injected fault");
         }
+        rows.take_tombstone_count();
         let applied = match apply(rows, index, batch) {
             Ok(applied) => applied,
             Err(ApplyError::Rows { source: busy @ RowError::Busy(_), .. }) => return Ok(Err(busy)),
             Err(ApplyError::Rows { index, source }) => return Err(rows_failed(index, &source)),
             Err(error) => return Err(NodeFailure::Entry { index: index.0, reason: error.to_string() }),
         };
+        let tombstones = rows.take_tombstone_count();
+        if tombstones > TOMBSTONES_MAX {
+            assert!(!checks::is_expensive_enabled(), "entry {index} has stepped over {tombstones} tombstones");
+            self.applied.request_flush();
+        }
         assert_eq!(applied.outcomes.len(), batch.proposals.len(), "one list of outcomes per proposal");
         let hash_link = HashLink::extend(self.applied.effects_hash(), index, &applied.effects);
         let times = Timestamps { date: batch.time, confirmed: batch.lock_time() };

@@ -13,6 +13,7 @@ use core::ops::ControlFlow;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_lsm::{ReadClass, View};
@@ -75,12 +76,19 @@ pub(crate) struct EntryRows {
     fetched: BTreeMap<Bytes, Option<Bytes>>,
     missed: RefCell<BTreeSet<Miss>>,
     attempted: BTreeSet<Miss>,
+    tombstones: Arc<AtomicU64>,
 }
 
 impl EntryRows {
     pub(crate) fn new(view: View) -> Self {
-        let rows = RowsAt(view.with_class(ReadClass::CachedOnly));
-        Self { rows, fetched: BTreeMap::new(), missed: RefCell::default(), attempted: BTreeSet::new() }
+        let tombstones = Arc::new(AtomicU64::new(0));
+        let rows = RowsAt(view.with_class(ReadClass::CachedOnly).counting_tombstones(tombstones.clone()));
+        Self { rows, fetched: BTreeMap::new(), missed: RefCell::default(), attempted: BTreeSet::new(), tombstones }
+    }
+
+    /// How many tombstones in memtables the scans have stepped over since the last call.
+    pub(crate) fn take_tombstone_count(&self) -> u64 {
+        self.tombstones.swap(0, Ordering::Relaxed)
     }
 
     pub(crate) fn allow_waiting(&mut self) {
