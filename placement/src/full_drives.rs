@@ -4,16 +4,50 @@
 //! orphans until the next reconciliation scan. If every write did that, it would take up to twice its space.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use cairn_core::capacity::Fullness;
 use cairn_core::lock::Mutex;
 use cairn_core::{DriveId, Drives};
 use cairn_state_machine::rows::topology::DriveLedgerRow;
+use tokio::time::Instant;
 
 /// Whether a full drive will have room for a stripe once its garbage is collected. Less than 2 % of garbage does not count, because
 /// the metadata backup leaves a little on every drive, also on one that is really full.
 pub(crate) fn is_full_of_garbage(ledger: &DriveLedgerRow, stripe_bytes: usize) -> bool {
     ledger.garbage_bytes >= (ledger.bytes / 50).max(stripe_bytes as u64)
+}
+
+/// If a full drive's garbage has not shrunk for this long, something holds it, such as a voter that is down.
+const GARBAGE_WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// For each drive that is full of garbage, whether that garbage is being collected.
+#[derive(Debug, Default)]
+pub(crate) struct GarbageWaits(Mutex<BTreeMap<DriveId, GarbageWait>>);
+
+#[derive(Debug, Clone, Copy)]
+struct GarbageWait {
+    /// When the wait began, or the garbage last shrank.
+    since: Instant,
+    refused_at: Instant,
+    garbage_bytes: u64,
+}
+
+impl GarbageWaits {
+    /// Records that a drive with this much garbage has refused a chunk. Returns whether the writer should try again.
+    pub(crate) fn is_worth_waiting(&self, drive: DriveId, garbage_bytes: u64) -> bool {
+        let now = Instant::now();
+        let mut waits = self.0.lock();
+        let mut since = now;
+        if let Some(last) = waits.get(&drive) {
+            let is_same_wait = now - last.refused_at < GARBAGE_WAIT_MAX;
+            if is_same_wait && garbage_bytes >= last.garbage_bytes {
+                since = last.since;
+            }
+        }
+        waits.insert(drive, GarbageWait { since, refused_at: now, garbage_bytes });
+        now - since < GARBAGE_WAIT_MAX
+    }
 }
 
 /// For each drive, the size of the smallest stripe that it has refused.
@@ -41,5 +75,23 @@ impl FullDrives {
             }
         }
         refusing
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn writers_wait_only_while_garbage_is_collected() {
+        let waits = GarbageWaits::default();
+        let after = async |seconds, garbage_bytes| {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            waits.is_worth_waiting(DriveId(1), garbage_bytes)
+        };
+        assert!(after(0, 100).await && after(200, 100).await);
+        assert!(!after(200, 120).await, "nothing was collected for 400 s");
+        assert!(after(200, 110).await, "the garbage has shrunk");
+        assert!(after(3600, 110).await, "a refusal after an hour begins a new wait");
     }
 }

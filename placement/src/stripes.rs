@@ -37,7 +37,7 @@ use cairn_state_machine::{Outcome, Rejection, Row as _, RowError};
 
 use crate::PlaceError;
 use crate::encrypt;
-use crate::full_drives::{FullDrives, is_full_of_garbage};
+use crate::full_drives::{FullDrives, GarbageWaits, is_full_of_garbage};
 use crate::topology::{ImpairedDrives, Layout, Topology, UsableDrives};
 
 /// Limits the retries after drive failures. Each retry excludes at least one more drive and uses a geometry that fits the
@@ -99,6 +99,7 @@ pub struct StripePlacer {
     pub reader: StripeReader,
     last_geometry: Mutex<BTreeMap<ProfileId, Geometry>>,
     full_drives: FullDrives,
+    garbage_waits: GarbageWaits,
 }
 
 impl StripePlacer {
@@ -121,6 +122,7 @@ impl StripePlacer {
             reader,
             last_geometry: Mutex::default(),
             full_drives: FullDrives::default(),
+            garbage_waits: GarbageWaits::default(),
         }
     }
 
@@ -160,7 +162,7 @@ impl StripePlacer {
         for _ in 0..ATTEMPTS_MAX {
             let layout = self.topology.layout()?;
             let requested = layout.geometry(profile);
-            let requested = layout.plain_copies(&self.client, requested).unwrap_or(requested);
+            let requested = layout.plain_copies(&self.client, &self.drives, requested).unwrap_or(requested);
             let impaired = ImpairedDrives {
                 failed: &failed | &self.writer.stragglers().pending(),
                 full: full.clone(),
@@ -210,7 +212,10 @@ impl StripePlacer {
             return Ok(PlaceError::Full);
         }
         for drive in full {
-            if DriveLedgerRow::get(&rows, drive)?.is_some_and(|ledger| is_full_of_garbage(&ledger, stripe_bytes)) {
+            let ledger = DriveLedgerRow::get(&rows, drive)?.unwrap_or_default();
+            if is_full_of_garbage(&ledger, stripe_bytes)
+                && self.garbage_waits.is_worth_waiting(*drive, ledger.garbage_bytes)
+            {
                 return Ok(PlaceError::FullOfGarbage);
             }
         }
