@@ -286,11 +286,14 @@ impl Checkpointer {
         let RunStore { applied, config, transfers, .. } = &*self.store;
         if applied.is_low_on_space() {
             RetentionPolicy::NONE
-        } else if transfers.outgoing().is_empty() {
-            config.retention
-        } else {
+        } else if !transfers.outgoing().is_empty() {
             let bytes = config.retention.bytes.max(config.flush.log_bytes.saturating_mul(2));
             RetentionPolicy { age: Duration::MAX, bytes }
+        } else if applied.space.is_past_in_the_way() {
+            // Any limit above zero keeps the entries since the previous flush, which the backup and the followers may need.
+            RetentionPolicy { bytes: config.retention.bytes.min(1), ..config.retention }
+        } else {
+            config.retention
         }
     }
 

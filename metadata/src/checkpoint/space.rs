@@ -1,6 +1,7 @@
 //! Keeps the metadata reserves of this node's drives at the size that its rows need, and reacts when space runs out.
 //!
 //! ```text
+//! chunks will soon be refused  the log keeps only what was written since the previous flush
 //! a drive is low on space      the log keeps no history and is flushed every few MiB, so that it fits into the reserve
 //! the log fills its share      appends are delayed, so that flushes keep up
 //! too few drives have space    the node reports that it is full, and the cluster refuses everything that adds rows
@@ -17,9 +18,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_core::lock::Mutex;
-use cairn_core::units::{KIB, MIB};
+use cairn_core::units::{GIB, KIB, MIB};
 use cairn_core::watch::Receiver;
 use cairn_journal::FileSystem as _;
+use cairn_journal::files::Space;
 use cairn_journal::files::reserve::{LOG_SHARE_BYTES, Reserve, Reserves};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::topology::NodeRow;
@@ -133,6 +135,15 @@ fn tight_below_bytes(total_bytes: u64) -> u64 {
     total_bytes / 20 * 3 + (256 + 16) * MIB
 }
 
+/// Whether a drive is about to refuse chunks, so that the log should be shortened. Chunk writes leave one segment and a share of
+/// the drive free, and the past takes up to such a share too. Once it is given up, it therefore stays so until another share is free.
+fn is_past_in_the_way(space: Space, was_in_the_way: bool) -> bool {
+    let share_bytes = (space.total_bytes / 20).min(GIB);
+    let refused_below_bytes = cairn_journal::Options::segment_bytes_for(space.total_bytes) + share_bytes;
+    let margin_bytes = share_bytes.max(LOW_BELOW_BYTES) + if was_in_the_way { share_bytes } else { 0 };
+    space.available_bytes < refused_below_bytes + margin_bytes
+}
+
 /// How long an append of this many bytes waits when the log uses `log_bytes` of a reserve.
 pub(crate) fn append_delay(log_bytes: u64, bytes: u64) -> Option<Duration> {
     let bytes_per_ms = match log_bytes * 4 / LOG_SHARE_BYTES {
@@ -149,12 +160,18 @@ pub(crate) struct SpaceState {
     node_full: AtomicBool,
     /// Whether this node or any other is full.
     cluster_full: AtomicBool,
+    /// Whether one of this node's drives needs the space of the log's past.
+    past_in_the_way: AtomicBool,
     full_directories: Mutex<BTreeMap<PathBuf, Weak<Reserve>>>,
 }
 
 impl SpaceState {
     pub(crate) fn is_node_full(&self) -> bool {
         self.node_full.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_past_in_the_way(&self) -> bool {
+        self.past_in_the_way.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_cluster_full(&self) -> bool {
@@ -173,6 +190,7 @@ pub struct Measured {
     /// The size of the reserve plus the filesystem's free space.
     capacity_bytes: u64,
     low: bool,
+    space: Space,
 }
 
 pub fn measure(reserve: &Reserve, target: u64) -> std::io::Result<Measured> {
@@ -185,7 +203,11 @@ pub fn measure(reserve: &Reserve, target: u64) -> std::io::Result<Measured> {
     }
     let usage = reserve.usage();
     let capacity_bytes = space.available_bytes.saturating_add(usage.size_bytes);
-    Ok(Measured { capacity_bytes, low: space.available_bytes < LOW_BELOW_BYTES || usage.log_bytes >= 2 * STEP_BYTES })
+    Ok(Measured {
+        capacity_bytes,
+        space,
+        low: space.available_bytes < LOW_BELOW_BYTES || usage.log_bytes >= 2 * STEP_BYTES,
+    })
 }
 
 /// Runs until the node is closed. Reporting is separate from measuring, which must go on without a quorum.
@@ -268,6 +290,14 @@ async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations, plan:
     let with_reserve = |path: &PathBuf| Some((path.clone(), Arc::downgrade(&reserves.of(path).ok()?)));
     *state.full_directories.lock() = plan.full_directories.iter().filter_map(with_reserve).collect();
     node.applied.set_low_space(drives.iter().any(|(_, measured)| measured.low));
+
+    let was_in_the_way = state.is_past_in_the_way();
+    let is_in_the_way = drives.iter().any(|(_, measured)| is_past_in_the_way(measured.space, was_in_the_way));
+    state.past_in_the_way.store(is_in_the_way, Ordering::Relaxed);
+    if is_in_the_way && !was_in_the_way {
+        // The log is purged only after a flush.
+        node.applied.request_flush();
+    }
 }
 
 /// Proposes whether this node is full, if the cluster row records the opposite. A later round corrects a lost or late report.
