@@ -169,7 +169,7 @@ enum Command {
     /// Show what uses the space, by bucket, folder or user
     ///
     /// Separates current objects, old versions, history and unfinished uploads. Sizes are those that clients see: they include
-    /// neither parity nor compression, and each copy of an object counts. For the space on the drives, see `cairn drive ls`.
+    /// neither parity nor compression, and each copy of an object counts. Without arguments, a second table shows what each drive holds.
     #[command(after_help = "Examples:\n  cairn du\n  cairn du photos/2026/\n  cairn du --by user --json")]
     Du(du::DuArgs),
     /// Write an archive to attach to a bug report

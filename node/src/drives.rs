@@ -19,6 +19,7 @@ pub mod remembered;
 pub(crate) mod replacement;
 pub mod report;
 pub mod topology;
+pub(crate) mod usage;
 pub mod user_state;
 pub mod watchdog;
 pub mod witness;

@@ -1,8 +1,9 @@
-//! `cairn du`: ranks buckets, folders or users by the space that they use.
+//! `cairn du`: ranks buckets, folders or users by the space that they use, and shows what each drive holds.
 
-use cairn_admin_api::api::space::{RANKED_MAX, Ranking, SpaceRequest};
-use cairn_admin_api::endpoints;
+use cairn_admin_api::api::drive::{DriveReport, DriveReports};
+use cairn_admin_api::api::space::{DriveUsage, RANKED_MAX, Ranking, SpaceRequest};
 use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::{Empty, endpoints};
 use clap::Args;
 use serde_json::json;
 
@@ -46,9 +47,18 @@ pub async fn run(DuArgs { path, by, count, connection }: DuArgs) -> anyhow::Resu
             bytes(ranking.total.bytes())
         ));
     }
+    let mut drives = None;
+    if path.is_none() && by.is_none() {
+        progress.message("measuring the drives");
+        drives = match client.call(endpoints::GET_DRIVE_USAGE, &Empty {}).await {
+            // The drives are shown only to an operator, and only by a server that can measure them.
+            Err(error) if matches!(error.status(), Some(403 | 404)) => None,
+            reports => Some(reports?),
+        };
+    }
     drop(progress);
 
-    if path.is_none() && ranking.total.bytes() == 0 && !connection.json {
+    if path.is_none() && ranking.total.bytes() == 0 && drives.is_none() && !connection.json {
         output::notice(
             "no data was found; except for root, only buckets with cairn:ReadHistory and s3:ListBucket are counted",
         );
@@ -68,5 +78,28 @@ pub async fn run(DuArgs { path, by, count, connection }: DuArgs) -> anyhow::Resu
             &usage.objects.to_string(),
         ]);
     }
-    output::print(connection.json, &json!({ "entries": entries, "total": ranking.total }), table.render())
+    let text = table.render() + &drives.as_ref().map(render_drives).unwrap_or_default();
+    let as_json = |report: &DriveReport| json!({ "id": report.drive, "label": report.label, "usage": report.usage });
+    let drives = drives.map(|reports| Vec::from_iter(reports.drives.iter().map(as_json)));
+    output::print(connection.json, &json!({ "entries": entries, "total": ranking.total, "drives": drives }), text)
+}
+
+fn render_drives(reports: &DriveReports) -> String {
+    let names = DriveUsage::PART_NAMES.map(str::to_uppercase);
+    let headings: Vec<&str> = ["DRIVE", "SIZE"].into_iter().chain(names.iter().map(String::as_str)).collect();
+    let mut table = Table::new(&headings).align_right(1..=headings.len() - 1);
+    let mut notes = String::new();
+    for report in &reports.drives {
+        let Some(usage) = report.usage else {
+            notes += &format!("{} cannot be measured: see `cairn status`\n", escape(&report.label));
+            continue;
+        };
+        let mut cells = vec![escape(&report.label).to_string(), bytes(usage.total_bytes)];
+        cells.extend(usage.parts().map(bytes));
+        table.row(&Vec::from_iter(cells.iter().map(String::as_str)));
+    }
+    for (node, error) in &reports.unreachable {
+        notes += &format!("the drives of node {node} are not shown: {error}\n");
+    }
+    format!("\n{}{notes}", table.render())
 }

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use cairn_admin_api::api::space::DriveUsage;
 use cairn_core::units::MIB;
 use cairn_harness::disks::{in_mount_namespace, leave_free, mount};
 use cairn_harness::server::{Launch, Server};
@@ -136,6 +137,33 @@ fn garbage_alone_does_not_make_a_disk_full() {
             assert!(put(&s3, round % 4).await, "507 after {round} writes of four objects");
         }
         read_back(&s3, 0..4).await;
+    });
+}
+
+#[test]
+fn log_gives_up_its_past_before_a_disk_is_full_and_du_accounts_for_the_disk() {
+    run("growing::log_gives_up_its_past_before_a_disk_is_full_and_du_accounts_for_the_disk", async |home| {
+        let disks = [new_disk(home, "first", 2000), new_disk(home, "second", 2000)];
+        let server = Launch::server(CAIRN, &home.join("state"), &disks).start();
+        let s3 = server.s3();
+        s3.make_bucket(BUCKET).await.ok();
+        assert!(put(&s3, 0).await);
+        server.bench("put --size 100 --concurrency 1 --objects 11000 --duration 1h");
+        let usage = async || {
+            let du: Value = serde_json::from_str(&server.cli_async(&["du", "--json"]).await.0).unwrap();
+            let drives = du["drives"].as_array().unwrap().iter();
+            Vec::from_iter(drives.map(|it| serde_json::from_value::<DriveUsage>(it["usage"].clone()).unwrap()))
+        };
+        let before = usage().await;
+        for usage in &before {
+            assert_eq!(usage.parts().into_iter().sum::<u64>(), usage.total_bytes, "{usage:?}");
+            assert!(usage.data_bytes + usage.parity_bytes >= OBJECT_BYTES && usage.log_bytes > 80 * MIB, "{usage:?}");
+            // On tmpfs, the filesystem needs no space for itself.
+            assert!(usage.other_bytes < MIB || std::env::var_os("CAIRN_TEST_FILESYSTEM").is_some(), "{usage:?}");
+        }
+        // Chunks are refused below 108 MiB.
+        leave_free(&home.join("first"), 190 * MIB);
+        until_node("the log has shrunk", async || usage().await[0].log_bytes <= before[0].log_bytes - 32 * MIB).await;
     });
 }
 

@@ -193,6 +193,11 @@ def test_space_leads_from_a_bucket_to_its_folders(server, tab):
     assert "videos/2026/" in server.shell(tab.command())
     tab.open("objects", bucket="sized")
     expect(tab.row("videos/")).to_contain_text("100")
+    tab.open("space")
+    tab.link("By drive").click()
+    expect(tab.get_by_role("columnheader", name="Parity")).to_be_visible()
+    expect(tab.locator("tbody tr").first).to_contain_text("GiB")
+    tab.audit("space-drives")
 
 
 def test_only_public_folders_have_a_warning(server, tab):

@@ -370,6 +370,8 @@ endpoints! {
     GET_CLIENTS: GET "usage/clients", clients::ClientsRequest => OK clients::Clients, SHORT, "cairn:GetTrace";
     /// Returns a page of a scan of the used space in the buckets whose history the caller may list. Without permission for this action, the names of other users are hidden.
     GET_SPACE: GET "usage/space", space::SpaceRequest => OK space::SpacePage, SHORT, "cairn:GetSpace";
+    /// Returns what the filesystem of each drive holds. It reads all stripe rows.
+    GET_DRIVE_USAGE: GET "drives/usage", Empty => OK drive::DriveReports, LONG, "cairn:GetDriveUsage";
     /// Returns the settings, drives, recent log lines and metrics of one node, without secrets and object names.
     GET_REPORT: GET "report", report::ReportRequest => OK report::ReportFiles, SHORT, "cairn:GetReport";
     /// Returns the S3 traffic of all nodes over a range of time, and the space of their drives.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cairn_admin_api::api::space::{Ranking, SpaceEntry, SpaceRequest, SpaceUsage};
-use cairn_admin_api::endpoints;
+use cairn_admin_api::api::space::{DriveUsage, Ranking, SpaceEntry, SpaceRequest, SpaceUsage};
 use cairn_admin_api::format::bytes;
+use cairn_admin_api::{Empty, endpoints};
 use maud::{Markup, html};
 use tokio::time::Instant;
 
@@ -15,7 +15,7 @@ use crate::reply::{Page, Reply, Section};
 use crate::ui::{self, Command, Tone, text};
 use crate::url::{Url, url};
 
-pub static ROUTES: &[Route] = routes![GET "space" => page];
+pub static ROUTES: &[Route] = routes![GET "space" => page, GET "space-drives" => drives_page];
 
 /// The time limit for scanning the space usage. It is shorter than the timeouts of common proxies.
 const SCAN_TIME_MAX: Duration = Duration::from_secs(25);
@@ -70,10 +70,13 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
         );
         command = command.arg(format!("{bucket}/{prefix}"));
     }
-    let tabs = [
+    let mut tabs = vec![
         (if bucket.is_some() { "By folder" } else { "By bucket" }, here.clone()),
         ("By user", here.with("users", true)),
     ];
+    if bucket.is_none() && cx.may(endpoints::GET_DRIVE_USAGE.route.action) {
+        tabs.push(("By drive", url!("space-drives")));
+    }
     let entries = ranking.largest(ROWS_MAX);
     let description = format!("{} in all, before parity and compression.", bytes(ranking.total.bytes()));
     let browse = html! { @if let Some(bucket) = bucket { a.button href=(url!("objects", bucket = bucket, prefix = prefix)) { "Show the objects" } } };
@@ -98,6 +101,37 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
             @if entries.len() == ROWS_MAX { small { "Only the largest " (ROWS_MAX) " are shown." } }
         }
         (command)
+    };
+    Ok(Page::new(Section::Buckets, "Space", body).into())
+}
+
+async fn drives_page(cx: &Context<'_>) -> Result<Reply> {
+    let reports = cx.admin(endpoints::GET_DRIVE_USAGE, &Empty {}).await?;
+    let tabs =
+        [("By bucket", url!("space")), ("By user", url!("space", users = true)), ("By drive", url!("space-drives"))];
+    let headings: Vec<&str> = ["Drive", "Size"].into_iter().chain(DriveUsage::PART_NAMES).collect();
+    let rows = html! {
+        @for report in &reports.drives {
+            tr {
+                td { (text(&report.label)) }
+                @if let Some(usage) = report.usage {
+                    td { (bytes(usage.total_bytes)) }
+                    @for size in usage.parts() { td { (bytes(size)) } }
+                } @else {
+                    td colspan=(headings.len() - 1) { "Cannot be measured" }
+                }
+            }
+        }
+    };
+    let body = html! {
+        (ui::breadcrumbs(vec![("Buckets", url!("buckets")), ("Space", url!("space"))]))
+        (ui::header("Space", "What the filesystem of each drive holds. Data includes old versions and history.", html! {}))
+        (ui::tabs(tabs, "By drive"))
+        @for (node, error) in &reports.unreachable {
+            (ui::notice(Tone::Warning, format!("The drives of node {node} are not shown: {error}")))
+        }
+        div.card { (ui::table("Space of the drives", &headings, rows)) }
+        (Command::new("cairn du"))
     };
     Ok(Page::new(Section::Buckets, "Space", body).into())
 }

@@ -1,4 +1,4 @@
-//! Drive operations that must run on the owning node: add a drive, start or inspect a scrub, identify the physical disk.
+//! Drive operations that must run on the owning node: add a drive, start or inspect a scrub, identify the physical disk, measure its space.
 //!
 //! Any node accepts the requests, and forwards them to the live nodes concerned.
 
@@ -26,6 +26,7 @@ use crate::api_error::{AdminError, Result, conflict, invalid, unavailable};
 use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
 use crate::drives::replacement::{AddDriveError, DriveAdder};
+use crate::drives::usage;
 use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::{ADD_DRIVE, CLEAR_DRIVE, DRIVE_OPERATION, FIND_UNREAD_DRIVE};
 use crate::peers::view::ClusterView;
@@ -50,6 +51,7 @@ enum DriveCommand {
         bytes_per_second: u64,
     },
     Identify(DriveId),
+    Measure,
 }
 
 pub(super) async fn add(
@@ -90,6 +92,20 @@ pub(super) async fn add_locally(adder: Option<&DriveAdder>, request: AddDriveReq
 
 pub(super) async fn scrub_status(owners: Owners, _: Empty) -> Result<DriveReports> {
     broadcast(owners, DriveCommand::ScrubStatus, None).await
+}
+
+/// `turn` allows one scan of the stripes at a time.
+pub(super) async fn usage((owners, turn): (Owners, Arc<tokio::sync::Mutex<()>>), _: Empty) -> Result<DriveReports> {
+    let _turn = turn.lock().await;
+    let contents = usage::count_chunks(&owners.0.read().await?.into_rows_only()).await?;
+    let mut reports = broadcast(owners, DriveCommand::Measure, None).await?;
+    for report in &mut reports.drives {
+        let chunks = report.drive.parse().ok().and_then(|drive| contents.get(&drive));
+        if let Some((usage, chunks)) = report.usage.as_mut().zip(chunks) {
+            chunks.explain(usage);
+        }
+    }
+    Ok(reports)
 }
 
 pub(super) async fn start_scrub(
@@ -205,6 +221,9 @@ async fn broadcast(
 
 /// Runs a command on the local drives. The requesting node fills in the names.
 async fn run_locally(local: &LocalDrives, command: &DriveCommand) -> Vec<DriveReport> {
+    if matches!(command, DriveCommand::Measure) {
+        return usage::measure_all(local).await;
+    }
     let mut reports = Vec::new();
     for drive in local.opened() {
         let (id, mut disk) = (drive.drive(), None);
@@ -214,7 +233,7 @@ async fn run_locally(local: &LocalDrives, command: &DriveCommand) -> Vec<DriveRe
                 drive.scrub_now(bytes_per_second);
             }
             DriveCommand::Identify(only) if only == id => disk = Some(locate(id, drive.dir().path().to_owned()).await),
-            DriveCommand::StartScrub { .. } | DriveCommand::Identify(_) => continue,
+            DriveCommand::StartScrub { .. } | DriveCommand::Identify(_) | DriveCommand::Measure => continue,
         }
         let stats = engine::stats(&drive);
         reports.push(DriveReport {

@@ -92,6 +92,7 @@ pub(super) fn build(
     routes.add(api::ADD_DRIVE, &(deps.drive_adder.clone(), nodes.clone()), drive::add);
     routes.add(api::IDENTIFY_DRIVE, &owners, drive::identify);
     routes.add(api::GET_SCRUB, &owners, drive::scrub_status);
+    routes.add(api::GET_DRIVE_USAGE, &(owners.clone(), Arc::default()), drive::usage);
     routes.add(api::CLEAR_DRIVE, &(owners.clone(), status.node.clone()), drive::clear);
     routes.add(api::START_SCRUB, &owners, drive::start_scrub);
     routes.add(api::PLAN_DRAIN, &drainer, drain::plan);

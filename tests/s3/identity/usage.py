@@ -68,6 +68,7 @@ def test_tenants_see_only_their_own_space():
     monitor = new_user(allow("cairn:Get*"))
     assert du("", monitor) == du("--by user", monitor) == {}, "the cursor of any scan would disclose keys"
     assert run(f"du {bucket}", monitor).returncode == run(f"du {other}/secret/", monitor).returncode == 1
+    assert cairn("du", monitor)["drives"] and cairn("du", tenant)["drives"] is cairn("du", new_user())["drives"] is None
     reader = allow(["cairn:ReadHistory", "s3:ListBucket"])
     assert list(du(other, new_user(reader))) == ["secret/"]
     restricted = new_user(reader, {**allow("s3:ListBucketMultipartUploads"), "Effect": "Deny"})

@@ -286,6 +286,9 @@ pub struct DriveReport {
     pub live_bytes: u64,
     /// Its physical location, if that was requested.
     pub disk: Option<DriveLocation>,
+    /// What its filesystem holds, if that was requested and could be measured.
+    #[serde(default)]
+    pub usage: Option<super::space::DriveUsage>,
 }
 
 /// The filesystem and disks that store a drive.

@@ -84,6 +84,51 @@ pub struct SpacePage {
     pub next: Option<String>,
 }
 
+/// What the filesystem of a drive holds. The sizes add up to `total_bytes`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DriveUsage {
+    /// Objects after compression, including old versions, history and unfinished uploads, and the backup of the metadata.
+    pub data_bytes: u64,
+    /// The parity of that data.
+    pub parity_bytes: u64,
+    /// Deleted chunks that await garbage collection.
+    pub garbage_bytes: u64,
+    /// Headers, padding, and deleted objects that share a stripe with others until it is compacted.
+    pub overhead_bytes: u64,
+    /// The operation log.
+    pub log_bytes: u64,
+    /// The rows, including very small objects, and the index of the chunks.
+    pub metadata_bytes: u64,
+    /// The space that is set aside so that deletes work when the drive is full.
+    pub reserve_bytes: u64,
+    /// The files of other programs and of other drives, and the filesystem's own structures.
+    pub other_bytes: u64,
+    /// The space that is available for data.
+    pub free_bytes: u64,
+    /// The size of the filesystem.
+    pub total_bytes: u64,
+}
+
+impl DriveUsage {
+    /// The names of [`Self::parts`].
+    pub const PART_NAMES: [&str; 9] =
+        ["Data", "Parity", "Garbage", "Overhead", "Log", "Metadata", "Reserve", "Other", "Free"];
+
+    pub fn parts(&self) -> [u64; 9] {
+        [
+            self.data_bytes,
+            self.parity_bytes,
+            self.garbage_bytes,
+            self.overhead_bytes,
+            self.log_bytes,
+            self.metadata_bytes,
+            self.reserve_bytes,
+            self.other_bytes,
+            self.free_bytes,
+        ]
+    }
+}
+
 /// The sum of the pages so far. Its memory use does not depend on the number of folders or objects.
 #[derive(Debug, Default)]
 pub struct Ranking {

@@ -38,7 +38,7 @@ const CAIRN_ACTIONS: &str = "AddDrive ApplyProfile ChangeRaft CheckNodeStop Chec
     SetBucketCompression ClearDrive AbandonDrive ListAlerts ManageAlerts TestAlerts GetStandby ManageStandby GetSpace GetReport";
 
 /// The actions that release 0.3.0 does not know.
-const CAIRN_ACTIONS_0_4: &str = "ManageWebsiteHosts";
+const CAIRN_ACTIONS_0_4: &str = "GetDriveUsage ManageWebsiteHosts";
 
 const STS_ACTIONS: &str = "AssumeRole AssumeRoleWithLDAPIdentity AssumeRoleWithSAML AssumeRoleWithWebIdentity AssumeRoot \
     DecodeAuthorizationMessage GetAccessKeyInfo GetCallerIdentity GetFederationToken GetServiceBearerToken GetSessionToken \
